@@ -15,6 +15,7 @@
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/run_record.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/machine.h"
 
@@ -339,8 +340,8 @@ static int set_device(struct machine_link *link, void *opaque, struct error *err
         json_object_set_new(params, "name", json_string(link->uuid));
         r = daemon_call(&o->common, "vm.device.set", json_incref(params), &result, err);
     } else if (r == 0) {
-        r = control_client_call(link->client, "device.set", json_incref(params), NULL, 0,
-                                ACCESS_TIMEOUT_MS, &result, err);
+        r = run_record_call(link->client, "device.set", json_incref(params), NULL, 0,
+                            ACCESS_TIMEOUT_MS, &result, err);
     }
     if (r == 0 && o->common.format == OUTPUT_JSON)
         output_json_line(result);

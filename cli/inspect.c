@@ -6,6 +6,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
+#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 
 struct inspect_options {
@@ -74,6 +75,32 @@ static void note_changes(const struct common_options *common, const char *name,
     machine_config_free(&config);
 }
 
+// Users give the output to --config, so it has no path, port or limit that only the process claims.
+static int inspect_running(const struct common_options *common, struct control_client *client,
+                           const char *name, json_t **description, struct error *err)
+{
+    auto_config struct machine_config config;
+    auto_offer struct machine_offer offer = {0};
+    struct unknown_devices unknown;
+    int r = running_machine_describe(client, common->runtime_dir, name, &config, &unknown, err);
+    if (r == -ENODATA) {
+        fprintf(stderr, "ferry: inspect: %s, so this is only the guest's hardware\n", err->message);
+        *err = (struct error){0};
+        snprintf(config.name, sizeof(config.name), "%s", name);
+        r = running_machine_ask(client, &offer, err);
+        if (!r)
+            r = machine_offer_describe(&offer, &config, err);
+    }
+    if (r)
+        return r;
+    if (unknown.disk.code)
+        fprintf(stderr, "ferry: inspect: %s\n", unknown.disk.message);
+    if (unknown.card.code)
+        fprintf(stderr, "ferry: inspect: %s\n", unknown.card.message);
+    *description = machine_config_to_json(&config);
+    return *description ? 0 : error_set(err, ENOMEM, "out of memory");
+}
+
 static int inspect_one(const struct runtime_dir *dir, const char *name, void *opaque,
                        struct error *err)
 {
@@ -83,7 +110,11 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
     if ((o->next || runtime_dir_is_alive(dir, name) != 1) &&
         saved_machine_exists(common->runtime_dir, name))
         return inspect_saved(common->runtime_dir, name, err);
-    int r = machine_client_call(dir, name, "inspect", &description, err);
+    struct control_client *client = NULL;
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (!r)
+        r = inspect_running(common, client, name, &description, err);
+    control_client_close(client);
     if (!r) {
         output_json(description);
         note_changes(common, name, description);

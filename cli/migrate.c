@@ -20,6 +20,7 @@
 #include "cluster/records/records.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/channel.h"
@@ -291,20 +292,61 @@ static int migrate_find_address(const struct migrate_options *o, struct migrate_
     return 0;
 }
 
+// Describes the machine from this host's records. `client` is NULL for a stopped machine. The name
+// in `config` stays empty if there is no record. The caller frees `config` in any case.
+static int migrate_describe(const struct migrate_options *o, const char *name,
+                            struct control_client *client, struct machine_config *config,
+                            struct error *err)
+{
+    const char *runtime_dir = o->vm.common.runtime_dir;
+    struct unknown_devices unknown;
+    struct error why = {0};
+    if (!client) {
+        int r = machine_config_init(config)
+                    ? error_set(err, ENOMEM, "out of memory")
+                    : snapshot_restore_recover(SNAPSHOTS_OF(runtime_dir, name), err);
+        return r ? r : saved_machine_read(runtime_dir, name, config, err);
+    }
+    int r = running_machine_describe(client, runtime_dir, name, config, &unknown, &why);
+    if (!r)
+        why = unknown.disk.code ? unknown.disk : unknown.card;
+    return why.code && r != -ENODATA ? error_set(err, why.code, "%s", why.message) : 0;
+}
+
+// Only a login on the target lets this host's settings go along.
+static void warn_of_settings(const struct migrate_options *o, const char *name,
+                             struct control_client *client)
+{
+    auto_config struct machine_config config = {0};
+    struct error ignored = {0};
+    char settings[MACHINE_OFFER_DROPPED_SIZE];
+    migrate_describe(o, name, client, &config, &ignored);
+    if (machine_offer_list_dropped(&config, settings))
+        fprintf(stderr,
+                "ferry: migrate: %s: the target chooses these settings itself (ferry receive "
+                "--config, ferry set): %s\n",
+                name, settings);
+}
+
 // To a host where ssh starts a target.
 static int migrate_find_host(const struct migrate_options *o, const char *name,
-                             struct ssh_target *target, struct migrate_way *way, struct error *err)
+                             struct control_client *client, struct ssh_target *target,
+                             struct migrate_way *way, struct error *err)
 {
     if (o->token || o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name)
         return error_set(err, EINVAL,
                          "'%s' is reached by SSH, which needs no token and no certificates", o->to);
     char directory[PATH_MAX];
+    auto_config struct machine_config config = {0};
     int r = saved_machine_path(o->vm.common.runtime_dir, name, NULL, directory, err);
+    if (!r)
+        r = migrate_describe(o, name, client, &config, err);
     if (r)
         return r;
     json_t *removed = snapshot_transfer_list_removed(SNAPSHOTS_OF(o->vm.common.runtime_dir, name));
     json_t *details =
-        json_pack("{s:o*, s:o*}", "login", login_export(directory), "removed_snapshots", removed);
+        json_pack("{s:o*, s:o*, s:o*}", "login", login_export(directory), "removed_snapshots",
+                  removed, "description", *config.name ? machine_config_to_json(&config) : NULL);
     r = ssh_target_open(target, o->to, details, o->vm.offline, err);
     if (r)
         return r;
@@ -380,8 +422,10 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
     const struct sigaction action = {.sa_handler = migrate_on_interrupt};
     bool by_ssh = ssh_target_is_meant(o->to);
     sigaction(SIGINT, &action, NULL);
-    int r = by_ssh ? migrate_find_host(o, name, &target, &way, err)
+    int r = by_ssh ? migrate_find_host(o, name, *client, &target, &way, err)
                    : migrate_find_address(o, &way, err);
+    if (r == 0 && !by_ssh)
+        warn_of_settings(o, name, *client);
     if (r == 0 && !*client)
         r = migrate_open_stopped(dir, name, o, client, err);
     int pid_fd = *client ? (int)syscall(SYS_pidfd_open, control_client_peer_pid(*client), 0) : -1;

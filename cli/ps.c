@@ -16,6 +16,7 @@
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 #include "host/machines/keeper.h"
+#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
@@ -46,7 +47,7 @@ static json_t *describe_alive(const struct runtime_dir *dir, const char *name)
     json_t *summary = NULL;
     int r = machine_client_connect(dir, name, ANSWER_MS, &client, &err);
     if (!r) {
-        r = control_client_call(client, "query", NULL, NULL, 0, ANSWER_MS, &summary, &err);
+        r = running_machine_query(client, name, ANSWER_MS, &summary, &err);
         control_client_close(client);
     }
     if (!r)

@@ -14,6 +14,7 @@
 #include "host/disks/disk_files.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/cpu/cpu_model.h"
@@ -138,12 +139,10 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
 static int set_change_memory(struct change *change, struct error *err)
 {
     uint64_t wanted = change->set->memory;
-    json_auto_t *live = NULL;
-    int r = change->client ? control_client_call(change->client, "inspect", NULL, NULL, 0,
-                                                 ACCESS_TIMEOUT_MS, &live, err)
-                           : 0;
-    bool now = json_is_true(json_object_get(live, "balloon")) &&
-               wanted <= output_number_of(live, "memory");
+    auto_offer struct machine_offer live = {0};
+    int r = change->client ? running_machine_ask(change->client, &live, err) : 0;
+    bool now = json_is_true(json_object_get(live.hardware.settings, "balloon")) &&
+               wanted <= live.hardware.memory;
     if (!r && now)
         r = control_client_call(change->client, "balloon",
                                 json_pack("{s:I}", "size", (json_int_t)wanted), NULL, 0,

@@ -20,7 +20,9 @@
 #include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
 #include "host/machines/keeper.h"
+#include "host/machines/login.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/run_record.h"
 #include "host/pools/pools.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/doctor/doctor.h"
@@ -170,6 +172,9 @@ static int enter_sandbox(struct process *p, struct error *err)
     if (p->request->lease)
         log_holders(p);
     choose_user(p, &places);
+    struct error why = {0}; // a machine starts on a full file system, too
+    if (run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)
+        log_warning("commands will use the machine's saved description: %s", why.message);
     // The runtime directory also contains other machines. From now on this process needs only the
     // machine's own directory.
     runtime_dir_close(&p->dir);
@@ -307,9 +312,11 @@ static int activate_disks(const struct process *p, struct error *err)
 
 int machine_creation_machine(struct process *p, struct error *err)
 {
-    int active = activate_disks(p, err);
-    if (active)
-        return active;
+    int prepared = activate_disks(p, err);
+    if (!prepared && p->request->lease)
+        prepared = login_add_own_port(p->config, &p->ssh_port, err);
+    if (prepared)
+        return prepared;
     if (p->request->incoming)
         return create_incoming(p, err);
     bool is_forced = p->request->snapshot && p->request->force;

@@ -38,6 +38,7 @@ struct process {
     // Of a machine of a cluster: its control socket, or -1. Its host's agent reaches it by this
     // descriptor if the socket's path is gone (cluster/agent/process_search.h).
     int way_in;
+    uint16_t ssh_port; // that this host has chosen for a machine of a cluster, or 0
     struct machine_files files;
     struct execution_trace *trace; // NULL without a trace
     struct machine_listener listener;

@@ -167,22 +167,69 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     return status;
 }
 
+// Reads what the user who has logged in by SSH requests, and holds the stream to it.
+static int machine_launch_read_request(const json_t *requested, struct machine_offer *offer,
+                                       struct machine_config *record, struct error *err)
+{
+    if (machine_config_init(record) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (machine_config_from_json(record, requested, err) != 0)
+        return error_prefix(err, "the description that `ferry migrate` has sent");
+    return machine_offer_confirm(offer, record, err);
+}
+
+// A name that only the other side has chosen must not be that of another machine. Users would take
+// the newcomer for that machine.
+static int machine_launch_check_name(const struct start_request *request, const char *name,
+                                     bool is_known, const char *command, struct error *err)
+{
+    if (request->name || request->lease || is_known)
+        return 0;
+    if (!name_is_free(name) && !request->force)
+        return error_set(err, EPERM,
+                         "'%s' is a name for a machine of a cluster: give `ferry %s` another NAME",
+                         name, command);
+    if (saved_machine_has_directory(request->runtime_dir, name))
+        return error_set(err, EEXIST,
+                         "there is already a machine named '%s': remove it (ferry rm %s), or give "
+                         "`ferry %s` another NAME",
+                         name, name, command);
+    return 0;
+}
+
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err)
 {
-    request->own_images = request->grants->config != NULL;
+    struct machine_offer *offer = request->incoming ? migration_target_offer(request->incoming)
+                                                    : snapshot_offer(request->snapshot);
+    auto_config struct machine_config known = {0};
+    bool is_requested = json_is_object(request->requested);
+    if (request->requested && !is_requested && offer->has_host_settings)
+        return error_set(err, EPERM,
+                         "the machine would lose its restart policy or limits, because the source "
+                         "has sent no record of them: update ferry there, or use `ferry receive`");
+    int r = is_requested ? machine_launch_read_request(request->requested, offer, &known, err) : 0;
+    if (r)
+        return r;
+    snprintf(config->name, sizeof(config->name), "%s", offer->name.unchecked);
     if (request->name)
         machine_config_rename(config, request->name);
-    // A source in another cluster must not make this host remove anything.
-    if (request->lease && request->own_images)
-        config->temporary = request->grants->devices.temporary;
+    bool is_known = is_requested || (!request->lease &&
+                                     saved_machine_read_same(request->runtime_dir, config, &known));
+    // A machine that was temporary here may have become permanent on another host.
+    known.temporary = known.temporary && is_requested;
+    r = machine_launch_check_name(request, config->name, is_known, command, err);
+    request->own_images = request->grants->config != NULL;
+    const struct machine_config *record = request->own_images ? &request->grants->devices
+                                          : is_known          ? &known
+                                                              : NULL;
+    grants_take_settings(record, config);
     // A description of this host is complete: the source can add nothing to it.
-    int r = request->incoming && !request->own_images
-                ? arrival_choose_files(&request->arrival, request->grants, request->incoming,
-                                       request->runtime_dir, err)
-                : 0;
+    if (!r && request->incoming && !request->own_images)
+        r = arrival_choose_files(&request->arrival, request->grants, request->incoming,
+                                 request->runtime_dir, err);
     if (!r)
-        r = grants_apply(request->grants, config, origin, command, err);
+        r = grants_apply(request->grants, offer, record, config, origin, command, err);
     return r ? r : start_request_manage(config, request->lease, err);
 }
 
@@ -193,7 +240,8 @@ static int check_snapshot_cluster(struct machine_config *config,
                                   const struct start_request *request, struct error *err)
 {
     char uuid[UUID_TEXT_SIZE];
-    if (request->lease || strcmp(config->name, uuid_format(&config->uuid, uuid)) != 0)
+    const struct claim name = snapshot_offer(request->snapshot)->name;
+    if (request->lease || strcmp(name.unchecked, uuid_format(&config->uuid, uuid)) != 0)
         return 0;
     if (!request->force)
         return error_set(err, EPERM,

@@ -17,7 +17,7 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
 // With request->again, it is the snapshot of a saved machine, which needs neither.
 int machine_launch_snapshot(const char *path, struct start_request *request, struct error *err);
 
-// For a description that came with the machine: sets request->name, and what request->grants allow.
+// Adds the host's part to the description of request->incoming or request->snapshot (vmm/grants.h).
 // `origin` is "the snapshot" or "the source". Returns 0 or -errno with a message that names the
 // options which `command` lacks.
 int machine_launch_admit(struct machine_config *config, struct start_request *request,

@@ -95,6 +95,8 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
         r = ssh_receiver_take_file(o, i, request, names[i], err);
     receiver->login = json_object_get(request, "login");
     receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
+    const json_t *description = json_object_get(request, "description");
+    receiver->request.requested = description ? description : json_null();
     receiver->listen = o->place;
     receiver->tls_certificate = o->paths[0];
     receiver->tls_key = o->paths[1];

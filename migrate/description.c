@@ -116,6 +116,7 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
             return error_set(err, EPROTO, "disk %zu has an impossible size", i);
         if (disk_identity_from_json(&d->config.disks[i].identity, disk, NULL) != 0)
             return error_set(err, EPROTO, "disk %zu has an invalid UUID or history", i);
+        d->offer.disks[i].identity = d->config.disks[i].identity;
         d->disks[i].size = (uint64_t)size;
         d->disks[i].data = (uint64_t)data;
         d->disks[i].mark = (uint64_t)json_integer_value(json_object_get(disk, "mark"));
@@ -210,11 +211,11 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
 static int description_decode(struct migrate_description *d, const json_t *object,
                               struct error *err)
 {
-    int rc = machine_config_from_json(&d->config, json_object_get(object, "machine"), err);
+    int rc = machine_offer_read(&d->offer, json_object_get(object, "machine"), err);
+    if (rc == 0 && d->offer.has_shares)
+        rc = error_set(err, ENOTSUP, "the machine can't run here, because it has a shared folder");
     if (rc == 0)
-        rc = machine_config_check(&d->config, err);
-    if (rc == 0)
-        rc = machine_config_check_no_shares(&d->config, "the machine can't run here", err);
+        rc = machine_offer_describe(&d->offer, &d->config, err);
     if (rc == 0)
         rc = cpuid_from_json(&d->cpuid, json_object_get(object, "cpuid"), err);
     if (rc == 0)
@@ -247,8 +248,14 @@ int migrate_description_decode(struct migrate_description *d, const void *data, 
     rc = description_decode(d, object, err);
     json_decref(object);
     if (rc < 0) {
-        machine_config_free(&d->config);
+        migrate_description_free(d);
         error_prefix(err, "the source's description of the machine");
     }
     return rc;
+}
+
+void migrate_description_free(struct migrate_description *d)
+{
+    machine_config_free(&d->config);
+    machine_offer_free(&d->offer);
 }

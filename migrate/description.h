@@ -7,7 +7,7 @@
 
 #include "base/bytes.h"
 #include "base/error.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/machine_offer.h"
 #include "vmm/cpu/cpuid.h"
 
 struct migrate_disk {
@@ -17,7 +17,9 @@ struct migrate_disk {
 };
 
 struct migrate_description {
+    // After decoding, `config` has only the guest's hardware, and the host has to add its part.
     struct machine_config config;
+    struct machine_offer offer; // only after decoding
     struct cpuid_table cpuid;
     uint64_t image_size[2];                         // kernel, initrd or VGA BIOS; 0 for none
     struct migrate_disk disks[MACHINE_DISKS_LIMIT]; // as in `config`; zero from older sources
@@ -34,6 +36,8 @@ int migrate_ram_check(const struct migrate_description *description, struct erro
 
 int migrate_description_encode(const struct migrate_description *description, struct byte_writer *w,
                                struct error *err);
-// The caller must free the configuration in it. It is checked like a command line.
+// Passes the machine's description through the gate. Call migrate_description_free() after a
+// success.
 int migrate_description_decode(struct migrate_description *description, const void *data,
                                size_t length, struct error *err);
+void migrate_description_free(struct migrate_description *description);

@@ -67,6 +67,11 @@ int target_source_error(int code, struct error *err)
     return channel_exchange_error(code, "communicating with the source", err);
 }
 
+struct machine_offer *migration_target_offer(struct migration_target *t)
+{
+    return &t->description.offer;
+}
+
 struct machine_config *migration_target_config(struct migration_target *t)
 {
     return &t->description.config;
@@ -745,7 +750,7 @@ void migration_target_free(struct migration_target *t)
     for (unsigned i = 0; i < 2; i++)
         if (t->image_fds[i] >= 0)
             close(t->image_fds[i]);
-    machine_config_free(&t->description.config);
+    migrate_description_free(&t->description);
     pthread_mutex_destroy(&t->accepted_lock);
     pthread_mutex_destroy(&t->send_lock);
     arbiter_destroy(&t->arbiter);

@@ -22,6 +22,7 @@
 #include "migrate/channel.h"
 #include "migrate/description.h"
 #include "migrate/protocol.h"
+#include "vmm/config/machine_offer.h"
 #include "vmm/machine.h"
 
 struct migration_target;
@@ -63,7 +64,9 @@ int migration_target_take(struct migration_target **target, const struct channel
                           const struct migration_target_params *params, struct error *err);
 // Answers a question about a migration that this process does not know, and closes the connection.
 void migration_answer_unauthenticated(struct channel *channel);
-// The machine to build. It belongs to the target. Its name may be changed before the start.
+// What the source says about the machine, and the machine to build. Both belong to the target. The
+// second has only the guest's hardware: the caller adds the host's part before the start.
+struct machine_offer *migration_target_offer(struct migration_target *target);
 struct machine_config *migration_target_config(struct migration_target *target);
 const struct cpuid_table *migration_target_cpuid(const struct migration_target *target);
 // Returns the machine's kernel (0) or initrd (1), or -1 if none came with it.

@@ -12,7 +12,10 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "devices/block/block_nbd.h"
+#include "vmm/config/machine_limits.h"
+#include "vmm/helpers/port_forward.h"
 #include "vmm/net_reach.h"
 
 // ---- options ----
@@ -250,86 +253,86 @@ static void write_path(const char *path, char *out, size_t size)
     out[used] = 0;
 }
 
-static void write_user_net(const struct net_config *net, char *out, size_t size)
+static void write_user_net(const struct offered_card *net, char *out, size_t size)
 {
-    int n = snprintf(out, size, "user%s%s", net->forwards ? "," : "",
-                     net->forwards ? net->forwards : "");
-    for (const char *at = net->allow; at && *at && n > 0 && (size_t)n < size;) {
+    int n = snprintf(out, size, "user%s%s", net->forwards.unchecked ? "," : "",
+                     net->forwards.unchecked ? net->forwards.unchecked : "");
+    for (const char *at = net->allow.unchecked; at && *at && n > 0 && (size_t)n < size;) {
         int length = (int)strcspn(at, ",");
         n += snprintf(out + n, size - (size_t)n, ",allow=%.*s", length, at);
         at += length + (at[length] == ',');
     }
 }
 
-static void write_net(const struct net_config *net, char *out, size_t size)
+static void write_net(const struct offered_card *net, char *out, size_t size)
 {
     if (net->kind == NET_TAP)
-        snprintf(out, size, "tap=%s", net->interface);
+        snprintf(out, size, "tap=%s", net->interface.unchecked);
     else if (net->kind == NET_NAMED)
-        snprintf(out, size, "%s", net->interface);
+        snprintf(out, size, "%s", net->interface.unchecked);
     else if (net->kind == NET_SOCKET)
-        snprintf(out, size, "socket=%s%s", net->interface, net->listens ? ",listen" : "");
+        snprintf(out, size, "socket=%s%s", net->interface.unchecked, net->listens ? ",listen" : "");
     else
         write_user_net(net, out, size);
 }
 
 // ---- devices ----
 
-// Returns the disk that an option or the description here names for this number, or NULL.
-static const struct disk_config *find_granted(const struct grants *grants, unsigned number)
-{
-    for (unsigned i = 0; i < grants->devices.disk_count; i++)
-        if (grants->devices.disks[i].number == number)
-            return &grants->devices.disks[i];
-    return NULL;
-}
-
 // Adds the option that allows the disk.
-static void add_missing_disk(struct missing *missing, const struct disk_config *disk)
+static void add_missing_disk(struct missing *missing, unsigned number,
+                             const struct offered_disk *disk)
 {
     char path[PATH_MAX], id[32];
-    write_path(disk->path, path, sizeof(path));
-    if (disk->base) {
+    write_path(disk->path.unchecked, path, sizeof(path));
+    if (disk->base.unchecked) {
         size_t used = strlen(path);
         used += (size_t)snprintf(path + used, sizeof(path) - used, ",base=");
         if (used < sizeof(path))
-            write_path(disk->base, path + used, sizeof(path) - used);
+            write_path(disk->base.unchecked, path + used, sizeof(path) - used);
     }
-    snprintf(id, sizeof(id), "disk%u=", disk->number);
+    snprintf(id, sizeof(id), "disk%u=", number);
     add_missing(missing, "disk", id, path, "FILE");
 }
 
-static int apply_disk(const struct grants *grants, struct disk_config *disk,
-                      struct missing *missing, struct error *err)
+static void grants_take_disk_options(const struct disk_config *from, struct disk_config *disk)
+{
+    if (!machine_limits_are_none(&from->limits))
+        disk->limits = from->limits;
+    if (from->reconnect_delay.limited)
+        disk->reconnect_delay = from->reconnect_delay;
+    if (from->cache != BLOCK_CACHE_WRITEBACK)
+        disk->cache = from->cache;
+    disk->size = disk->read_only ? 0 : from->size;
+}
+
+static int apply_disk(const struct grants *grants, const struct offered_disk *offered,
+                      struct disk_config *disk, struct missing *missing, struct error *err)
 {
     char path[PATH_MAX], base[PATH_MAX];
-    const struct disk_config *granted = find_granted(grants, disk->number);
-    bool allowed = !granted && !block_nbd_is_address(disk->path) &&
-                   is_allowed(grants, disk->path, false, path);
-    bool base_allowed =
-        disk->base && ((granted && granted->base) || is_allowed(grants, disk->base, false, base));
-    if ((!granted && !allowed) || (disk->base && !base_allowed)) {
-        add_missing_disk(missing, disk);
+    const struct disk_config *granted = machine_config_find_disk(&grants->devices, disk->number);
+    bool has_base = offered->base.unchecked;
+    bool allowed = !granted && !block_nbd_is_address(offered->path.unchecked) &&
+                   is_allowed(grants, offered->path.unchecked, false, path);
+    bool base_allowed = has_base && ((granted && granted->base) ||
+                                     is_allowed(grants, offered->base.unchecked, false, base));
+    if ((!granted && !allowed) || (has_base && !base_allowed)) {
+        add_missing_disk(missing, disk->number, offered);
         return 0;
     }
     if (granted && granted->read_only && !disk->read_only)
         return error_set(err, EACCES,
                          "the machine writes to disk%u, which is read-only here ('%s')",
                          disk->number, granted->path);
-    if (granted && grants->config) {
-        disk->limits = granted->limits;
-        disk->reconnect_delay = granted->reconnect_delay;
-    }
-    if (granted && !block_nbd_is_address(granted->path))
-        disk->reconnect_delay = (struct reconnect_delay){0};
+    if (granted)
+        grants_take_disk_options(granted, disk);
     disk->no_links = granted ? granted->no_links : allowed;
     int r = set_path(&disk->path, granted ? granted->path : path, err);
-    if (r == 0 && disk->base)
+    if (r == 0 && has_base)
         r = set_path(&disk->base, granted && granted->base ? granted->base : base, err);
     return r;
 }
 
-// Whoever sends the machine must not choose that its guest reaches this host.
+// Only an option lets a guest reach this host.
 static bool reaches_the_usual(const struct net_config *net)
 {
     struct net_reach reach;
@@ -337,14 +340,45 @@ static bool reaches_the_usual(const struct net_config *net)
     return net_reach_parse(&reach, net->allow, &err) == 0 && net_reach_is_usual(&reach);
 }
 
-static bool net_is_allowed(const struct grants *grants, const struct net_config *net)
+// Whether the list `given` has each entry of the claimed one. Commas separate the entries. The port
+// for `ferry ssh` doesn't count, because each host chooses its own.
+static bool grants_cover(const char *given, struct claim claimed)
+{
+    auto_free char *entries = strdup(claimed.unchecked ? claimed.unchecked : "");
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));) {
+        bool found = !*entry || port_is_for_login(port_forwards_find_ssh(entry));
+        for (const char *at = given; at && *at && !found;) {
+            size_t length = strcspn(at, ",");
+            found = length == strlen(entry) && memcmp(at, entry, length) == 0;
+            at += length + (at[length] == ',');
+        }
+        if (!found)
+            return false;
+    }
+    return entries != NULL;
+}
+
+// Returns the "user" network for a card without an option: the recorded one, or one without ports.
+// Returns NULL if the machine would silently lose a port or a rule.
+static const struct net_config *grants_choose_user_net(const struct offered_card *offered,
+                                                       const struct net_config *recorded)
+{
+    static const struct net_config plain = {.kind = NET_USER, .queues = 1};
+    const struct net_config *net = recorded && recorded->kind == NET_USER ? recorded : &plain;
+    return reaches_the_usual(net) && grants_cover(net->forwards, offered->forwards) &&
+                   grants_cover(net->allow, offered->allow)
+               ? net
+               : NULL;
+}
+
+static bool net_is_allowed(const struct grants *grants, const struct offered_card *net)
 {
     for (unsigned i = 0; i < grants->net_count; i++) {
         const char *pattern = grants->nets[i];
         bool user = strcmp(pattern, "user") == 0, tap = strncmp(pattern, "tap=", 4) == 0;
-        if (user ? net->kind == NET_USER && reaches_the_usual(net)
+        if (user ? net->kind == NET_USER
                  : net->kind == (tap ? NET_TAP : NET_NAMED) &&
-                       fnmatch(pattern + (tap ? 4 : 0), net->interface, 0) == 0)
+                       fnmatch(pattern + (tap ? 4 : 0), net->interface.unchecked, 0) == 0)
             return true;
     }
     return false;
@@ -359,38 +393,49 @@ static int grants_copy_text(char **to, const char *from, struct error *err)
     return 0;
 }
 
-static int apply_net(const struct grants *grants, struct net_config *net, struct missing *missing,
-                     struct error *err)
+static int grants_connect_net(const struct net_config *granted, struct net_config *net,
+                              struct error *err)
+{
+    // With a tap, the number of queues stays as the guest knows it.
+    if (!net_has_tap(granted))
+        net->queues = 1;
+    if (!machine_limits_are_none(&granted->limits))
+        net->limits = granted->limits;
+    net->kind = granted->kind;
+    net->listens = granted->listens;
+    int r = grants_copy_text(&net->interface, granted->interface, err);
+    if (r == 0)
+        r = grants_copy_text(&net->forwards, granted->forwards, err);
+    return r ? r : grants_copy_text(&net->allow, granted->allow, err);
+}
+
+static int apply_net(const struct grants *grants, const struct offered_card *offered,
+                     const struct machine_config *record, struct net_config *net,
+                     struct missing *missing, struct error *err)
 {
     char path[PATH_MAX], id[32];
-    const struct machine_config *devices = &grants->devices;
-    for (unsigned i = 0; i < devices->net_count; i++) {
-        const struct net_config *granted = &devices->nets[i];
-        if (granted->number != net->number || granted->kind == NET_NONE)
-            continue;
-        // The number of queues stays as the guest knows it.
-        if (!net_has_tap(granted))
-            net->queues = granted->queues;
-        if (grants->config)
-            net->limits = granted->limits;
-        net->kind = granted->kind;
-        net->listens = granted->listens;
-        int r = grants_copy_text(&net->interface, granted->interface, err);
-        if (r == 0)
-            r = grants_copy_text(&net->forwards, granted->forwards, err);
-        return r ? r : grants_copy_text(&net->allow, granted->allow, err);
-    }
-    if (net->kind == NET_SOCKET && is_allowed(grants, net->interface, true, path))
-        return set_path(&net->interface, path, err);
-    if (net_is_allowed(grants, net))
-        return 0;
-    write_net(net, path, sizeof(path));
+    const struct net_config allowed = {
+        .kind = offered->kind,
+        .listens = offered->listens,
+        .interface = offered->kind == NET_SOCKET ? path : offered->interface.unchecked};
+    const struct net_config *granted = machine_config_find_net(&grants->devices, net->number);
+    if (!granted && offered->kind == NET_SOCKET &&
+        is_allowed(grants, offered->interface.unchecked, true, path))
+        granted = &allowed;
+    if (!granted && net_is_allowed(grants, offered))
+        granted =
+            offered->kind == NET_USER
+                ? grants_choose_user_net(offered, machine_config_find_net(record, net->number))
+                : &allowed;
+    if (granted)
+        return grants_connect_net(granted, net, err);
+    write_net(offered, path, sizeof(path));
     snprintf(id, sizeof(id), "net%u=", net->number);
     add_missing(missing, "net", id, path, "KIND");
     return 0;
 }
 
-static int apply_vsock(const struct grants *grants, struct vsock_config *vsock,
+static int apply_vsock(const struct grants *grants, struct claim socket, struct vsock_config *vsock,
                        struct missing *missing, struct error *err)
 {
     char path[PATH_MAX], id[40];
@@ -400,29 +445,29 @@ static int apply_vsock(const struct grants *grants, struct vsock_config *vsock,
                          vsock->cid, granted->cid);
     if (granted->socket)
         return set_path(&vsock->socket, granted->socket, err);
-    if (is_allowed(grants, vsock->socket, true, path))
+    if (is_allowed(grants, socket.unchecked, true, path))
         return set_path(&vsock->socket, path, err);
     snprintf(id, sizeof(id), "cid=%u,socket=", vsock->cid);
-    add_missing(missing, "vsock", id, vsock->socket, "PATH");
+    add_missing(missing, "vsock", id, socket.unchecked, "PATH");
     return 0;
 }
 
 // The file with the UEFI variables gets the contents that come with the machine. Allowed
 // directories don't help here, because the file may not exist yet.
-static int apply_firmware_vars(const struct grants *grants, struct machine_config *config,
-                               struct missing *missing, struct error *err)
+static int apply_firmware_vars(const struct grants *grants, struct claim file,
+                               struct machine_config *config, struct missing *missing,
+                               struct error *err)
 {
     const char *granted = grants->devices.firmware_vars;
-    if (!config->firmware_vars)
+    if (!file.unchecked)
         return 0;
     if (granted || grants->config)
         return grants_copy_text(&config->firmware_vars, granted, err);
-    add_missing(missing, "firmware-vars", "", config->firmware_vars, "FILE");
+    add_missing(missing, "firmware-vars", "", file.unchecked, "FILE");
     return 0;
 }
 
-// Applies the parts of --config that are not devices: the images and the share of this host's CPUs.
-// Also checks the sizes, which the sender must not change.
+// Takes the images of --config, and checks the sizes, which the sender must not change.
 static int grants_apply_machine(const struct machine_config *granted, struct machine_config *config,
                                 struct error *err)
 {
@@ -433,27 +478,58 @@ static int grants_apply_machine(const struct machine_config *granted, struct mac
             "%u and %llu MiB",
             config->cpus, (unsigned long long)config->memory >> 20, granted->cpus,
             (unsigned long long)granted->memory >> 20);
-    config->cpu_time = granted->cpu_time;
     if (!granted->kernel && !config->firmware)
         return error_set(err, EINVAL, "the machine's description here names no kernel");
     int r = grants_copy_text(&config->kernel, granted->kernel, err);
     return r ? r : grants_copy_text(&config->initrd, granted->initrd, err);
 }
 
-int grants_apply(const struct grants *grants, struct machine_config *config, const char *origin,
-                 const char *command, struct error *err)
+void grants_take_settings(const struct machine_config *record, struct machine_config *config)
+{
+    if (!record)
+        return;
+    config->restart = record->restart;
+    config->restart_limit = record->restart_limit;
+    config->temporary = record->temporary;
+    config->force = record->force;
+    config->cpu_time = record->cpu_time;
+    // The machine may have got fewer vCPUs since this host has saved its description.
+    for (unsigned i = config->cpus; i < CPU_SETTINGS_VCPUS; i++)
+        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        const struct disk_config *recorded = machine_config_find_disk(record, disk->number);
+        if (recorded)
+            grants_take_disk_options(recorded, disk);
+        // The next start would enlarge another disk that has this number now.
+        if (recorded && !disk_identity_same_disk(&recorded->identity, &disk->identity))
+            disk->size = 0;
+    }
+    for (unsigned i = 0; i < config->net_count; i++) {
+        const struct net_config *recorded = machine_config_find_net(record, config->nets[i].number);
+        if (recorded)
+            config->nets[i].limits = recorded->limits;
+    }
+}
+
+int grants_apply(const struct grants *grants, const struct machine_offer *offer,
+                 const struct machine_config *record, struct machine_config *config,
+                 const char *origin, const char *command, struct error *err)
 {
     struct missing missing = {0};
     int r = grants->config ? grants_apply_machine(&grants->devices, config, err) : 0;
     if (r == 0)
-        r = apply_firmware_vars(grants, config, &missing, err);
-    for (unsigned i = 0; i < config->disk_count && r == 0; i++)
-        r = apply_disk(grants, &config->disks[i], &missing, err);
-    for (unsigned i = 0; i < config->net_count && r == 0; i++)
-        if (config->nets[i].kind != NET_NONE)
-            r = apply_net(grants, &config->nets[i], &missing, err);
-    if (config->vsock.socket && r == 0)
-        r = apply_vsock(grants, &config->vsock, &missing, err);
+        r = apply_firmware_vars(grants, offer->firmware_vars, config, &missing, err);
+    for (unsigned i = 0; i < config->disk_count && r == 0; i++) {
+        struct disk_config *disk = &config->disks[i];
+        r = *disk->path ? 0 : apply_disk(grants, &offer->disks[i], disk, &missing, err);
+        if (!block_nbd_is_address(disk->path))
+            disk->reconnect_delay = (struct reconnect_delay){0};
+    }
+    for (unsigned i = 0; i < offer->hardware.card_count && r == 0; i++)
+        r = apply_net(grants, &offer->cards[i], record, &config->nets[i], &missing, err);
+    if (offer->hardware.vsock_cid && r == 0)
+        r = apply_vsock(grants, offer->vsock, &config->vsock, &missing, err);
     if (r)
         return r;
     if (missing.text[0] || missing.cut)

@@ -13,13 +13,13 @@
 #include <stdbool.h>
 
 #include "base/error.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/machine_offer.h"
 
 enum { GRANTS_ALLOWED_LIMIT = 16 };
 
 struct grants {
     // Disks and networks by their numbers, and the vsock device. --config also sets the images, the
-    // limits of I/O and CPU time, and the sizes that the machine must have.
+    // host's other settings, and the sizes that the machine must have.
     struct machine_config devices;
     const char *config; // the file of --config; NULL without it
     const char *directories[GRANTS_ALLOWED_LIMIT];
@@ -28,11 +28,19 @@ struct grants {
     unsigned net_count;
 };
 
-// Puts the granted files and networks into `config`, which came from `origin` ("the source"). Opens
-// only directories. Returns 0, or -EACCES with a message that lists the options which `command`
-// ("receive") lacks.
-int grants_apply(const struct grants *grants, struct machine_config *config, const char *origin,
-                 const char *command, struct error *err);
+// These two complete a `config` of machine_offer_describe() that has got its name. `record` is a
+// trusted description of the same machine, or NULL: that of --config, the request of a user who has
+// logged in, or the one that this host has saved.
+
+// Takes the restart policy, the limits and the other settings that name no file or network.
+void grants_take_settings(const struct machine_config *record, struct machine_config *config);
+// Connects the devices of the offer, which came from `origin` ("the source"). Leaves disks alone
+// that have a path already. Opens only directories. Returns 0, or -EACCES with a message that lists
+// the options which `command` ("receive") lacks.
+int grants_apply(const struct grants *grants, const struct machine_offer *offer,
+                 const struct machine_config *record, struct machine_config *config,
+                 const char *origin, const char *command, struct error *err);
+
 // These parse the options, into a struct grants. They return 0, or -errno with a message.
 int grants_add_disk(void *to, const char *text, struct error *err);
 int grants_add_net(void *to, const char *text, struct error *err);

@@ -220,6 +220,17 @@ static void runtime_dir_remove_files(int machine_fd, int count)
         unlinkat(machine_fd, machine_files[i], 0);
 }
 
+// Removes a machine's empty directory, and then its run record. Returns 0, or -1 with errno.
+static int runtime_dir_remove_machine(const struct runtime_dir *dir, const char *name)
+{
+    char record[sizeof(RUNTIME_RUN_RECORD) + NAME_LIMIT];
+    if (unlinkat(dir->fd, name, AT_REMOVEDIR) != 0)
+        return -1;
+    snprintf(record, sizeof(record), RUNTIME_RUN_RECORD "%.*s", NAME_LIMIT, name);
+    unlinkat(dir->fd, record, 0);
+    return 0;
+}
+
 // Reserves disk space for exit.json. A machine must be able to record its end while the disk is
 // full. Otherwise its process would seem to have died, and it would be started again.
 static void set_exit_aside(int machine_fd)
@@ -249,7 +260,7 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
             close(lock_fd);
         close(fd);
         if (made) // for example if the disk is full
-            unlinkat(dir->fd, name, AT_REMOVEDIR);
+            runtime_dir_remove_machine(dir, name);
         if (r == -EAGAIN)
             return error_set(err, EEXIST,
                              "a machine named '%s' is running: choose another name, or stop that "
@@ -403,7 +414,7 @@ void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machi
     // directory is closed, an empty directory remains.
     runtime_dir_remove_files(machine->fd, forget ? MACHINE_FILES : OF_THE_RUN);
     if (lock >= 0) {
-        unlinkat(dir->fd, machine->name, AT_REMOVEDIR);
+        runtime_dir_remove_machine(dir, machine->name);
         close(lock);
     }
     close(machine->fd);
@@ -434,7 +445,7 @@ static bool remove_empty(const struct runtime_dir *dir, const char *name)
     int lock = list_lock(dir, NULL);
     if (lock < 0)
         return false;
-    bool gone = unlinkat(dir->fd, name, AT_REMOVEDIR) == 0 || errno == ENOENT;
+    bool gone = runtime_dir_remove_machine(dir, name) == 0 || errno == ENOENT;
     close(lock);
     return gone;
 }
@@ -550,7 +561,7 @@ int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct e
         r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
     if (!r) {
         runtime_dir_remove_files(fd, MACHINE_FILES);
-        if (unlinkat(dir->fd, name, AT_REMOVEDIR) != 0)
+        if (runtime_dir_remove_machine(dir, name) != 0)
             r = error_set_errno(err, errno, "removing '%s/%s'", dir->path, name);
     }
     if (lock_fd >= 0)

@@ -2,6 +2,7 @@
 //
 //   DIR/.lock            held for moments, while machines are added or removed
 //   DIR/.cpu-board       the shared run queue of all machines with the CPU backend "own"
+//   DIR/.run-NAME        what the host has given to the process (host/machines/run_record.h)
 //   DIR/NAME/lock        locked by the machine's process while it lives
 //   DIR/NAME/control.sock, console.sock, log, console.log
 //   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
@@ -24,6 +25,7 @@
 #include "base/ids.h"
 
 #define RUNTIME_DIR_OF_ROOT "/run/ferry"
+#define RUNTIME_RUN_RECORD  ".run-"
 #define RUNTIME_DAEMON_LOCK ".ferryd.lock"
 // For files in DIR itself. The sticky bit keeps systemd-tmpfiles from deleting them when they are
 // old.

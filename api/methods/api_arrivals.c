@@ -15,6 +15,7 @@
 #include "cluster/records/handover.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/tombstones.h"
+#include "vmm/config/guest_hardware.h"
 #include "vmm/config/machine_config.h"
 
 #define DISK_LIMIT (INT64_C(1) << 50) // so that the sum of all can't overflow
@@ -50,35 +51,24 @@ static bool arrival_is_of_caller(const struct api_call *call, const struct machi
 
 // ---- the description ----
 
-// Returns a new object with those members of `object` that have these names.
-static json_t *arrival_pick(const json_t *object, const char *const *names)
-{
-    json_t *picked = json_object();
-    for (; *names; names++)
-        if (json_object_get(object, *names))
-            json_object_set_new(picked, *names, json_deep_copy(json_object_get(object, *names)));
-    return picked;
-}
-
 static int arrival_refuse(struct api_call *call, const char *what)
 {
     return error_set(&call->err, EPERM, "a machine from another cluster can't have %s", what);
 }
 
 // The files have the names of those of a machine from an image, so its deletion removes them.
-static int arrival_take_disks(struct api_call *call, const json_t *offered, const char *directory,
-                              json_t *description)
+static int arrival_take_disks(struct api_call *call, const struct guest_hardware *hardware,
+                              const json_t *offered, const char *directory, json_t *description)
 {
-    static const char *const kept[] = {"id", "slot", "read_only", "sector_size", NULL};
     json_t *disks = json_array(), *disk;
     unsigned writable = 0, read_only = 0;
     size_t i;
     json_object_set_new(description, "disks", disks);
     json_array_foreach (json_object_get(offered, "disks"), i, disk) {
-        json_t *own = arrival_pick(disk, kept);
+        json_t *own = guest_disk_to_json(&hardware->disks[i]);
         json_int_t size = json_integer_value(json_object_get(disk, "size"));
         json_array_append_new(disks, own);
-        if (json_is_true(json_object_get(disk, "read_only"))) {
+        if (hardware->disks[i].read_only) {
             json_object_set_new(own, "path", json_sprintf("%s/seed.iso", directory));
             read_only++;
             continue;
@@ -100,9 +90,9 @@ static int arrival_take_disks(struct api_call *call, const json_t *offered, cons
 }
 
 // What the guest reaches is a limit of the tenant.
-static int arrival_take_nets(struct api_call *call, const json_t *offered, json_t *description)
+static int arrival_take_nets(struct api_call *call, const struct guest_hardware *hardware,
+                             const json_t *offered, json_t *description)
 {
-    static const char *const kept[] = {"id", "slot", "kind", "mac", NULL};
     json_t *nets = json_array(), *net;
     size_t i;
     json_object_set_new(description, "nets", nets);
@@ -112,7 +102,10 @@ static int arrival_take_nets(struct api_call *call, const json_t *offered, json_
             return arrival_refuse(call, "other networks than `user`");
         if (json_array_size(json_object_get(net, "forward")))
             return arrival_refuse(call, "published ports");
-        json_array_append_new(nets, arrival_pick(net, kept));
+        json_t *own =
+            hardware->has_net_none ? json_object() : guest_card_to_json(&hardware->cards[i]);
+        json_object_set_new(own, "kind", json_string(kind));
+        json_array_append_new(nets, own);
     }
     return 0;
 }
@@ -136,42 +129,13 @@ static int arrival_take_image(struct api_call *call, const json_t *offered, cons
     return 0;
 }
 
-// Refuses what no process could start with.
-static int arrival_check_description(struct api_call *call, const json_t *description,
-                                     struct machine_record *machine)
-{
-    struct machine_config config;
-    if (machine_config_init(&config))
-        return error_set(&call->err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&config, description, &call->err);
-    machine->cpus = config.cpus;
-    machine->memory = config.memory;
-    machine_config_free(&config);
-    return r ? r : constraints_check(NULL, description, &call->err);
-}
-
 // Describes the machine anew, from those members that concern only the guest.
 static int arrival_describe(struct api_call *call, struct machine_record *machine)
 {
-    static const char *const kept[] = {"cpus",
-                                       "memory",
-                                       "cpu",
-                                       "firmware",
-                                       "boot",
-                                       "oem_strings",
-                                       "append",
-                                       "balloon",
-                                       "rng",
-                                       "guest_agent",
-                                       "virtio_console",
-                                       "on_reboot",
-                                       "on_triple_fault",
-                                       "on_panic",
-                                       "screen",
-                                       NULL};
+    auto_hardware struct guest_hardware hardware = {0};
     const json_t *offered = json_object_get(call->params, "description");
     auto_free char *pool = quota_text(&call->view, machine->tenant, QUOTA_ACCEPT_POOL);
-    json_auto_t *description = arrival_pick(offered, kept);
+    json_auto_t *description = json_object();
     char directory[2 * NAME_LIMIT + 16];
     uint32_t number;
     if (json_is_object(json_object_get(offered, "vsock")) ||
@@ -182,12 +146,16 @@ static int arrival_describe(struct api_call *call, struct machine_record *machin
     if (random_bytes(&number, sizeof(number)))
         return error_set(&call->err, EIO, "this host gives no random bytes");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
-    if (arrival_take_disks(call, offered, directory, description) ||
-        arrival_take_nets(call, offered, description) ||
+    if (guest_hardware_read(&hardware, offered, &call->err) ||
+        guest_hardware_put_settings(&hardware, description, &call->err) ||
+        arrival_take_disks(call, &hardware, offered, directory, description) ||
+        arrival_take_nets(call, &hardware, offered, description) ||
         arrival_take_image(call, offered, "kernel", description) ||
         arrival_take_image(call, offered, "initrd", description) ||
-        arrival_check_description(call, description, machine))
+        constraints_check(NULL, description, &call->err))
         return -call->err.code;
+    machine->cpus = hardware.cpus;
+    machine->memory = hardware.memory;
     free(machine->description);
     free(machine->origins);
     machine->origins = NULL;

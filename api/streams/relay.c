@@ -17,6 +17,7 @@
 #include "base/net/byte_relay.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/run_record.h"
 #include "host/machines/screen_client.h"
 #include "host/machines/ssh_server.h"
 
@@ -102,7 +103,13 @@ static int relay_connect_socket(struct relay *relay, json_t *request, struct err
 
 static int relay_connect_ssh(struct relay *relay, json_t *request, struct error *err)
 {
-    int fd = ssh_server_connect(relay->machine, err);
+    json_auto_t *record = NULL;
+    int r = daemon_client_call(relay->dir, "vm.show", json_pack("{s:s}", "name", relay->name),
+                               &record, err);
+    if (r)
+        return r;
+    int fd = ssh_server_connect(relay->machine, relay->name,
+                                json_object_get(record_next_description(record), "nets"), err);
     if (fd < 0 && fd != -EAGAIN)
         return fd;
     json_auto_t *result = json_pack("{s:b}", "connected", fd >= 0);
@@ -240,8 +247,8 @@ static int relay_carry_out(struct relay *relay, const char *name, json_t *reques
         return special->take_over(relay, request, err);
     if (special->call)
         return special->call(relay, params, result, err);
-    return control_client_call(relay->machine, name, json_incref(params), NULL, 0, CALL_MS, result,
-                               err);
+    return run_record_call(relay->machine, name, json_incref(params), NULL, 0, CALL_MS, result,
+                           err);
 }
 
 static int carry_out_audited(struct relay *relay, const char *name, json_t *request,

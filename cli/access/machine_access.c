@@ -7,6 +7,7 @@
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/text/output.h"
+#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 
 struct search {
@@ -20,12 +21,15 @@ static int machine_access_compare_name(const char *local, bool alive, void *opaq
     struct search *search = opaque;
     struct error ignored = {0};
     struct uuid uuid;
+    struct control_client *client = NULL;
     json_auto_t *machine = NULL;
     // On its host, a machine of a cluster has its UUID as name.
     if (alive && uuid_parse(local, &uuid) == 0 &&
-        machine_client_call(&search->dir, local, "query", &machine, &ignored) == 0 &&
+        machine_client_connect(&search->dir, local, ACCESS_TIMEOUT_MS, &client, &ignored) == 0 &&
+        running_machine_query(client, local, ACCESS_TIMEOUT_MS, &machine, &ignored) == 0 &&
         strcmp(output_text_of(json_object_get(machine, "lease"), "name"), search->name) == 0)
         snprintf(search->local, sizeof(search->local), "%s", local);
+    control_client_close(client);
     return 0;
 }
 

@@ -3,7 +3,7 @@
 //
 //   {"ca": PEM, "certificate": PEM, "key": PEM, "login": {...}}   to the target, which listens with
 //   them. `login` is what login_export() returns, and may be missing. So may "removed_snapshots"
-//   (snapshot_transfer_list_removed())
+//   (snapshot_transfer_list_removed()), and "description", which is from this host's own record
 //   {"to": "tls://ADDRESS:PORT", "direct": BOOL}    from the target; `direct`: others may reach the
 //   address
 //

@@ -25,13 +25,14 @@ struct grant_options {
                            struct grant_options, grants,                                           \
                            "the file of this host for the machine's UEFI variables"),              \
         MEMBER_CALL_OPTION("config", "FILE", grants_read_config, struct grant_options, grants,     \
-                           "a description that `ferry inspect` printed: use its files, networks "  \
-                           "and kernel. Its CPUs and memory must be those of the machine"),        \
+                           "a description that `ferry inspect` printed: use its files, networks, " \
+                           "kernel, limits and restart policy. Its CPUs and memory must be those " \
+                           "of the machine"),                                                      \
         MEMBER_CALL_OPTION("allow-dir", "DIR", grants_add_directory, struct grant_options, grants, \
                            "allow the disk images and sockets below DIR that the machine names, "  \
                            "but none through a symbolic link; can be repeated"),                   \
         MEMBER_CALL_OPTION("allow-net", "PATTERN|tap=PATTERN|user", grants_add_net_pattern,        \
                            struct grant_options, grants,                                           \
                            "allow the networks, or with tap= the taps, that the machine names "    \
-                           "and that match, such as tap=web*; or networks of kind user with "      \
-                           "their forwarded ports; can be repeated")
+                           "and that match, such as tap=web*; or networks of kind user, "          \
+                           "without published ports; can be repeated")

@@ -16,6 +16,7 @@
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_clone.h"
 #include "host/snapshots/snapshot_description.h"
@@ -36,11 +37,14 @@ static int copy_machine(struct guest_freeze *freeze, struct control_client *clie
     const struct common_options *common = freeze->common;
     struct machine_config config;
     struct snapshot_copy copy;
-    if (machine_config_init(&config) != 0)
+    struct unknown_devices unknown = {0};
+    if (!client && machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = saved_machine_read(common->runtime_dir, freeze->machine, &config, err);
-    if (!r && client)
-        r = snapshot_describe_running(&config, client, err);
+    int r = client ? running_machine_describe(client, common->runtime_dir, freeze->machine, &config,
+                                              &unknown, err)
+                   : saved_machine_read(common->runtime_dir, freeze->machine, &config, err);
+    if (!r && unknown.disk.code)
+        r = error_set(err, unknown.disk.code, "%s", unknown.disk.message);
     if (!r) {
         r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(common->runtime_dir, freeze->machine), &config,
                                 name, err);

@@ -9,6 +9,7 @@
 #include "base/files/bounded_read.h"
 #include "host/diagnose/why.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/running_machine.h"
 
 // A machine that doesn't answer in this time is left out, unless it is the one in question.
 enum { ANSWER_MS = 2000 };
@@ -55,7 +56,8 @@ static int why_measure_machine(const struct runtime_dir *dir, const char *name, 
     if (!r && json_object_get(stats, "balloon") &&
         control_client_call(client, "balloon", NULL, NULL, 0, ANSWER_MS, &balloon, err) == 0)
         json_object_set_new(stats, "balloon", balloon);
-    if (!r && control_client_call(client, "query", NULL, NULL, 0, ANSWER_MS, &query, err) == 0)
+    json_object_del(stats, "title");
+    if (!r && running_machine_query(client, name, ANSWER_MS, &query, err) == 0)
         json_object_set(stats, "title", json_object_get(json_object_get(query, "lease"), "name"));
     if (!r) {
         json_object_set_new(stats, "major_faults",

@@ -31,10 +31,11 @@
 
 // Finds the file that the source has marked. It has that file open, so it already has what it gets
 // here. `path` returns the file's path without symbolic links: others may be able to change those.
-static bool find_marked(const struct disk_config *disk, uint64_t mark, char path[PATH_MAX])
+static bool find_marked(const struct disk_config *disk, struct claim claimed, uint64_t mark,
+                        char path[PATH_MAX])
 {
     char link[40];
-    auto_close int fd = mark ? regular_file_open(AT_FDCWD, disk->path) : -1;
+    auto_close int fd = mark ? regular_file_open(AT_FDCWD, claimed.unchecked) : -1;
     if (fd < 0 || !block_image_has_mark(fd, disk->read_only, mark))
         return false;
     snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
@@ -43,47 +44,25 @@ static bool find_marked(const struct disk_config *disk, uint64_t mark, char path
     return length > 0;
 }
 
-static bool is_granted(const struct grants *grants, unsigned number)
-{
-    for (unsigned i = 0; i < grants->devices.disk_count; i++)
-        if (grants->devices.disks[i].number == number)
-            return true;
-    return false;
-}
-
-static int grant(struct grants *grants, const struct disk_config *disk, const char *path,
-                 const char *base, struct error *err)
-{
-    struct machine_config *devices = &grants->devices;
-    int r = machine_option_add_disk_path(devices, path, "", false, err);
-    if (r)
-        return r;
-    struct disk_config *granted = &devices->disks[devices->disk_count - 1];
-    granted->number = disk->number;
-    return base ? machine_option_set_text(&granted->base, base, err) : 0;
-}
-
 // The path of a disk that comes back was chosen on this host, so it may have symbolic links.
-static int grant_marked(struct grants *grants, const struct disk_config *disk, const char *path,
-                        const struct disk_config *old, struct error *err)
+static int arrival_use_marked(struct disk_config *disk, struct claim claimed, const char *path,
+                              const struct disk_config *old, struct error *err)
 {
-    bool is_old = old && strcmp(old->path, disk->path) == 0;
-    int r = grant(grants, disk, is_old ? old->path : path, NULL, err);
-    if (!r)
-        grants->devices.disks[grants->devices.disk_count - 1].no_links = !is_old || old->no_links;
-    return r;
+    bool is_old = old && strcmp(old->path, claimed.unchecked) == 0;
+    disk->no_links = !is_old || old->no_links;
+    return machine_option_set_text(&disk->path, is_old ? old->path : path, err);
 }
 
 // Finds the image from which a disk was made in this host's store. The disk can be made from it
 // here too, because the source compares the contents. An overlay needs a map with a bit for each
 // cluster that can arrive.
-static bool find_image(const struct disk_config *disk, uint64_t size, struct image *image)
+static bool find_image(struct claim base, uint64_t size, struct image *image)
 {
     struct image_store store;
-    if (!disk->base || block_map_cluster_size(size) != BLOCK_CHANGES_CLUSTER ||
+    if (!base.unchecked || block_map_cluster_size(size) != BLOCK_CHANGES_CLUSTER ||
         image_store_open(&store, NULL, NULL) != 0)
         return false;
-    bool found = image_store_find_path(&store, disk->base, image, NULL) == 0;
+    bool found = image_store_find_path(&store, base.unchecked, image, NULL) == 0;
     image_store_close(&store);
     if (found && image->size <= size)
         return true;
@@ -114,15 +93,6 @@ static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
            stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
 }
 
-// Returns the disk that the machine had on this host before, or NULL.
-static struct disk_config *find_old_disk(struct machine_config *old, unsigned number)
-{
-    for (unsigned i = 0; old && i < old->disk_count; i++)
-        if (old->disks[i].number == number)
-            return &old->disks[i];
-    return NULL;
-}
-
 // The arguments of arrival_choose_files(), and what this host knows of the machine.
 struct choice {
     struct arrival *arrival;
@@ -141,7 +111,7 @@ static bool arrival_can_reuse(const struct inventory_disk *copy, const struct di
                               const struct migrate_disk *offered)
 {
     return copy && copy->read_only && !copy->made_by_ferry && !copy->base && disk->read_only &&
-           !disk->base && offered->mark && copy->stamp.size / 512 == offered->size / 512 &&
+           offered->mark && copy->stamp.size / 512 == offered->size / 512 &&
            disk_stamp_compare(&copy->stamp, copy->path) == DISK_UNCHANGED;
 }
 
@@ -157,21 +127,20 @@ static int arrival_choose_base(const struct choice *c, unsigned index, const cha
     bool is_allowed = c->arrival->may_use_images &&
                       c->arrival->disks.ways[index] != INCOMING_IN_PLACE &&
                       (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
-    if (is_allowed && find_image(disk, size, &image)) {
+    if (is_allowed &&
+        find_image(migration_target_offer(c->target)->disks[index].base, size, &image)) {
         image_release(&image);
         return machine_option_set_text(&disk->base, image.path, err);
     }
     if (is_allowed && copy && arrival_has_base(&(struct disk_config){.base = copy->base}, size))
         return machine_option_set_text(&disk->base, copy->base, err);
-    free(disk->base);
-    disk->base = NULL;
     return 0;
 }
 
 // Whether the source has the disk in a machine's data directory.
-static bool arrival_is_own_disk(const struct disk_config *disk)
+static bool arrival_is_own_disk(struct claim path)
 {
-    return strstr(disk->path, "machines/") && inventory_is_disk_name(basename(disk->path));
+    return strstr(path.unchecked, "machines/") && inventory_is_disk_name(basename(path.unchecked));
 }
 
 // Whether a file of the user waits for this disk. It would stay outdated if the machine went on
@@ -189,25 +158,29 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
     struct machine_config *config = migration_target_config(c->target);
     struct disk_config *disk = &config->disks[index];
     const struct migrate_disk *offered = migration_target_disk(c->target, index);
+    const struct offered_disk *claimed = &migration_target_offer(c->target)->disks[index];
+    const bool has_base = claimed->base.unchecked;
     char path[PATH_MAX];
-    if (is_granted(c->grants, disk->number))
+    if (machine_config_find_disk(&c->grants->devices, disk->number))
         return 0;
     const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
     bool can_copy = arrival->may_bring_disks && offered->size;
-    if (!disk->base && find_marked(disk, offered->mark, path) &&
+    if (!has_base && find_marked(disk, claimed->path, offered->mark, path) &&
         !(can_copy && arrival_is_awaited(copy, path))) {
         arrival->marked_disks |= 1u << index;
-        return grant_marked(c->grants, disk, path, find_old_disk(c->old, disk->number), err);
+        return arrival_use_marked(disk, claimed->path, path,
+                                  machine_config_find_disk(c->old, disk->number), err);
     }
     if (!can_copy)
         return 0;
-    if (arrival_can_reuse(copy, disk, offered))
-        return grant(c->grants, disk, copy->path, NULL, err);
+    if (!has_base && arrival_can_reuse(copy, disk, offered))
+        return machine_option_set_text(&disk->path, copy->path, err);
     // The end of a temporary machine would delete the only current copy of a user's file.
-    if (!disk->read_only && !arrival_is_own_disk(disk))
+    if (!disk->read_only && !arrival_is_own_disk(claimed->path))
         config->temporary = false;
     if (!disk_identity_is_set(&disk->identity))
-        disk->identity = incoming_disks_derive_identity(&config->uuid, disk->number, disk->path);
+        disk->identity =
+            incoming_disks_derive_identity(&config->uuid, disk->number, claimed->path.unchecked);
     int r = choose_path(arrival, c->runtime_dir, config->name, disk, path, err);
     if (!r)
         r = incoming_disks_choose(&arrival->disks, c->inventory, c->machine, config, index,
@@ -215,7 +188,7 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
     if (!r)
         r = arrival_choose_base(c, index, path, copy, err);
     arrival->new_disks |= 1u << index;
-    return r ? r : grant(c->grants, disk, path, disk->base, err);
+    return r ? r : machine_option_set_text(&disk->path, path, err);
 }
 
 // Only subtracts, because the source chooses the sizes.
@@ -271,9 +244,10 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
 {
     struct machine_config *config = migration_target_config(target);
     struct machine_config old;
+    const bool has_variables = migration_target_offer(target)->firmware_vars.unchecked;
     bool was_here = saved_machine_read_same(runtime_dir, config, &old);
     auto_inventory struct inventory inventory = {0};
-    int r = was_here && (config->disk_count || config->firmware_vars)
+    int r = was_here && (config->disk_count || has_variables)
                 ? saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err)
                 : 0;
     struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
@@ -290,7 +264,7 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
                                   .old = was_here ? &old : NULL};
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         r = arrival_choose_disk(&choice, i, err);
-    if (!r && arrival->may_bring_disks && config->firmware_vars && !grants->devices.firmware_vars)
+    if (!r && arrival->may_bring_disks && has_variables && !grants->devices.firmware_vars)
         r = arrival_choose_variables(&choice, err);
     if (was_here)
         machine_config_free(&old);

@@ -29,9 +29,10 @@ struct arrival {
     struct incoming_disks disks;             // out: how the new disks are copied
 };
 
-// Adds to `grants`: each disk that the source has open and that is at the same path here; and, if
-// the machine may bring its disks, a new file for each other one and for its UEFI variables, and
-// networks of the kind "user". Creates nothing. 0 or -errno with a message.
+// Gives its path to each disk that the source has open and that is at the same path here. If the
+// machine may bring its disks, it chooses a new file for each other disk, and adds to `grants` a
+// file for the UEFI variables, and networks of the kind "user". Creates nothing. 0 or -errno with a
+// message.
 int arrival_choose_files(struct arrival *arrival, struct grants *grants,
                          struct migration_target *target, const char *runtime_dir,
                          struct error *err);

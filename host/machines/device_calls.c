@@ -14,6 +14,7 @@
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
+#include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
 #include "host/networks/network.h"
 #include "vmm/disks/disk_epoch.h"
@@ -126,8 +127,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         json_object_set_new(object, "epoch_file", json_pack("{s:i}", "fd", (int)count));
         fds[count++] = epoch_fd;
     }
-    r = control_client_call(client, "device.add", json_pack("{s:o}", "disk", object), fds, count,
-                            ACCESS_TIMEOUT_MS, result, err);
+    r = run_record_call(client, "device.add", json_pack("{s:o}", "disk", object), fds, count,
+                        ACCESS_TIMEOUT_MS, result, err);
     if (epoch_fd >= 0)
         close(epoch_fd);
     block_files_close(&files);
@@ -176,8 +177,8 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     uint16_t mtu = has_tap ? net_tap_mtu(tap) : 0;
     if (mtu)
         json_object_set_new(object, "mtu", json_integer(mtu));
-    r = control_client_call(client, "device.add", json_pack("{s:o}", "net", object), fds,
-                            net->queues, ACCESS_TIMEOUT_MS, result, err);
+    r = run_record_call(client, "device.add", json_pack("{s:o}", "net", object), fds, net->queues,
+                        ACCESS_TIMEOUT_MS, result, err);
     if (r == 0)
         r = name_machine(config, index, tap, *result, err);
     for (unsigned i = 0; i < net->queues; i++)
@@ -224,5 +225,5 @@ int device_call_remove(struct control_client *client, const char *id, bool force
                                 ACCESS_TIMEOUT_MS, &result, err);
     if (r == 0 && !json_is_true(json_object_get(result, "removed")))
         r = await_removal(client, id, timeout_ns, err);
-    return r;
+    return r ? r : run_record_remove_device(client, id, err);
 }

@@ -15,10 +15,7 @@
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
 
-// Below the ports that Linux gives to clients, which come and go.
-enum { FIRST_PORT = 20000, PORTS = 10000, PORT_TRIES = 200, KEY_LIMIT = 16 * 1024 };
-
-#define SSH_FORWARD "tcp=127.0.0.1/%hu:22"
+enum { PORT_TRIES = 200, KEY_LIMIT = 16 * 1024 };
 
 // ---- options ----
 
@@ -68,25 +65,10 @@ int login_check(const struct login_options *options, struct error *err)
 
 // ---- the port ----
 
-// Returns the SSH port in a list of forwards, such as "tcp=8080:80,tcp=127.0.0.1/20022:22".
-static uint16_t find_port(const char *forwards)
-{
-    unsigned short port;
-    int length = 0;
-    for (const char *at = forwards; at; at = strchr(at, ',')) {
-        at += *at == ',';
-        if (sscanf(at, SSH_FORWARD "%n", &port, &length) == 1 && length &&
-            (!at[length] || at[length] == ','))
-            return port;
-        length = 0;
-    }
-    return 0;
-}
-
 uint16_t login_find_port(const struct machine_config *config)
 {
     for (unsigned i = 0; i < config->net_count; i++) {
-        uint16_t port = find_port(config->nets[i].forwards);
+        uint16_t port = port_forwards_find_ssh(config->nets[i].forwards);
         if (port)
             return port;
     }
@@ -107,12 +89,12 @@ static int login_choose_port(uint16_t *port, struct error *err)
         int r = random_bytes(&number, sizeof(number));
         if (r)
             return error_set_errno(err, -r, "random bytes");
-        *port = (uint16_t)(FIRST_PORT + number % PORTS);
+        *port = (uint16_t)(LOGIN_FIRST_PORT + number % LOGIN_PORTS);
         if (port_is_free(*port))
             return 0;
     }
-    return error_set(err, EADDRINUSE, "no port of 127.0.0.1 from %d to %d is free", FIRST_PORT,
-                     FIRST_PORT + PORTS - 1);
+    return error_set(err, EADDRINUSE, "no port of 127.0.0.1 from %d to %d is free",
+                     LOGIN_FIRST_PORT, LOGIN_FIRST_PORT + LOGIN_PORTS - 1);
 }
 
 static bool has_user_net(const struct machine_config *config)
@@ -123,17 +105,23 @@ static bool has_user_net(const struct machine_config *config)
     return false;
 }
 
-int login_add_port(struct machine_config *config, struct error *err)
+int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err)
 {
     char text[40];
-    uint16_t port;
-    if (!has_user_net(config) || login_find_port(config))
+    *port = 0;
+    if (!has_user_net(config))
         return 0;
-    int r = login_choose_port(&port, err);
+    int r = login_choose_port(port, err);
     if (r)
         return r;
-    snprintf(text, sizeof(text), "127.0.0.1:%u:22", port);
+    snprintf(text, sizeof(text), "127.0.0.1:%u:22", *port);
     return machine_config_publish(config, text, err);
+}
+
+static int login_add_port(struct machine_config *config, struct error *err)
+{
+    uint16_t port;
+    return login_find_port(config) ? 0 : login_add_own_port(config, &port, err);
 }
 
 // ---- files ----
@@ -375,12 +363,12 @@ int login_create(struct machine_config *config, const char *directory,
 
 // ---- the next start ----
 
-// Replaces the port's digits, of which all ports from FIRST_PORT on have the same number.
+// Replaces the port's digits, of which all ports from LOGIN_FIRST_PORT on have the same number.
 static void replace_port(struct machine_config *config, uint16_t from, uint16_t to)
 {
     char old[32], new[32];
-    snprintf(old, sizeof(old), SSH_FORWARD, from);
-    snprintf(new, sizeof(new), SSH_FORWARD, to);
+    snprintf(old, sizeof(old), LOGIN_FORWARD, from);
+    snprintf(new, sizeof(new), LOGIN_FORWARD, to);
     for (unsigned i = 0; i < config->net_count; i++) {
         char *at = config->nets[i].forwards ? strstr(config->nets[i].forwards, old) : NULL;
         if (at)
@@ -405,7 +393,7 @@ int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct er
 static int login_free_port(struct machine_config *config, struct error *err)
 {
     uint16_t port = login_find_port(config), other;
-    if (port < FIRST_PORT || port >= FIRST_PORT + PORTS || port_is_free(port))
+    if (!port_is_for_login(port) || port_is_free(port))
         return 0;
     int r = login_choose_port(&other, err);
     if (!r)
@@ -458,6 +446,8 @@ int login_import(struct machine_config *config, const char *directory, const jso
     char *line = strndup(host, strcspn(host, "\n"));
     struct login_files files = {.directory = directory, .public_host_key = line};
     int r = line ? login_free_port(config, err) : error_set(err, ENOMEM, "out of memory");
+    if (!r)
+        r = login_add_port(config, err);
     if (!r)
         r = login_write_file(directory, "ssh_key", key, err);
     if (!r)

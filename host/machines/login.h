@@ -65,9 +65,9 @@ int login_check(const struct login_options *options, struct error *err);
 int login_create(struct machine_config *config, const char *directory,
                  struct login_options *options, struct error *err);
 // Forwards a free port of 127.0.0.1 to the machine's SSH server, if it has a network of the kind
-// "user" and no such port yet. Machines of a cluster get one on each host that runs them. Returns 0
-// or -errno with a message.
-int login_add_port(struct machine_config *config, struct error *err);
+// "user"; *port is 0 otherwise. Machines of a cluster get one on each host that runs them, whatever
+// ports their descriptions name. Returns 0 or -errno with a message.
+int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads who logs in to the machine with this data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
 // Before the machine starts again: if another program uses the forwarded port now, chooses another

@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/wait_ready.h"
+#include "host/machines/run_record.h"
 
 // Explains why the machine isn't running.
 static int machine_client_describe_dead(const struct runtime_dir *dir, const char *name,
@@ -113,7 +114,7 @@ int machine_client_cpu(const struct runtime_dir *dir, struct control_client *cli
     if (fd < 0)
         return fd;
     json_t *params = json_pack("{s:O, s:{s:i}}", "cpu_time", changes, "run_queue", "fd", 0);
-    int r = control_client_call(client, "cpu", params, &fd, 1, ACCESS_TIMEOUT_MS, result, err);
+    int r = run_record_call(client, "cpu", params, &fd, 1, ACCESS_TIMEOUT_MS, result, err);
     close(fd);
     return r;
 }

@@ -14,7 +14,10 @@
 #include "devices/net/net_mac.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/run_record.h"
+#include "host/machines/running_machine.h"
 #include "host/networks/network.h"
+#include "vmm/helpers/port_forward.h"
 
 enum { SSH_PORT = 22, GREETING_MS = 2000 };
 
@@ -89,7 +92,9 @@ static bool greets(const struct sockaddr_in *server, uint64_t end)
     // guest answers.
     setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
     return send(fd, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0 &&
-           wait_ready(fd, POLLIN, end) == 0 && recv(fd, greeting, sizeof(greeting), 0) > 0;
+           wait_ready(fd, POLLIN, end) == 0 &&
+           recv(fd, greeting, sizeof(greeting), 0) == sizeof(greeting) &&
+           memcmp(greeting, SSH_GREETING, sizeof(greeting)) == 0;
 }
 
 // Returns a connection for the caller's SSH client, or -EAGAIN if no server answers yet.
@@ -102,26 +107,45 @@ static int ssh_server_connect_server(const struct sockaddr_in *server)
     return fd;
 }
 
-int ssh_server_connect(struct control_client *machine, struct error *err)
+// Returns the port that this host has chosen for the machine, 0 for none, or -errno with a message.
+static int ssh_server_find_own_port(struct control_client *machine, struct error *err)
 {
-    struct machine_config config;
-    struct sockaddr_in server;
-    json_auto_t *description = NULL;
-    int r = control_client_call(machine, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &description,
-                                err);
+    auto_offer struct machine_offer offer = {0};
+    json_auto_t *record = run_record_read(machine);
+    if (record)
+        return (uint16_t)json_field_number(record, "ssh_port");
+    // Only a process of ferry 0.2.0 itself knows its port. A lie leads to no other service than an
+    // SSH server in ferry's own range of ports.
+    int r = running_machine_ask(machine, &offer, err);
+    for (unsigned i = 0; !r && i < offer.hardware.card_count; i++) {
+        uint16_t port = port_forwards_find_ssh(offer.cards[i].forwards.unchecked);
+        if (port_is_for_login(port))
+            return port;
+    }
+    return r;
+}
+
+int ssh_server_connect(struct control_client *machine, const char *name, const json_t *nets,
+                       struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    struct sockaddr_in server = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    int port = ssh_server_find_own_port(machine, err);
+    server.sin_port = htons((uint16_t)port);
+    if (port)
+        return port < 0 ? port : ssh_server_connect_server(&server);
+    json_auto_t *description = json_pack("{s:s, s:O*}", "name", name, "nets", nets);
+    int r = machine_config_init(&config) ? error_set(err, ENOMEM, "out of memory")
+                                         : machine_config_from_json(&config, description, err);
     if (r)
         return r;
-    if (machine_config_init(&config) != 0)
-        r = error_set(err, ENOMEM, "out of memory");
-    if (!r)
-        r = machine_config_from_json(&config, description, err);
-    if (!r && !ssh_server_is_reachable(&config))
-        r = error_set(
-            err, ENETUNREACH,
-            "the machine has neither a network of the kind 'user' nor one that gives addresses "
-            "(ferry net ls)");
-    if (!r)
-        r = ssh_server_find(&config, &server) ? ssh_server_connect_server(&server) : -EAGAIN;
-    machine_config_free(&config);
-    return r;
+    // Another service of this host may have a port that the record names.
+    for (unsigned i = config.net_count; i-- > 0;)
+        if (config.nets[i].kind != NET_NAMED)
+            machine_config_remove_net(&config, i);
+    if (!ssh_server_is_reachable(&config))
+        return error_set(err, ENETUNREACH,
+                         "the machine has neither a network of the kind 'user' nor one that gives "
+                         "addresses (ferry net ls)");
+    return ssh_server_find(&config, &server) ? ssh_server_connect_server(&server) : -EAGAIN;
 }

@@ -14,6 +14,9 @@
 bool ssh_server_is_reachable(const struct machine_config *config);
 // Returns false if the machine has no address yet. `config` is a struct machine_config.
 bool ssh_server_find(const void *config, struct sockaddr_in *server);
-// Connects to the SSH server of a running machine of this host. Returns a socket, -EAGAIN if the
-// server doesn't answer yet, or another -errno with a message.
-int ssh_server_connect(struct control_client *machine, struct error *err);
+// Connects to the SSH server of a cluster's machine that runs on this host: at the port that this
+// host has chosen, or else in one of the named networks in `nets`, which is that member of the
+// cluster's record. Returns a socket, -EAGAIN if the server doesn't answer yet, or another -errno
+// with a message.
+int ssh_server_connect(struct control_client *machine, const char *name, const json_t *nets,
+                       struct error *err);

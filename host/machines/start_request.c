@@ -2,8 +2,6 @@
 
 #include <stdio.h>
 
-#include "host/machines/login.h"
-
 int start_request_manage(struct machine_config *config, const struct machine_lease_params *lease,
                          struct error *err)
 {
@@ -17,5 +15,5 @@ int start_request_manage(struct machine_config *config, const struct machine_lea
         return error_set(err, EINVAL, "the lease is of another machine: this one is %s",
                          uuid_format(&config->uuid, text));
     snprintf(config->network_name, sizeof(config->network_name), "%s", lease->name);
-    return login_add_port(config, err);
+    return 0;
 }

@@ -26,6 +26,9 @@ struct start_request {
     // For a machine that comes from another host. The description then belongs to this target. NULL
     // otherwise.
     struct migration_target *incoming;
+    // What the user who has logged in by SSH requests for the incoming machine: the description in
+    // the source's own record, or JSON's null if the source has none. NULL without SSH.
+    const json_t *requested;
     struct arrival arrival; // the files that it gets on this host
     // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
     // otherwise.
@@ -54,7 +57,7 @@ struct start_request {
     bool sandbox_off;
 };
 
-// Gives a machine of a cluster the identity of its lease, and a port for `ferry ssh`. Does nothing
+// Gives a machine of a cluster the identity of its lease. Does nothing
 // without a lease. Returns 0, or -errno with a message: -EINVAL if the machine has another UUID.
 int start_request_manage(struct machine_config *config, const struct machine_lease_params *lease,
                          struct error *err);

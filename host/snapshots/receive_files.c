@@ -13,6 +13,7 @@
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"
+#include "vmm/config/guest_hardware.h"
 
 // The label of a file that the machine no longer has. No file can have such a path.
 #define DETACHED "/dev/null/detached-"
@@ -68,19 +69,18 @@ static int receive_describe_disk(const struct receive_files *f, const json_t *of
 static int receive_describe(const struct receive_files *f, struct machine_config *then,
                             json_t *record)
 {
-    static const char *const keys[] = {"cpus", "memory", "append", "boot", "screen"};
-    const json_t *disks = json_object_get(f->offer, "disks"),
-                 *settings = json_object_get(f->offer, "settings");
+    auto_hardware struct guest_hardware hardware;
+    const json_t *disks = json_object_get(f->offer, "disks");
     struct error *err = &f->link->err;
     json_auto_t *description = machine_config_to_json(f->config);
     json_object_del(description, "disks");
-    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
-        json_object_del(description, keys[i]);
-        json_object_set(description, keys[i], json_object_get(settings, keys[i]));
-    }
-    int r = machine_config_from_json(then, description, err);
+    int r = guest_hardware_read(&hardware, json_object_get(f->offer, "settings"), err);
+    if (!r)
+        r = guest_hardware_put_settings(&hardware, description, err);
+    if (!r)
+        r = machine_config_from_json(then, description, err);
     // A cluster compares the cards with the present ones, before it uses the snapshot's memory.
-    while (!r && then->net_count > json_array_size(json_object_get(settings, "nets")))
+    while (!r && then->net_count > hardware.card_count + hardware.has_net_none)
         machine_config_remove_net(then, then->net_count - 1);
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
         r = receive_describe_disk(f, json_array_get(disks, i), then, record);

@@ -6,9 +6,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
-#include "base/files/directory_names.h"
 #include "devices/block/block_image.h"
-#include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/restore_check.h"
@@ -27,15 +25,6 @@ static const struct disk_config *describe_disk_at(const struct machine_config *c
     return NULL;
 }
 
-static const struct disk_config *describe_disk_numbered(const struct machine_config *config,
-                                                        unsigned number)
-{
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (config->disks[i].number == number)
-            return &config->disks[i];
-    return NULL;
-}
-
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err)
 {
@@ -49,68 +38,6 @@ int snapshot_describe_disk(struct machine_config *config, const struct disk_conf
     copy->path = strdup(disk->path);
     copy->base = disk->base ? strdup(disk->base) : NULL;
     return !copy->path || (disk->base && !copy->base) ? error_set(err, ENOMEM, "out of memory") : 0;
-}
-
-// ---- a running machine ----
-
-static bool describe_is_open(pid_t process, const char *path, bool for_writing)
-{
-    char directory[32];
-    struct stat wanted, st;
-    snprintf(directory, sizeof(directory), "/proc/%d/fd", (int)process);
-    auto_close int dir = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    auto_free char **names = dir < 0 || stat(path, &wanted) != 0 ? NULL : directory_names(dir, ".");
-    for (char **name = names; name && *name; name++)
-        if (fstatat(dir, *name, &st, 0) == 0 && st.st_dev == wanted.st_dev &&
-            st.st_ino == wanted.st_ino && fstatat(dir, *name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
-            st.st_mode & (for_writing ? S_IWUSR : S_IRUSR))
-            return true;
-    return false;
-}
-
-// Replaces what the machine has said about a disk by what the host knows.
-static int describe_confirm_disk(struct disk_config *disk, const struct machine_config *saved,
-                                 pid_t process, struct error *err)
-{
-    const struct disk_config *own = describe_disk_at(saved, disk->path);
-    if (own && own->read_only == disk->read_only) {
-        disk->identity = own->identity;
-        free(disk->base);
-        disk->base = NULL;
-        return own->base ? machine_option_set_text(&disk->base, own->base, err) : 0;
-    }
-    if (!describe_is_open(process, disk->path, !disk->read_only) ||
-        (disk->base && !describe_is_open(process, disk->base, false)))
-        return error_set(err, EPERM,
-                         "'%s' reports a disk%u that is neither in its description nor among its "
-                         "open files: add the disk with `ferry set`, or unplug it",
-                         saved->name, disk->number);
-    // With the UUID of another disk, a restore would overwrite that one.
-    for (unsigned i = 0; i < saved->disk_count; i++)
-        if (disk_identity_same_disk(&disk->identity, &saved->disks[i].identity))
-            disk->identity = (struct disk_identity){0};
-    return 0;
-}
-
-int snapshot_describe_running(struct machine_config *config, struct control_client *client,
-                              struct error *err)
-{
-    json_auto_t *answer = NULL;
-    auto_config struct machine_config running;
-    if (machine_config_init(&running) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = control_client_call(client, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer, err);
-    if (!r)
-        r = machine_config_from_json(&running, answer, err);
-    for (unsigned i = 0; i < running.disk_count && !r; i++)
-        r = describe_confirm_disk(&running.disks[i], config, control_client_peer_pid(client), err);
-    while (!r && config->disk_count)
-        machine_config_remove_disk(config, 0);
-    for (unsigned i = 0; i < running.disk_count && !r; i++)
-        r = snapshot_describe_disk(config, &running.disks[i], running.disks[i].number, err);
-    memcpy(config->boot, running.boot, sizeof(config->boot));
-    config->boot_count = running.boot_count;
-    return r;
 }
 
 // ---- the disks after a restore ----
@@ -195,7 +122,7 @@ static int describe_disks_only(struct restore_plan *plan, const struct snapshot_
     for (unsigned i = 0; i < source->present.disk_count && !r; i++) {
         const struct disk_config *now = &source->present.disks[i];
         const struct disk_config *kept = describe_disk_at(config, now->path);
-        if (!kept && !describe_disk_numbered(config, now->number))
+        if (!kept && !machine_config_find_disk(config, now->number))
             r = snapshot_describe_disk(config, now, now->number, err);
         if (!r && (kept = describe_disk_at(config, now->path)))
             config->disks[kept - config->disks].slot = now->slot;
@@ -236,7 +163,7 @@ json_t *snapshot_describe_read_only(const struct snapshot_source *source,
         snapshot_open(&state, path, &ignored))
         return NULL;
     const struct machine_config *config = snapshot_config(state);
-    const struct disk_config *seen = describe_disk_numbered(config, then->number);
+    const struct disk_config *seen = machine_config_find_disk(config, then->number);
     bool fits = seen && describe_check_read_only(source, state, (unsigned)(seen - config->disks),
                                                  disk, &ignored) == 0;
     snapshot_close(state);
@@ -247,8 +174,8 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
                               struct snapshot_file *state, unsigned index, json_t *notes,
                               struct error *err)
 {
-    const struct disk_config *seen = &snapshot_config(state)->disks[index];
-    const struct disk_config *then = describe_disk_numbered(&source->then, seen->number);
+    const struct guest_disk *seen = &snapshot_offer(state)->hardware.disks[index];
+    const struct disk_config *then = machine_config_find_disk(&source->then, seen->number);
     if (!then || then->read_only != seen->read_only)
         return error_set(err, EBADMSG, "the snapshot's record lacks disk%u", seen->number);
     const struct disk_config *shared =
@@ -270,17 +197,13 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
 // Returns the network with this number as a new object, or NULL.
 static json_t *describe_find_net(const struct machine_config *config, unsigned number)
 {
-    for (unsigned i = 0; i < config->net_count; i++)
-        if (config->nets[i].number == number && config->nets[i].kind != NET_NONE)
-            return machine_config_net_json(config, i);
-    return NULL;
+    const struct net_config *net = machine_config_find_net(config, number);
+    return net ? machine_config_net_json(config, (unsigned)(net - config->nets)) : NULL;
 }
 
 static int describe_seen_net(struct machine_config *config, const struct snapshot_source *source,
-                             const struct net_config *seen, struct error *err)
+                             const struct guest_card *seen, struct error *err)
 {
-    if (seen->kind == NET_NONE)
-        return machine_config_add_net(config, "none", err);
     json_auto_t *own = describe_find_net(&source->present, seen->number);
     if (!own && source->has_own_paths)
         own = describe_find_net(&source->then, seen->number);
@@ -293,7 +216,7 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
         return r;
     struct net_config *net = &config->nets[config->net_count - 1];
     // The guest has negotiated the card's offloads and queues.
-    if (net_has_tap(net) != net_has_tap(seen) || net->queues != seen->queues)
+    if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
         return error_set(err, ENODEV, "net%u has another kind or number of queues now",
                          seen->number);
     net->slot = seen->slot;
@@ -303,28 +226,24 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
 
 // Takes the settings that name nothing on the host from `seen`.
 static int describe_seen_settings(json_t *description, const struct snapshot_source *source,
-                                  const struct machine_config *seen, struct error *err)
+                                  const struct guest_hardware *seen, struct error *err)
 {
-    static const char *const keys[] = {"append", "boot",    "oem_strings",    "cpus",
-                                       "memory", "cpu",     "virtio_console", "guest_agent",
-                                       "rng",    "balloon", "screen",         "debug_exit"};
-    json_auto_t *settings = machine_config_to_json(seen);
+    if (source->has_own_paths &&
+        (seen->cpus != source->then.cpus || seen->memory != source->then.memory))
+        return error_set(err, EBADMSG,
+                         "the saved state has other CPUs or memory than the snapshot's record");
     if (seen->firmware != source->present.firmware)
         return error_set(err, EINVAL, "the machine has other firmware now");
-    if (seen->vsock.socket && !source->present.vsock.socket)
+    if (seen->vsock_cid && !source->present.vsock.socket)
         return error_set(err, ENODEV, "the machine's description lacks the vsock device");
-    for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
-        json_object_del(description, keys[i]);
-        json_object_set(description, keys[i], json_object_get(settings, keys[i]));
-    }
-    if (seen->vsock.socket)
+    if (seen->vsock_cid)
         json_object_set_new(json_object_get(description, "vsock"), "cid",
-                            json_integer(seen->vsock.cid));
+                            json_integer(seen->vsock_cid));
     else
         json_object_del(description, "vsock");
     json_object_del(description, "shares"); // a machine with shared folders can't save its memory
     json_object_del(description, "nets");
-    return 0;
+    return guest_hardware_put_settings(seen, description, err);
 }
 
 static int describe_with_memory(struct restore_plan *plan, const struct snapshot_source *source,
@@ -337,14 +256,16 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
         r = snapshot_file_path(&source->home, source->name, "state", path, err);
     if (r || (r = snapshot_open(&state, path, err)))
         return r;
-    const struct machine_config *seen = snapshot_config(state);
+    const struct guest_hardware *seen = &snapshot_offer(state)->hardware;
     r = describe_seen_settings(description, source, seen, err);
     if (!r)
         r = machine_config_from_json(&plan->config, description, err);
     for (unsigned i = 0; i < seen->disk_count && !r; i++)
         r = describe_seen_disk(plan, source, state, i, notes, err);
-    for (unsigned i = 0; i < seen->net_count && !r; i++)
-        r = describe_seen_net(&plan->config, source, &seen->nets[i], err);
+    for (unsigned i = 0; i < seen->card_count && !r; i++)
+        r = describe_seen_net(&plan->config, source, &seen->cards[i], err);
+    if (!r && seen->has_net_none)
+        r = machine_config_add_net(&plan->config, "none", err);
     if (!r)
         r = restore_check_host(&plan->config, snapshot_cpuid(state),
                                source->home.is_running ? &source->present : NULL, err);

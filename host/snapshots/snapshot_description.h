@@ -8,11 +8,6 @@
 
 #include "host/snapshots/snapshot_source.h"
 
-// Gives a running machine's saved description the disks that the machine has now. A disk that isn't
-// saved, as after a hot plug, counts only if the process has really opened its files.
-int snapshot_describe_running(struct machine_config *config, struct control_client *client,
-                              struct error *err);
-
 struct restore_plan {
     struct machine_config config; // the machine after the restore
     // For each of its disks: the snapshot's disk whose contents it gets. NULL: it stays as it is.

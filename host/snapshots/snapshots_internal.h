@@ -5,8 +5,6 @@
 #include "host/snapshots/snapshot_layers.h"
 #include "host/snapshots/snapshots.h"
 
-#define auto_config __attribute__((cleanup(machine_config_free)))
-
 // `file` may be NULL.
 int snapshots_path(const struct snapshot_home *home, const char *file, char *out,
                    struct error *err);

@@ -21,6 +21,7 @@
 #include "base/error.h"
 #include "migrate/description.h"
 #include "migrate/snapshot/snapshot_disks.h"
+#include "vmm/config/machine_offer.h"
 #include "vmm/machine.h"
 
 struct snapshot_writer;
@@ -56,6 +57,9 @@ struct snapshot_file;
 
 // Reads and checks the metadata of a snapshot, which may be hostile. `path` is for messages.
 int snapshot_open(struct snapshot_file **file, const char *path, struct error *err);
+// What the file says about the machine, and the machine to build. Both belong to the file. The
+// second has only the guest's hardware: the caller adds the host's part before the start.
+struct machine_offer *snapshot_offer(struct snapshot_file *file);
 struct machine_config *snapshot_config(struct snapshot_file *file);
 const struct cpuid_table *snapshot_cpuid(const struct snapshot_file *file);
 // Sets the images of `files`, which then belong to the machine.

@@ -123,6 +123,11 @@ int snapshot_open(struct snapshot_file **file, const char *path, struct error *e
     return 0;
 }
 
+struct machine_offer *snapshot_offer(struct snapshot_file *f)
+{
+    return &f->description.offer;
+}
+
 struct machine_config *snapshot_config(struct snapshot_file *f)
 {
     return &f->description.config;
@@ -279,7 +284,7 @@ void snapshot_close(struct snapshot_file *f)
         return;
     if (f->fd >= 0)
         close(f->fd);
-    machine_config_free(&f->description.config);
+    migrate_description_free(&f->description);
     byte_writer_free(&f->metadata);
     free(f);
 }

@@ -9,7 +9,8 @@ command -v passt >/dev/null || skip_all "logging in" "needs passt"
 
 check "two hosts form a cluster" hosts_start 2 1
 ip netns exec "$net-2" ip route add default via 10.77.0.254 # passt wants one
-on 1 vm create web --kernel "$guest" --append test=idle --memory 64M --net user --host h2 --wait >/dev/null || exit 1
+# A login must not lead to the port that the description names: another service of the host could have it.
+on 1 vm create web --kernel "$guest" --append test=idle --memory 64M --net user,tcp=127.0.0.1/5432:22 --host h2 --wait >/dev/null || exit 1
 on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 
@@ -28,7 +29,7 @@ END
 
 ssh_port() { # HOST: the port that passt forwards there
     "$ferry" inspect "$(machine_field web uuid)" --runtime-dir "$work/run$1" 2>/dev/null |
-        jq -r '.nets[0].forward[0]' | sed -n 's,.*/\([0-9]*\):22$,\1,p'
+        jq -r '.nets[0].forward[1]' | sed -n 's,.*/\([0-9]*\):22$,\1,p'
 }
 # The server takes the port as soon as the machine's passt is gone.
 start_server() { # HOST

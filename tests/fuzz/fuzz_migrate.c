@@ -28,22 +28,26 @@ static void try_hello(const uint8_t *data, size_t size)
 
 static void try_description(const uint8_t *data, size_t size)
 {
-    static struct migrate_description description, again;
+    static struct migrate_description description;
+    const struct machine_config *config = &description.config;
     struct error err = {0};
-    struct byte_writer w;
+    char settings[MACHINE_OFFER_DROPPED_SIZE];
     if (migrate_description_decode(&description, data, size, &err) < 0) {
         if (!err.message[0])
             abort();
         return;
     }
-    // What was accepted can be passed on.
-    byte_writer_init(&w);
-    if (migrate_description_encode(&description, &w, &err) < 0 ||
-        migrate_description_decode(&again, w.data, w.length, &err) < 0)
+    // Nothing of the host's part has passed the gate.
+    if (*config->name || config->firmware_vars || config->vsock.socket || config->share_count ||
+        machine_offer_list_dropped(config, settings))
         abort();
-    byte_writer_free(&w);
-    machine_config_free(&description.config);
-    machine_config_free(&again.config);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (*config->disks[i].path || config->disks[i].base || config->disks[i].size)
+            abort();
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].forwards || config->nets[i].allow)
+            abort();
+    migrate_description_free(&description);
 }
 
 // Frames of any kind; what is taken for a reason is printed on a terminal.

@@ -10,7 +10,7 @@ FERRY_IMAGE_DIR=/srv/data/images HOME=/root
 export FERRY_IMAGE_DIR HOME
 # Both "hosts" use the machine's first directory.
 directory=$work/a/.machines/web
-files="--allow-dir $work --allow-dir /srv/data --allow-net user --firmware-vars $directory/uefi-variables"
+files="--allow-dir $work --allow-dir /srv/data --firmware-vars $directory/uefi-variables"
 moves() { # FROM TO
     # shellcheck disable=SC2086 # several words
     move web "$1" "$2" $files
@@ -22,6 +22,7 @@ restores() { # HOST FILE
 in_guest() { ssh -F "$directory/ssh_config" -o ConnectTimeout=600 web.ferry "$@"; }
 
 check "Debian starts" at a ferry run "$1" --name web --detach --no-wait --firmware uefi --user anna --memory 768M
+files="$files --net net0=user,$(at a ferry inspect web | jq -r '.nets[0].forward[0]')"
 check "firmware runs" await exits_reach a web 3000
 check "it moves to another host" moves a b
 check "the boot loader starts" await shows b web 'Loading Linux'

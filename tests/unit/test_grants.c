@@ -9,6 +9,7 @@
 #include "vmm/grants.h"
 
 static struct grants options;
+static struct machine_offer offer;
 static struct machine_config config;
 
 // A machine as the other side describes it. "%ROOT" in `text` is the test's directory.
@@ -24,8 +25,8 @@ static void describe(const char *text)
     snprintf(whole + strlen(whole), sizeof(whole) - strlen(whole), "%s", text);
     json_t *object = json_loads(whole, 0, NULL);
     ck_assert_msg(object != NULL, "%s", whole);
-    ck_assert_int_eq(machine_config_init(&config), 0);
-    ck_assert_msg(machine_config_from_json(&config, object, &err) == 0, "%s", err.message);
+    machine_offer_free(&offer);
+    ck_assert_msg(machine_offer_read(&offer, object, &err) == 0, "%s", err.message);
     json_decref(object);
 }
 
@@ -57,6 +58,7 @@ static void begin(void)
 static void end(void)
 {
     machine_config_free(&config);
+    machine_offer_free(&offer);
     grants_free(&options);
     tear_down();
 }
@@ -64,7 +66,13 @@ static void end(void)
 static int apply(void)
 {
     err = (struct error){0};
-    return grants_apply(&options, &config, "the source", "receive", &err);
+    const struct machine_config *record = options.config ? &options.devices : NULL;
+    machine_config_free(&config);
+    ck_assert_int_eq(machine_config_init(&config), 0);
+    ck_assert_int_eq(machine_offer_describe(&offer, &config, &err), 0);
+    strcpy(config.name, "web");
+    grants_take_settings(record, &config);
+    return grants_apply(&options, &offer, record, &config, "the source", "receive", &err);
 }
 
 static void refused(const char *wanted)
@@ -104,9 +112,9 @@ END_TEST
 START_TEST(options_replace_what_the_description_names)
 {
     describe("{" MACHINE ", \"disks\": [{\"id\": \"disk2\", \"path\": \"/etc/shadow\","
-             "\"cache\": \"none\"}], \"nets\": [{\"kind\": \"tap\", \"interface\": \"theirs\","
+             "\"cache\": \"unsafe\"}], \"nets\": [{\"kind\": \"tap\", \"interface\": \"theirs\","
              "\"queues\": 4}], \"vsock\": {\"cid\": 5, \"socket\": \"/etc/passwd\"}}");
-    ck_assert_int_eq(grants_add_disk(&options, "disk2=/srv/mine", &err), 0);
+    ck_assert_int_eq(grants_add_disk(&options, "disk2=/srv/mine,cache=none", &err), 0);
     refused("--net net0=tap=theirs");
     ck_assert_int_eq(grants_add_net(&options, "net0=tap=mine", &err), 0);
     ck_assert_int_eq(grants_set_vsock(&options, "cid=5,socket=/run/mine", &err), 0);
@@ -182,7 +190,7 @@ START_TEST(an_allowed_directory_is_not_left)
              "\"nets\": [{\"kind\": \"socket\", \"path\": \"%ROOT/images/wire\"}],"
              "\"vsock\": {\"cid\": 5, \"socket\": \"%ROOT/images/../v\"}}");
     refused("`ferry receive`: --vsock cid=5,socket=");
-    strcpy(strstr(config.vsock.socket, "/../v"), "/v");
+    strcpy(strstr(offer.vsock.unchecked, "/../v"), "/v");
     ck_assert_msg(apply() == 0, "%s", err.message);
     ck_assert_str_eq(config.disks[0].path, in_root("images/web.img"));
     ck_assert(config.disks[0].no_links);
@@ -200,6 +208,42 @@ START_TEST(allowed_networks)
     refused("`ferry receive`: --net net1=tap=lan");
     ck_assert_int_eq(grants_add_net_pattern(&options, "tap=lan", &err), 0);
     ck_assert_int_eq(apply(), 0);
+}
+END_TEST
+
+START_TEST(only_an_option_publishes_ports)
+{
+    ck_assert_int_eq(grants_add_net_pattern(&options, "user", &err), 0);
+    describe("{" MACHINE
+             ", \"nets\": [{\"kind\": \"user\", \"forward\": [\"tcp=127.0.0.1/20022:22\"]}]}");
+    ck_assert_int_eq(apply(), 0);
+    ck_assert_ptr_null(config.nets[0].forwards);
+    describe("{" MACHINE ", \"nets\": [{\"kind\": \"user\", \"forward\": [\"tcp=443\"]}]}");
+    refused("--net net0=user,tcp=443");
+    ck_assert_int_eq(grants_add_net(&options, "net0=user,tcp=8443:443", &err), 0);
+    ck_assert_int_eq(apply(), 0);
+    ck_assert_str_eq(config.nets[0].forwards, "tcp=8443:443");
+}
+END_TEST
+
+START_TEST(the_gate_checks_each_value)
+{
+    static const char *const invalid[] = {"[]",
+                                          "{\"cpus\": 65}",
+                                          "{\"memory\": 4096}",
+                                          "{\"rng\": 1}",
+                                          "{\"disks\": {}}",
+                                          "{\"disks\": [1]}",
+                                          "{\"disks\": [{\"slot\": 99}]}",
+                                          "{\"nets\": [{\"mac\": \"x\"}]}",
+                                          "{\"vsock\": {\"cid\": 2}}"};
+    for (size_t i = 0; i < sizeof(invalid) / sizeof(invalid[0]); i++) {
+        json_auto_t *description = json_loads(invalid[i], 0, NULL);
+        auto_hardware struct guest_hardware hardware;
+        ck_assert_ptr_nonnull(description);
+        ck_assert_msg(guest_hardware_read(&hardware, description, &err) == -EINVAL, "%s",
+                      invalid[i]);
+    }
 }
 END_TEST
 
@@ -232,7 +276,7 @@ START_TEST(a_description_of_this_side_decides)
     ck_assert_str_eq(config.kernel, "/boot/ours");
     ck_assert_ptr_null(config.initrd);
     ck_assert_str_eq(config.disks[0].path, "/ours");
-    config.memory <<= 10;
+    describe("{" MACHINE ", \"memory\": \"64G\"}");
     refused("65536 MiB of memory");
 }
 END_TEST
@@ -252,6 +296,8 @@ int main(void)
     tcase_add_test(tests, a_read_only_disk_stays_so);
     tcase_add_test(tests, an_allowed_directory_is_not_left);
     tcase_add_test(tests, allowed_networks);
+    tcase_add_test(tests, only_an_option_publishes_ports);
+    tcase_add_test(tests, the_gate_checks_each_value);
     tcase_add_test(tests, allowed_named_networks);
     tcase_add_test(tests, a_description_of_this_side_decides);
     suite_add_tcase(suite, tests);

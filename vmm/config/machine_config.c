@@ -117,12 +117,22 @@ void machine_config_free(struct machine_config *config)
 
 // ---- disks and networks ----
 
-static bool disk_number_is_free(const struct machine_config *config, unsigned number)
+const struct disk_config *machine_config_find_disk(const struct machine_config *config,
+                                                   unsigned number)
 {
-    for (unsigned i = 0; i < config->disk_count; i++)
+    for (unsigned i = 0; config && i < config->disk_count; i++)
         if (config->disks[i].number == number)
-            return false;
-    return true;
+            return &config->disks[i];
+    return NULL;
+}
+
+const struct net_config *machine_config_find_net(const struct machine_config *config,
+                                                 unsigned number)
+{
+    for (unsigned i = 0; config && i < config->net_count; i++)
+        if (config->nets[i].number == number && config->nets[i].kind != NET_NONE)
+            return &config->nets[i];
+    return NULL;
 }
 
 static bool net_number_is_free(const struct machine_config *config, unsigned number)
@@ -147,9 +157,9 @@ int config_add_disk(struct machine_config *config, struct disk_config *disk, str
     struct disk_config *added = &config->disks[config->disk_count];
     *added = *disk;
     if (added->number == NUMBER_ANY)
-        for (added->number = 0; !disk_number_is_free(config, added->number);)
+        for (added->number = 0; machine_config_find_disk(config, added->number);)
             added->number++;
-    if (!disk_number_is_free(config, added->number)) {
+    if (machine_config_find_disk(config, added->number)) {
         unsigned number = added->number;
         config_free_disk(disk);
         return error_set(err, EINVAL, "the id 'disk%u' is given twice", number);

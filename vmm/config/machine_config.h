@@ -1,5 +1,8 @@
 // The description of a machine. `ferry run` builds it from its options, --config reads it from a
 // file, and `ferry inspect` prints it. The struct owns its strings.
+//
+// It has what the host gives to the machine, so it comes only from the host's records and from its
+// user. What all others say is a struct guest_hardware (guest_hardware.h).
 #pragma once
 
 #include <jansson.h>
@@ -143,6 +146,7 @@ struct machine_config {
 // stop as crashed on triple fault and panic. Returns 0 or -ENOMEM.
 int machine_config_init(struct machine_config *config);
 void machine_config_free(struct machine_config *config);
+#define auto_config __attribute__((cleanup(machine_config_free)))
 // Parses no, on-failure[:N], always or unless-stopped.
 int machine_config_parse_restart(const char *text, enum restart_policy *restart, unsigned *limit,
                                  struct error *err);
@@ -177,6 +181,11 @@ int machine_config_check_no_shares(const struct machine_config *config, const ch
 // Parses a --vsock option: cid=N,socket=PATH.
 int machine_config_set_vsock(void *to, const char *text, struct error *err);
 
+// Return the disk or the network card with this number, or NULL. `config` may be NULL.
+const struct disk_config *machine_config_find_disk(const struct machine_config *config,
+                                                   unsigned number);
+const struct net_config *machine_config_find_net(const struct machine_config *config,
+                                                 unsigned number);
 // Remove one entry. The entries after it move up by one.
 void machine_config_remove_disk(struct machine_config *config, unsigned index);
 void machine_config_remove_net(struct machine_config *config, unsigned index);

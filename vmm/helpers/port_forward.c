@@ -4,6 +4,7 @@
 #include <ctype.h>
 #include <errno.h>
 #include <netinet/in.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -116,6 +117,20 @@ int port_forwards_check_free(const char *forwards, struct error *err)
                 return r;
         }
         forwards += length + (forwards[length] == ',');
+    }
+    return 0;
+}
+
+uint16_t port_forwards_find_ssh(const char *forwards)
+{
+    unsigned short port;
+    int length = 0;
+    for (const char *at = forwards; at; at = strchr(at, ',')) {
+        at += *at == ',';
+        if (sscanf(at, LOGIN_FORWARD "%n", &port, &length) == 1 && length &&
+            (!at[length] || at[length] == ','))
+            return port;
+        length = 0;
     }
     return 0;
 }

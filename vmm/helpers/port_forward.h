@@ -12,6 +12,16 @@ enum {
     PORT_FORWARD_SIZE = 100,  // size of the text, with its terminating zero
 };
 
+// The ports of 127.0.0.1 that ferry chooses for `ferry ssh`. They are below the ports that Linux
+// gives to clients, which come and go.
+enum { LOGIN_FIRST_PORT = 20000, LOGIN_PORTS = 10000 };
+#define LOGIN_FORWARD "tcp=127.0.0.1/%hu:22"
+
+static inline bool port_is_for_login(uint16_t port)
+{
+    return port >= LOGIN_FIRST_PORT && port < LOGIN_FIRST_PORT + LOGIN_PORTS;
+}
+
 struct port_forward {
     char address[64];     // address of the host, "" for all
     uint16_t first, last; // ports of the host; 0 if they are not given as numbers
@@ -24,3 +34,5 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err);
 // Does both for a list such as "tcp=8080:80,udp=53". NULL is an empty list.
 int port_forwards_check_free(const char *forwards, struct error *err);
+// Returns the first port of 127.0.0.1 that such a list forwards to the guest's SSH server, or 0.
+uint16_t port_forwards_find_ssh(const char *forwards);

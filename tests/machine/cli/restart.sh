@@ -61,7 +61,8 @@ ferry kill kept >/dev/null && await is_state kept ended && ferry rm kept >/dev/n
 says "a policy needs a name" 2 "*--restart needs a machine with a name*" ferry run --kernel "$GUEST" --detach --restart always
 says "and a machine in the background" 2 "*--restart needs --detach*" ferry run --kernel "$GUEST" --name web --restart always
 run away idle --restart always >/dev/null
-FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
+ferry inspect away >"$work/away.json"
+FERRY_DATA_DIR=$work/far ferry receive --config "$work/away.json" --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
 check "a machine with a policy migrates" ferry migrate away "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 far() { FERRY_DATA_DIR=$work/far FERRY_RUNTIME_DIR=$work/other "$@"; }
 far_pid() { far ferry ps --format json | jq '.[] | .pid // empty'; }

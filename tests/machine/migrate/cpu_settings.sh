@@ -17,8 +17,8 @@ check "but looked at" setting a '.weight == 300'
 check "cancel" at a ferry migrate m --cancel
 await phase_is a m failed
 says "then it can" 0 "*weight*200*" at a ferry cpu m --cpu-weight 200
-receive b
-check "it migrates" at a ferry migrate m "$place" --downtime 10s --timeout 2m
+use_fake_ssh
+check "it migrates" at a ferry migrate m b --downtime 10s --timeout 2m
 check "what was changed goes along" setting b '.weight == 200 and .vcpus["0"].cap == "90%" and .backend == "own"'
 check "and holds there" sh -c "FERRY_RUNTIME_DIR=$work/b ferry stats m --format json | jq -e '.cpu.backend == \"own\" and .vcpus[0].weight == 200'"
 at b ferry kill m >/dev/null

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick kvm
+# test: quick kvm network
 # Whatever a source names, other files and machines of the target stay as they are, and no guest gets them. The two hosts
 # have the same files, so a machine of host a names files of host b.
 . tests/lib/migration.sh
@@ -49,6 +49,37 @@ at a ferry start --force twice >/dev/null
 at a ferry kill twice >/dev/null
 admit a
 says "it doesn't replace a copy that has run since" 1 "*may be newer*" move b twice
+
+# ---- ports, limits and policies ----
+host_part='[.restart, .cpu_time.weight, (.nets[] | .forward[0], .limits.operations_per_second)] | map(. // "-") | join(" ")'
+greedy() { at a run "$1" idle --restart always --cpu-weight 900 --net "user,tcp=$2,iops=77" >/dev/null; }
+greedy ports 4443
+at a ferry snapshot ports "$work/state" >/dev/null
+admit b
+says "a source opens no port" 1 "*--net net0=user,tcp=4443*" move a ports
+says "nor does a snapshot" 1 "*--net net0=user,tcp=4443*" at b ferry restore "$work/state" -d --allow-net user
+admit b --net net0=user,tcp=4444,iops=5
+says "the user learns what stays behind" 0 "*restart policy, CPU time, I/O limits*" move a ports
+says "the target's options decide" 0 "- - tcp=4444 5" described b ports "$host_part"
+check "the snapshot is restored" at b ferry restore "$work/state" second -d --net net0=user
+says "without its settings" 0 "- - - -" described b second "$host_part"
+at a ferry snapshot taken "$work/state" >/dev/null
+says "a snapshot doesn't get another machine's name" 1 "*already a machine named 'taken'*" at b ferry restore "$work/state" -d
+
+use_fake_ssh
+greedy honest 4445
+at a ferry device add honest --net user,tcp=4446 >/dev/null
+at a ferry device set honest net1 iops=9 >/dev/null
+check "a user who can log in migrates a machine" at a ferry migrate honest b --downtime 3s
+says "with all that the source has given to it" 0 "always 900 tcp=4445 77 tcp=4446 9" described b honest "$host_part"
+# After a change of the host's record, what the process says is a lie.
+record() { jq -c ".description |= ($2)" "$work/a/.run-$1" >"$work/record" && cp "$work/record" "$work/a/.run-$1"; }
+greedy liar 4447
+record liar '.cpus = 2'
+says "a process that reports other sizes is refused" 1 "*other CPUs or memory*" at a ferry migrate liar b --downtime 3s
+record liar '.cpus = 1 | del(.restart, .cpu_time, .nets[0].forward, .nets[0].limits)'
+check "one that claims more settings migrates" at a ferry migrate liar b --downtime 3s
+says "and gets none of them" 0 "- - - -" described b liar "$host_part"
 
 # ---- disks ----
 mkdir "$work/shared" "$work/new"

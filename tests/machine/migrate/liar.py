@@ -101,8 +101,8 @@ NAMES_PATHS = (OFFER, offer(
 
 
 class Liar:
-    def __init__(self, lie):
-        self.victim, self.change = NAMES_PATHS if lie == "names-paths" else LIES[lie]
+    def __init__(self, victim, change):
+        self.victim, self.change = victim, change
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
 
@@ -128,7 +128,6 @@ class Liar:
 
     def serve(self, target_port):
         threading.excepthook = lambda failure: issubclass(failure.exc_type, OSError) or os.abort()
-        print(self.port, flush=True)
         while True:
             ends = self.listener.accept()[0], socket.create_connection(("127.0.0.1", target_port))
             for pair in ends, ends[::-1]:
@@ -136,7 +135,14 @@ class Liar:
                 threading.Thread(target=self.pass_on, args=pair, daemon=True).start()
 
 
-if len(sys.argv) == 1:
-    print(*LIES)
-else:
-    Liar(sys.argv[2]).serve(int(sys.argv[1]))
+def main():
+    if len(sys.argv) == 1:
+        print(*LIES)
+        return
+    liar = Liar(*(NAMES_PATHS if sys.argv[2] == "names-paths" else LIES[sys.argv[2]]))
+    print(liar.port, flush=True)
+    liar.serve(int(sys.argv[1]))
+
+
+if __name__ == "__main__":
+    main()

@@ -69,9 +69,10 @@ says "the read-only disk is still read-only" 0 true disk web 1 read_only
 
 # ---- the machine isn't believed ----
 edit "$machines/web/description.json" 'del(.disks[1])'
+rm "$FERRY_RUNTIME_DIR/.run-web" # as with a process of ferry 0.2.0
 check "a disk that is only plugged in counts" ferry snapshot web plugged
 mv "$work/other" "$work/tools"
-says "a file that the machine only names doesn't" 1 "*neither in its description nor among its open files*" \
+says "a file that the machine only names doesn't" 1 "*of which this host has no record*" \
     ferry snapshot web named
 stop web
 

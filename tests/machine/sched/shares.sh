@@ -136,7 +136,6 @@ await_use w100 600
 share w200 w100 180 220 "it has no claim after the pause"
 says "snapshot" 0 "*" ferry snapshot w100 "$work/w100.snapshot"
 ferry kill w100 >/dev/null
-ferry rm w100
 says "restore" 0 "*" ferry restore "$work/w100.snapshot" --detach
 check "the steal time is restored" [ "$(ferry_steal w100)" -ge "$kept" ]
 for name in w100 w200; do ferry kill $name >/dev/null; done

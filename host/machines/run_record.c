@@ -1,0 +1,190 @@
+#include "host/machines/run_record.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+
+// ---- the file ----
+
+// The file never shrinks, so that a change is one write. A record needn't outlast the host's boot.
+static int run_record_write(int fd, const json_t *record, struct error *err)
+{
+    auto_free char *text = json_dumps(record, JSON_COMPACT);
+    // A full file system must not leave half a record.
+    int r = text ? -posix_fallocate(fd, 0, (off_t)strlen(text)) : -ENOMEM;
+    if (!r)
+        r = file_range_write(fd, text, strlen(text), 0);
+    return r ? error_set_errno(err, -r, "writing the machine's record in the runtime directory")
+             : 0;
+}
+
+static uint64_t run_record_pid_namespace(void)
+{
+    struct stat st;
+    return stat("/proc/self/ns/pid", &st) == 0 ? st.st_ino : 0;
+}
+
+int run_record_create(const struct runtime_dir *dir, const struct machine_config *config,
+                      uint16_t ssh_port, struct error *err)
+{
+    char file[sizeof(RUNTIME_RUN_RECORD) + NAME_LIMIT];
+    snprintf(file, sizeof(file), RUNTIME_RUN_RECORD "%s", config->name);
+    auto_close int fd =
+        openat(dir->fd, file, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, RUNTIME_SHARED_FILE_MODE);
+    if (fd < 0)
+        return error_set_errno(err, errno, "making '%s/%s'", dir->path, file);
+    json_auto_t *record = json_pack("{s:i, s:I, s:o, s:s, s:i}", "pid", (int)getpid(),
+                                    "pid_namespace", (json_int_t)run_record_pid_namespace(),
+                                    "description", machine_config_to_json(config), "cluster_name",
+                                    config->network_name, "ssh_port", ssh_port);
+    return run_record_write(fd, record, err);
+}
+
+// Returns the record, or NULL. The caller closes *fd, which holds the lock.
+static json_t *run_record_open(struct control_client *machine, int lock, int *fd)
+{
+    struct sockaddr_un peer = {0};
+    socklen_t length = sizeof(peer) - 1;
+    char path[sizeof(peer.sun_path) + sizeof(RUNTIME_RUN_RECORD)];
+    if (getpeername(control_client_descriptor(machine), (struct sockaddr *)&peer, &length) != 0 ||
+        peer.sun_family != AF_UNIX || peer.sun_path[0] != '/')
+        return NULL;
+    *strrchr(peer.sun_path, '/') = 0; // leaves DIR/NAME
+    const char *name = basename(peer.sun_path);
+    if (snprintf(path, sizeof(path), "%.*s" RUNTIME_RUN_RECORD "%s", (int)(name - peer.sun_path),
+                 peer.sun_path, name) >= (int)sizeof(path))
+        return NULL;
+    *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    if (*fd < 0)
+        return NULL;
+    while (flock(*fd, lock) != 0 && errno == EINTR)
+        continue;
+    json_auto_t *record = json_file_read(*fd, JSON_DISABLE_EOF_CHECK, NULL);
+    // ferry 0.2.0 leaves the record of an earlier process with this name.
+    bool is_current =
+        json_field_number(record, "pid") == (uint64_t)control_client_peer_pid(machine) ||
+        json_field_number(record, "pid_namespace") != run_record_pid_namespace();
+    return is_current ? json_incref(record) : NULL;
+}
+
+json_t *run_record_read(struct control_client *machine)
+{
+    auto_close int fd = -1;
+    return run_record_open(machine, LOCK_SH, &fd);
+}
+
+// ---- changes ----
+
+// Each function applies a request to the description, and returns 0 or -errno with a message.
+typedef int run_record_edit(json_t *description, const json_t *request, struct error *err);
+
+static json_t *run_record_list_of(json_t *description, const char *id)
+{
+    return json_object_get(description, strncmp(id, "disk", 4) == 0 ? "disks" : "nets");
+}
+
+static void run_record_drop(json_t *list, const char *key, const char *text)
+{
+    for (size_t i = json_array_size(list); i-- > 0;)
+        if (strcmp(json_field_text(json_array_get(list, i), key), text) == 0)
+            json_array_remove(list, i);
+}
+
+static int run_record_edit_remove(json_t *description, const json_t *request, struct error *err)
+{
+    const char *id = json_field_text(request, "id");
+    run_record_drop(run_record_list_of(description, id), "id", id);
+    return 0;
+}
+
+static int run_record_edit_add(json_t *description, const json_t *request, struct error *err)
+{
+    static const char *const descriptors[] = {"file",  "base_file", "map_file", "epoch_file",
+                                              "files", "mtu",       NULL};
+    const json_t *disk = json_object_get(request, "disk");
+    json_t *list = json_object_get(description, disk ? "disks" : "nets");
+    json_t *device = json_deep_copy(disk ? disk : json_object_get(request, "net"));
+    for (const char *const *key = descriptors; *key; key++)
+        json_object_del(device, *key);
+    if (!json_object_get(device, "id"))
+        json_object_set(device, "id", json_object_get(request, "id"));
+    run_record_drop(list, "id", json_field_text(device, "id"));
+    run_record_drop(list, "kind", "none");
+    return json_array_append_new(list, device) ? error_set(err, ENOMEM, "out of memory") : 0;
+}
+
+static int run_record_edit_limits(json_t *description, const json_t *request, struct error *err)
+{
+    const char *id = json_field_text(request, "id");
+    json_t *device = json_list_find(run_record_list_of(description, id), "id", id);
+    json_auto_t *change = json_pack("{s:O*}", "limits", json_object_get(request, "limits"));
+    return device && json_object_update_recursive(device, change)
+               ? error_set(err, ENOMEM, "out of memory")
+               : 0;
+}
+
+static int run_record_edit_cpu_time(json_t *description, const json_t *request, struct error *err)
+{
+    const json_t *steps[] = {json_object_get(description, "cpu_time"),
+                             json_object_get(request, "cpu_time")};
+    struct cpu_settings settings = {0};
+    for (size_t i = 0; i < 2; i++)
+        if (steps[i] && cpu_settings_from_json(&settings, steps[i], err) != 0)
+            return -EINVAL;
+    return json_object_set_new(description, "cpu_time", cpu_settings_to_json(&settings))
+               ? error_set(err, ENOMEM, "out of memory")
+               : 0;
+}
+
+static int run_record_change(struct control_client *machine, run_record_edit *edit,
+                             const json_t *request, struct error *err)
+{
+    auto_config struct machine_config checked = {0};
+    auto_close int fd = -1;
+    json_auto_t *record = run_record_open(machine, LOCK_EX, &fd);
+    json_t *description = json_object_get(record, "description");
+    if (!record)
+        return 0;
+    if (machine_config_init(&checked) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    // The machine's consent doesn't prove that the request is valid.
+    if (edit(description, request, err) || machine_config_from_json(&checked, description, err) ||
+        run_record_write(fd, record, err))
+        return error_prefix(err,
+                            "the machine has accepted the change, but this host can't record it");
+    return 0;
+}
+
+int run_record_call(struct control_client *machine, const char *method, json_t *params,
+                    const int *fds, unsigned fd_count, int timeout_ms, json_t **result,
+                    struct error *err)
+{
+    json_auto_t *request = json_copy(params);
+    run_record_edit *edit = strcmp(method, "device.add") == 0   ? run_record_edit_add
+                            : strcmp(method, "device.set") == 0 ? run_record_edit_limits
+                            : strcmp(method, "cpu") == 0        ? run_record_edit_cpu_time
+                                                                : NULL;
+    int r = control_client_call(machine, method, params, fds, fd_count, timeout_ms, result, err);
+    if (r || !edit)
+        return r;
+    if (edit == run_record_edit_add) // the machine may have chosen the device's number
+        json_object_set(request, "id", json_object_get(*result, "id"));
+    return run_record_change(machine, edit, request, err);
+}
+
+int run_record_remove_device(struct control_client *machine, const char *id, struct error *err)
+{
+    json_auto_t *request = json_pack("{s:s}", "id", id);
+    return run_record_change(machine, run_record_edit_remove, request, err);
+}

@@ -1,0 +1,30 @@
+// The run record says what this host has given to a running machine: the description with which the
+// process has started, and each later change. It is a file beside the machine's runtime directory,
+// where the sandboxed process can't reach it. So no command has to ask a machine for its paths,
+// ports or limits (docs/internals/gate.md).
+//
+//   {"pid": N, "pid_namespace": N, "description": {...}, "cluster_name": "web", "ssh_port": N}
+//
+// The last two members are for machines of a cluster. A control connection leads to its machine's
+// record, because the kernel knows the path and the process of the socket. Processes of ferry 0.2.0
+// have no record, and neither has a connection through ferryd.
+#pragma once
+
+#include "base/control/control_client.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/runtime_dir.h"
+
+// Writes the record of the calling process, before its sandbox. `ssh_port` is that of
+// login_add_own_port(), or 0. Returns 0 or -errno with a message.
+int run_record_create(const struct runtime_dir *dir, const struct machine_config *config,
+                      uint16_t ssh_port, struct error *err);
+// Returns the record as a new object, or NULL if there is none.
+json_t *run_record_read(struct control_client *machine);
+
+// Like control_client_call(). If the machine accepts a request that adds a device, or changes
+// limits or CPU time, the request goes into the record. `result` must not be NULL.
+int run_record_call(struct control_client *machine, const char *method, json_t *params,
+                    const int *fds, unsigned fd_count, int timeout_ms, json_t **result,
+                    struct error *err);
+// Records that the machine no longer has a device. Returns 0 or -errno with a message.
+int run_record_remove_device(struct control_client *machine, const char *id, struct error *err);

@@ -1,0 +1,202 @@
+#include "host/machines/running_machine.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/files/directory_names.h"
+#include "base/json_fields.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/run_record.h"
+#include "host/machines/saved_machine.h"
+
+int running_machine_ask(struct control_client *machine, struct machine_offer *offer,
+                        struct error *err)
+{
+    json_auto_t *answer = NULL;
+    *offer = (struct machine_offer){0};
+    int r = control_client_call(machine, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer, err);
+    if (!r && machine_offer_read(offer, answer, err) != 0)
+        return error_prefix(err, "the machine's process reports an invalid description");
+    return r;
+}
+
+int running_machine_query(struct control_client *machine, const char *name, int timeout_ms,
+                          json_t **summary, struct error *err)
+{
+    json_auto_t *answer = NULL, *record = run_record_read(machine);
+    int r = control_client_call(machine, "query", NULL, NULL, 0, timeout_ms, &answer, err);
+    if (r)
+        return r;
+    if (json_object_set_new(answer, "name", json_string(name)) != 0 ||
+        json_object_set_new(answer, "pid", json_integer(control_client_peer_pid(machine))) != 0)
+        return error_set(err, EPROTO, "the process of '%s' reports no state", name);
+    json_object_set(answer, "pid",
+                    json_object_get(record, "pid")); // in the machine's PID namespace
+    json_t *lease = json_object_get(answer, "lease");
+    json_object_set(answer, "uuid",
+                    json_object_get(json_object_get(record, "description"), "uuid"));
+    if (*json_field_text(record, "cluster_name"))
+        json_object_set(lease, "name", json_object_get(record, "cluster_name"));
+    else if (record || name_is_free(name))
+        json_object_del(lease, "name");
+    *summary = json_incref(answer);
+    return 0;
+}
+
+// ---- devices ----
+
+// A path with a link, such as one in /proc, could lead to another file later.
+static bool running_machine_has_open(pid_t process, const char *path, bool for_writing)
+{
+    char directory[32];
+    struct stat wanted, st;
+    auto_free char *real = realpath(path, NULL);
+    if (!real || strcmp(real, path) != 0 || stat(path, &wanted) != 0 ||
+        !(S_ISREG(wanted.st_mode) || S_ISBLK(wanted.st_mode)))
+        return false;
+    snprintf(directory, sizeof(directory), "/proc/%d/fd", (int)process);
+    auto_close int dir = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    auto_free char **names = dir < 0 ? NULL : directory_names(dir, ".");
+    const mode_t needed = S_IRUSR | (for_writing ? S_IWUSR : 0);
+    for (char **name = names; name && *name; name++)
+        if (fstatat(dir, *name, &st, 0) == 0 && st.st_dev == wanted.st_dev &&
+            st.st_ino == wanted.st_ino && fstatat(dir, *name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
+            (st.st_mode & needed) == needed)
+            return true;
+    return false;
+}
+
+// ferry 0.2.0 and other clients of the control socket plug in disks without a record. Such a disk
+// counts if the process has its files open. Returns a new object, or NULL.
+static json_t *running_machine_prove_disk(const struct machine_config *record, pid_t process,
+                                          const struct guest_disk *seen,
+                                          const struct offered_disk *claimed)
+{
+    const char *path = claimed->path.unchecked, *base = claimed->base.unchecked;
+    if (!running_machine_has_open(process, path, !seen->read_only) ||
+        (base && !running_machine_has_open(process, base, false)))
+        return NULL;
+    json_t *disk =
+        json_pack("{s:s, s:s*, s:b}", "path", path, "base", base, "read_only", seen->read_only);
+    // With the UUID of another disk, a restore would overwrite that disk.
+    for (unsigned i = 0; i < record->disk_count; i++)
+        if (disk_identity_same_disk(&claimed->identity, &record->disks[i].identity))
+            return disk;
+    disk_identity_to_json(&claimed->identity, disk);
+    return disk;
+}
+
+// Returns the recorded disk with the claimed path as a new object, or NULL. A read-only file can be
+// two disks.
+static json_t *running_machine_find_disk(const struct machine_config *record,
+                                         const struct guest_disk *seen,
+                                         const struct offered_disk *claimed)
+{
+    int found = -1;
+    for (unsigned i = 0; i < record->disk_count; i++) {
+        const struct disk_config *disk = &record->disks[i];
+        if (disk->read_only == seen->read_only &&
+            strcmp(disk->path, claimed->path.unchecked) == 0 &&
+            (found < 0 || disk->number == seen->number))
+            found = (int)i;
+    }
+    return found < 0 ? NULL : machine_config_disk_json(record, (unsigned)found);
+}
+
+static void running_machine_note_unknown(struct error *unknown, const char *name, const char *kind,
+                                         unsigned number)
+{
+    error_set(unknown, EPERM,
+              "'%s' reports a %s%u of which this host has no record: unplug it, and add it with "
+              "`ferry set`",
+              name, kind, number);
+}
+
+static int running_machine_add_disks(struct machine_config *config,
+                                     const struct machine_config *record,
+                                     const struct machine_offer *offer, pid_t process,
+                                     struct error *unknown, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < offer->hardware.disk_count && !r; i++) {
+        const struct guest_disk *seen = &offer->hardware.disks[i];
+        json_auto_t *disk = running_machine_find_disk(record, seen, &offer->disks[i]);
+        if (!disk)
+            disk = running_machine_prove_disk(record, process, seen, &offer->disks[i]);
+        if (!disk) {
+            running_machine_note_unknown(unknown, record->name, "disk", seen->number);
+            continue;
+        }
+        json_object_update_new(disk, guest_disk_to_json(seen));
+        r = machine_config_add_disk_json(config, disk, err);
+    }
+    return r;
+}
+
+static int running_machine_add_cards(struct machine_config *config,
+                                     const struct machine_config *record,
+                                     const struct guest_hardware *hardware, struct error *unknown,
+                                     struct error *err)
+{
+    int r = hardware->has_net_none ? machine_config_add_net(config, "none", err) : 0;
+    for (unsigned i = 0; i < hardware->card_count && !r; i++) {
+        const struct guest_card *seen = &hardware->cards[i];
+        const struct net_config *net = machine_config_find_net(record, seen->number);
+        if (!net) {
+            running_machine_note_unknown(unknown, record->name, "net", seen->number);
+            continue;
+        }
+        json_auto_t *card = machine_config_net_json(record, (unsigned)(net - record->nets));
+        json_object_set_new(card, "slot", json_integer(seen->slot));
+        r = machine_config_add_net_json(config, card, err);
+    }
+    return r;
+}
+
+// ---- the description ----
+
+// A saved description may have been changed for the next start, so only the process knows the
+// guest's present settings. A run record lacks only the boot order, which a removed disk leaves.
+static int running_machine_add_settings(struct machine_config *config,
+                                        const struct machine_config *record, bool is_saved,
+                                        const struct guest_hardware *hardware, struct error *err)
+{
+    json_auto_t *description = machine_config_to_json(record);
+    json_object_del(description, "disks");
+    json_object_del(description, "nets");
+    json_object_del(description, "boot");
+    json_object_set(description, "boot", json_object_get(hardware->settings, "boot"));
+    int r = is_saved ? guest_hardware_put_settings(hardware, description, err) : 0;
+    return r ? r : machine_config_from_json(config, description, err);
+}
+
+int running_machine_describe(struct control_client *machine, const char *runtime_dir,
+                             const char *name, struct machine_config *config,
+                             struct unknown_devices *unknown, struct error *err)
+{
+    auto_config struct machine_config record = {0};
+    auto_offer struct machine_offer offer = {0};
+    *unknown = (struct unknown_devices){0};
+    if (machine_config_init(config) != 0 || machine_config_init(&record) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = running_machine_ask(machine, &offer, err);
+    if (r)
+        return error_prefix(err, "'%s'", name);
+    json_auto_t *run = run_record_read(machine);
+    if (!run && !saved_machine_exists(runtime_dir, name))
+        return error_set(err, ENODATA, "this host has no record of the files and networks of '%s'",
+                         name);
+    r = run ? machine_config_from_json(&record, json_object_get(run, "description"), err)
+            : saved_machine_read(runtime_dir, name, &record, err);
+    if (!r)
+        r = running_machine_add_settings(config, &record, !run, &offer.hardware, err);
+    if (!r)
+        r = running_machine_add_disks(config, &record, &offer, control_client_peer_pid(machine),
+                                      &unknown->disk, err);
+    return r ? r : running_machine_add_cards(config, &record, &offer.hardware, &unknown->card, err);
+}

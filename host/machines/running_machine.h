@@ -1,0 +1,28 @@
+// Describes a running machine without believing its process. The process says which devices the
+// guest has now. All else comes from this host's records (docs/internals/gate.md).
+//
+// Functions return 0 or -errno with a message.
+#pragma once
+
+#include "base/control/control_client.h"
+#include "vmm/config/machine_offer.h"
+
+// Asks the process for its description. Free `offer` also after a failure.
+int running_machine_ask(struct control_client *machine, struct machine_offer *offer,
+                        struct error *err);
+
+// Calls "query", and replaces the name, the UUID and the process ID in the answer by those that
+// this host knows. The caller owns *summary after a success.
+int running_machine_query(struct control_client *machine, const char *name, int timeout_ms,
+                          json_t **summary, struct error *err);
+
+// Devices that the process reports, and of which this host has no evidence.
+struct unknown_devices {
+    struct error disk, card; // each is set if the description lacks such a device
+};
+
+// Fills `config`, which the caller frees also after a failure. Without a run record, the saved
+// description serves. Returns -ENODATA if there is neither.
+int running_machine_describe(struct control_client *machine, const char *runtime_dir,
+                             const char *name, struct machine_config *config,
+                             struct unknown_devices *unknown, struct error *err);

@@ -1,0 +1,23 @@
+#!/bin/sh
+# test: quick
+# What comes from outside can't be used as a part of the host's description by mistake (docs/internals/gate.md).
+. tests/lib/test.sh
+
+compiles() { # STATEMENT
+    printf '#include "vmm/config/machine_offer.h"\nvoid f(struct machine_offer *offer, struct machine_config *config) { %s; }\n' "$1" |
+        cc -D_GNU_SOURCE -I. -Werror -fsyntax-only -x c -
+}
+check "the guest's hardware can be used" compiles 'config->memory = offer->hardware.memory'
+says "it has no paths" 1 "*path*" compiles 'config->kernel = offer->hardware.disks[0].path'
+says "and is no description" 1 "*guest_hardware*" compiles 'machine_config_to_json(&offer->hardware)'
+says "a claim is no path" 1 "*struct claim*" compiles 'config->kernel = offer->disks[0].path'
+
+files_with() { grep -rlE --include='*.c' "$1" api cli cluster ferry-machine ferryd host migrate vmm | LC_ALL=C sort; }
+says "only these files read claims" 0 "ferry-machine/machine_launch.c
+host/machines/arrival.c
+host/machines/running_machine.c
+host/machines/ssh_server.c
+vmm/config/machine_offer.c
+vmm/grants.c" files_with '(\.|->)unchecked'
+says "only one asks a machine for its description" 0 host/machines/running_machine.c files_with '_call\(.*"inspect"'
+finish

@@ -1,0 +1,182 @@
+#include "vmm/config/guest_hardware.h"
+
+#include <errno.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "devices/net/net_mac.h"
+
+// The allow list. A new member of descriptions belongs to the host until it is listed here.
+static const char *const guest_settings[] = {"cpus",
+                                             "memory",
+                                             "cpu",
+                                             "firmware",
+                                             "boot",
+                                             "append",
+                                             "oem_strings",
+                                             "virtio_console",
+                                             "guest_agent",
+                                             "rng",
+                                             "balloon",
+                                             "screen",
+                                             "debug_exit",
+                                             "on_reboot",
+                                             "on_triple_fault",
+                                             "on_panic",
+                                             NULL};
+static const char *const guest_disk_members[] = {"id", "slot", "read_only", "sector_size", NULL};
+static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", NULL};
+
+// Returns a new object, or NULL without memory.
+static json_t *guest_hardware_pick(const json_t *object, const char *const *names)
+{
+    json_auto_t *picked = json_object();
+    for (; *names; names++) {
+        const json_t *value = json_object_get(object, *names);
+        if (value && json_object_set_new(picked, *names, json_deep_copy(value)) != 0)
+            return NULL;
+    }
+    return json_incref(picked);
+}
+
+// The values are checked by the code that checks a user's description. For that, they go into a
+// trial description, in which placeholders stand for the host's part.
+
+static int guest_hardware_try_disk(struct machine_config *trial, const json_t *disk,
+                                   struct error *err)
+{
+    json_auto_t *picked = guest_hardware_pick(disk, guest_disk_members);
+    json_object_set_new(picked, "path", json_sprintf("%u", trial->disk_count));
+    return machine_config_add_disk_json(trial, picked, err);
+}
+
+static int guest_hardware_try_card(struct machine_config *trial, const json_t *card,
+                                   struct error *err)
+{
+    const char *kind = json_field_text(card, "kind");
+    bool has_offloads = strcmp(kind, "tap") == 0 || strcmp(kind, "named") == 0;
+    if (strcmp(kind, "none") == 0)
+        return machine_config_add_net(trial, "none", err);
+    json_auto_t *picked = guest_hardware_pick(card, guest_card_members);
+    json_object_set_new(picked, "kind", json_string(has_offloads ? "tap" : "user"));
+    if (has_offloads)
+        json_object_set_new(picked, "interface", json_sprintf("%u", trial->net_count));
+    return machine_config_add_net_json(trial, picked, err);
+}
+
+static int
+guest_hardware_try_list(struct machine_config *trial, const json_t *description, const char *key,
+                        int (*try_device)(struct machine_config *, const json_t *, struct error *),
+                        struct error *err)
+{
+    const json_t *list = json_object_get(description, key), *device;
+    size_t i;
+    if (list && !json_is_array(list))
+        return error_set(err, EINVAL, "%s: must be an array", key);
+    json_array_foreach (list, i, device) {
+        if (json_is_object(device) ? try_device(trial, device, err)
+                                   : error_set(err, EINVAL, "must be an object"))
+            return error_prefix(err, "%s: number %zu", key, i);
+    }
+    return 0;
+}
+
+static int guest_hardware_try(struct machine_config *trial, json_t *settings,
+                              const json_t *description, struct error *err)
+{
+    const json_t *vsock = json_object_get(description, "vsock");
+    json_auto_t *members = json_pack("{s:s, s:s}", "name", "trial", "kernel", "trial");
+    if (json_object_update(members, settings) != 0 ||
+        (vsock && !json_is_null(vsock) &&
+         json_object_set_new(members, "vsock",
+                             json_pack("{s:O?, s:s}", "cid", json_object_get(vsock, "cid"),
+                                       "socket", "trial")) != 0))
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(trial, members, err);
+    if (!r)
+        r = guest_hardware_try_list(trial, description, "disks", guest_hardware_try_disk, err);
+    return r ? r
+             : guest_hardware_try_list(trial, description, "nets", guest_hardware_try_card, err);
+}
+
+static void guest_hardware_take(struct guest_hardware *hardware, const struct machine_config *trial)
+{
+    hardware->cpus = trial->cpus;
+    hardware->memory = trial->memory;
+    hardware->firmware = trial->firmware;
+    hardware->vsock_cid = trial->vsock.cid;
+    for (unsigned i = 0; i < trial->disk_count; i++) {
+        const struct disk_config *disk = &trial->disks[i];
+        hardware->disks[hardware->disk_count++] =
+            (struct guest_disk){.number = disk->number,
+                                .slot = disk->slot,
+                                .read_only = disk->read_only,
+                                .sector_size = disk->sector_size};
+    }
+    hardware->has_net_none = trial->net_count && trial->nets[0].kind == NET_NONE;
+    for (unsigned i = 0; i < trial->net_count && !hardware->has_net_none; i++) {
+        const struct net_config *net = &trial->nets[i];
+        struct guest_card *card = &hardware->cards[hardware->card_count++];
+        *card = (struct guest_card){.number = net->number,
+                                    .slot = net->slot,
+                                    .has_offloads = net_has_tap(net),
+                                    .queues = net->queues};
+        memcpy(card->mac, net->mac, sizeof(card->mac));
+    }
+}
+
+int guest_hardware_read(struct guest_hardware *hardware, const json_t *description,
+                        struct error *err)
+{
+    auto_config struct machine_config trial = {0};
+    *hardware =
+        (struct guest_hardware){.settings = guest_hardware_pick(description, guest_settings),
+                                .has_kernel = *json_field_text(description, "kernel"),
+                                .has_initrd = *json_field_text(description, "initrd")};
+    if (!json_is_object(description))
+        return error_set(err, EINVAL, "a machine description must be an object");
+    if (machine_config_init(&trial) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = guest_hardware_try(&trial, hardware->settings, description, err);
+    if (r)
+        return r;
+    guest_hardware_take(hardware, &trial);
+    // Whether the machine can boot depends on the host's part, too.
+    trial.firmware = FIRMWARE_NONE;
+    trial.boot_count = 0;
+    return machine_config_check(&trial, err);
+}
+
+void guest_hardware_free(struct guest_hardware *hardware)
+{
+    json_decref(hardware->settings);
+    hardware->settings = NULL;
+}
+
+int guest_hardware_put_settings(const struct guest_hardware *hardware, json_t *description,
+                                struct error *err)
+{
+    for (const char *const *name = guest_settings; *name; name++)
+        json_object_del(description, *name);
+    return json_object_update(description, hardware->settings)
+               ? error_set(err, ENOMEM, "out of memory")
+               : 0;
+}
+
+json_t *guest_disk_to_json(const struct guest_disk *disk)
+{
+    return json_pack("{s:o, s:o*, s:b, s:o*}", "id", json_sprintf("disk%u", disk->number), "slot",
+                     disk->slot ? json_integer(disk->slot) : NULL, "read_only", disk->read_only,
+                     "sector_size", disk->sector_size ? json_integer(disk->sector_size) : NULL);
+}
+
+json_t *guest_card_to_json(const struct guest_card *card)
+{
+    static const uint8_t derived[6];
+    char mac[NET_MAC_TEXT_SIZE];
+    return json_pack(
+        "{s:o, s:o*, s:s*, s:o*}", "id", json_sprintf("net%u", card->number), "slot",
+        card->slot ? json_integer(card->slot) : NULL, "mac",
+        memcmp(card->mac, derived, sizeof(derived)) != 0 ? net_mac_format(card->mac, mac) : NULL,
+        "queues", card->has_offloads ? json_integer(card->queues) : NULL);
+}

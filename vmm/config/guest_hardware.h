@@ -1,0 +1,52 @@
+// What a guest sees of its machine, and the gate through which it comes from outside
+// (docs/internals/gate.md).
+//
+// Machines' processes, snapshots, migration sources and other clusters supply only this type. It
+// has no member for a path, a port, a name, a limit or a policy of the host. Those are in struct
+// machine_config, which comes from the host's own records or from its user.
+#pragma once
+
+#include "vmm/config/machine_config.h"
+
+struct guest_disk {
+    unsigned number, slot;
+    bool read_only;
+    uint32_t sector_size;
+};
+
+struct guest_card {
+    unsigned number, slot;
+    bool has_offloads; // as with a tap
+    unsigned queues;
+    uint8_t mac[6];
+};
+
+struct guest_hardware {
+    json_t *settings; // the members of the allow list that the description has, without devices
+    unsigned cpus;
+    uint64_t memory; // bytes
+    enum firmware firmware;
+    bool has_kernel, has_initrd;
+    struct guest_disk disks[MACHINE_DISKS_LIMIT];
+    unsigned disk_count;
+    struct guest_card cards[MACHINE_NETS_LIMIT];
+    unsigned card_count;
+    bool has_net_none;  // the description says "none" instead of listing no cards
+    uint32_t vsock_cid; // 0: no such device
+};
+
+#define auto_hardware __attribute__((cleanup(guest_hardware_free)))
+
+// The gate. Takes the members of the allow list from a hostile description, checks each value, and
+// ignores all other members. Returns 0 or -errno with a message. Free `hardware` in either case.
+int guest_hardware_read(struct guest_hardware *hardware, const json_t *description,
+                        struct error *err);
+void guest_hardware_free(struct guest_hardware *hardware);
+
+// Replaces the guest's settings in a description of the host. Disks, cards and vsock stay as they
+// are, because the caller has to connect each of them. Returns 0 or -ENOMEM with a message.
+int guest_hardware_put_settings(const struct guest_hardware *hardware, json_t *description,
+                                struct error *err);
+// Return a new element for "disks" or "nets", to which the caller adds the host's part.
+json_t *guest_disk_to_json(const struct guest_disk *disk);
+json_t *guest_card_to_json(const struct guest_card *card);

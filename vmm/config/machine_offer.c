@@ -1,0 +1,194 @@
+#include "vmm/config/machine_offer.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text/text_list.h"
+#include "vmm/config/machine_config_internal.h"
+#include "vmm/config/machine_limits.h"
+
+// The label of a kernel or initrd that has come with the machine. No file can have such a path.
+#define RECEIVED "/dev/null/received-"
+
+// Returns false without memory.
+static bool claim_set(struct claim *claim, const char *text)
+{
+    free(claim->unchecked);
+    claim->unchecked = text ? strdup(text) : NULL;
+    return !text || claim->unchecked;
+}
+
+// `config` has the offer's devices, in the same order.
+static int machine_offer_take_claims(struct machine_offer *offer,
+                                     const struct machine_config *config, struct error *err)
+{
+    bool is_complete = claim_set(&offer->name, config->name) &&
+                       claim_set(&offer->firmware_vars, config->firmware_vars) &&
+                       claim_set(&offer->vsock, config->vsock.socket);
+    for (unsigned i = 0; i < offer->hardware.disk_count && is_complete; i++)
+        is_complete = claim_set(&offer->disks[i].path, config->disks[i].path) &&
+                      claim_set(&offer->disks[i].base, config->disks[i].base);
+    for (unsigned i = 0; i < offer->hardware.card_count && is_complete; i++) {
+        const struct net_config *net = &config->nets[i];
+        struct offered_card *card = &offer->cards[i];
+        card->kind = net->kind;
+        card->listens = net->listens;
+        is_complete = claim_set(&card->interface, net->interface) &&
+                      claim_set(&card->forwards, net->forwards) &&
+                      claim_set(&card->allow, net->allow);
+    }
+    return is_complete ? 0 : error_set(err, ENOMEM, "out of memory");
+}
+
+int machine_offer_read(struct machine_offer *offer, const json_t *description, struct error *err)
+{
+    auto_config struct machine_config claimed;
+    char dropped[MACHINE_OFFER_DROPPED_SIZE];
+    *offer = (struct machine_offer){0};
+    if (machine_config_init(&claimed) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(&claimed, description, err);
+    if (!r)
+        r = machine_config_check(&claimed, err);
+    if (!r)
+        r = guest_hardware_read(&offer->hardware, description, err);
+    if (r)
+        return r;
+    offer->uuid = claimed.uuid;
+    offer->has_shares = claimed.share_count;
+    offer->has_host_settings = machine_offer_list_dropped(&claimed, dropped);
+    for (unsigned i = 0; i < claimed.disk_count; i++)
+        offer->disks[i].identity = claimed.disks[i].identity;
+    return machine_offer_take_claims(offer, &claimed, err);
+}
+
+void machine_offer_free(struct machine_offer *offer)
+{
+    free(offer->name.unchecked);
+    free(offer->firmware_vars.unchecked);
+    free(offer->vsock.unchecked);
+    for (unsigned i = 0; i < offer->hardware.disk_count; i++) {
+        free(offer->disks[i].path.unchecked);
+        free(offer->disks[i].base.unchecked);
+    }
+    for (unsigned i = 0; i < offer->hardware.card_count; i++) {
+        free(offer->cards[i].interface.unchecked);
+        free(offer->cards[i].forwards.unchecked);
+        free(offer->cards[i].allow.unchecked);
+    }
+    guest_hardware_free(&offer->hardware);
+    *offer = (struct machine_offer){0};
+}
+
+int machine_offer_describe(const struct machine_offer *offer, struct machine_config *config,
+                           struct error *err)
+{
+    const struct guest_hardware *hardware = &offer->hardware;
+    json_auto_t *description =
+        json_pack("{s:s?, s:s?}", "kernel", hardware->has_kernel ? RECEIVED "kernel" : NULL,
+                  "initrd", hardware->has_initrd ? RECEIVED "initrd" : NULL);
+    int r = guest_hardware_put_settings(hardware, description, err);
+    if (!r)
+        r = machine_config_from_json(config, description, err);
+    config->uuid = offer->uuid;
+    config->vsock.cid = hardware->vsock_cid;
+    for (unsigned i = 0; i < hardware->disk_count && !r; i++) {
+        const struct guest_disk *seen = &hardware->disks[i];
+        struct disk_config disk = {.number = seen->number,
+                                   .slot = seen->slot,
+                                   .read_only = seen->read_only,
+                                   .sector_size = seen->sector_size,
+                                   .identity = offer->disks[i].identity,
+                                   .is_raw = true,
+                                   .path = strdup("")};
+        r = config_add_disk(config, &disk, err);
+    }
+    for (unsigned i = 0; i < hardware->card_count && !r; i++) {
+        const struct guest_card *seen = &hardware->cards[i];
+        struct net_config net = {.number = seen->number,
+                                 .slot = seen->slot,
+                                 .queues = seen->queues,
+                                 .kind = NET_TAP,
+                                 .interface = strdup("")};
+        memcpy(net.mac, seen->mac, sizeof(net.mac));
+        r = config_add_net(config, &net, err);
+    }
+    return r || !hardware->has_net_none ? r : machine_config_add_net(config, "none", err);
+}
+
+static bool machine_offer_has_disks_of(const struct machine_offer *offer,
+                                       const struct machine_config *record)
+{
+    bool fits = offer->hardware.disk_count == record->disk_count;
+    for (unsigned i = 0; fits && i < record->disk_count; i++) {
+        const struct disk_config *disk = &record->disks[i];
+        const struct guest_disk *seen = &offer->hardware.disks[i];
+        const struct disk_identity *identity = &offer->disks[i].identity;
+        // Processes and records of ferry 0.2.0 have no identities.
+        fits = seen->number == disk->number && seen->read_only == disk->read_only &&
+               (!disk_identity_is_set(identity) || !disk_identity_is_set(&disk->identity) ||
+                disk_identity_same_disk(identity, &disk->identity));
+    }
+    return fits;
+}
+
+static bool machine_offer_has_cards_of(const struct machine_offer *offer,
+                                       const struct machine_config *record)
+{
+    unsigned count = record->net_count && record->nets[0].kind == NET_NONE ? 0 : record->net_count;
+    bool fits = offer->hardware.card_count == count;
+    for (unsigned i = 0; fits && i < count; i++) {
+        const struct guest_card *seen = &offer->hardware.cards[i];
+        uint8_t mac[6];
+        machine_config_net_mac(record, i, mac);
+        fits = seen->number == record->nets[i].number && seen->queues == record->nets[i].queues &&
+               memcmp(seen->mac, mac, sizeof(mac)) == 0;
+    }
+    return fits;
+}
+
+int machine_offer_confirm(struct machine_offer *offer, const struct machine_config *record,
+                          struct error *err)
+{
+    const struct guest_hardware *hardware = &offer->hardware;
+    const char *other = !uuid_equal(&offer->uuid, &record->uuid) ? "another UUID"
+                        : hardware->cpus != record->cpus || hardware->memory != record->memory
+                            ? "other CPUs or memory"
+                        : !machine_offer_has_disks_of(offer, record) ? "other disks"
+                        : !machine_offer_has_cards_of(offer, record) ? "other network cards"
+                        : hardware->vsock_cid != record->vsock.cid   ? "another vsock device"
+                                                                     : NULL;
+    if (other)
+        return error_set(err, EPERM,
+                         "the process of '%s' reports %s than its host has recorded: try again, or "
+                         "restart the machine",
+                         record->name, other);
+    return machine_offer_take_claims(offer, record, err);
+}
+
+bool machine_offer_list_dropped(const struct machine_config *config,
+                                char out[MACHINE_OFFER_DROPPED_SIZE])
+{
+    bool has_limits = false, has_disk_options = false;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        has_limits |= !machine_limits_are_none(&disk->limits);
+        has_disk_options |= disk->cache != BLOCK_CACHE_WRITEBACK || disk->reconnect_delay.limited;
+    }
+    for (unsigned i = 0; i < config->net_count; i++)
+        has_limits |= !machine_limits_are_none(&config->nets[i].limits);
+    const struct {
+        bool is_set;
+        const char *name;
+    } settings[] = {
+        {config->restart != RESTART_NO, "restart policy"},          {config->temporary, "--rm"},
+        {!cpu_settings_are_default(&config->cpu_time), "CPU time"}, {has_limits, "I/O limits"},
+        {has_disk_options, "cache and reconnect-delay of disks"},
+    };
+    out[0] = 0;
+    for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)
+        if (settings[i].is_set)
+            text_list_add(out, MACHINE_OFFER_DROPPED_SIZE, ", ", "%s", settings[i].name);
+    return out[0];
+}

@@ -1,0 +1,58 @@
+// A machine as a migration's source, a snapshot or its own process describes it: the guest's
+// hardware, and claims about a host (docs/internals/gate.md).
+#pragma once
+
+#include "vmm/config/guest_hardware.h"
+
+// A text that the other side has chosen, or NULL. It is a struct so that no function takes it for a
+// path or a name. Use it only to search among what this host or its user has allowed, and in
+// messages. tests/repo/gate.sh lists the files that may do so.
+struct claim {
+    char *unchecked;
+};
+
+struct offered_disk {
+    struct claim path, base;
+    struct disk_identity identity; // is only compared with copies of the same machine's disks
+};
+
+struct offered_card {
+    enum net_kind kind;
+    bool listens;
+    struct claim interface, forwards, allow;
+};
+
+struct machine_offer {
+    struct guest_hardware hardware;
+    struct uuid uuid;
+    struct claim name, firmware_vars, vsock;
+    struct offered_disk disks[MACHINE_DISKS_LIMIT]; // in the order of `hardware`
+    struct offered_card cards[MACHINE_NETS_LIMIT];
+    bool has_shares;
+    bool has_host_settings; // the gate has dropped some: see machine_offer_list_dropped()
+};
+
+#define auto_offer __attribute__((cleanup(machine_offer_free)))
+
+// Functions return 0 or -errno with a message.
+
+// Reads a whole description. An unknown member is refused, because it may be a device of a newer
+// version. Free `offer` also after a failure.
+int machine_offer_read(struct machine_offer *offer, const json_t *description, struct error *err);
+void machine_offer_free(struct machine_offer *offer);
+
+// Gives the hardware and the identities to a new `config`. Its name, paths and interfaces are
+// empty, so machine_config_check() refuses it until the host has added its part (vmm/grants.h).
+int machine_offer_describe(const struct machine_offer *offer, struct machine_config *config,
+                           struct error *err);
+
+// Replaces the claims by what a trusted record says about the running machine. -EPERM if the offer
+// is of another machine, or has other sizes or devices.
+int machine_offer_confirm(struct machine_offer *offer, const struct machine_config *record,
+                          struct error *err);
+
+// Lists, for a message, the settings of `config` that an offer has no place for. Returns whether
+// there are any.
+enum { MACHINE_OFFER_DROPPED_SIZE = 120 };
+bool machine_offer_list_dropped(const struct machine_config *config,
+                                char out[MACHINE_OFFER_DROPPED_SIZE]);
