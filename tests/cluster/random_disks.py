@@ -87,6 +87,7 @@ class World:
     def join(self):
         self.hosts.sh('host_boot 2 --role member --join "$(on 1 cluster token --quiet)@$(member_address 1)"')
         wait_until("both hosts are alive", lambda: self.hosts.alive() == 2)
+        wait_until("h2 knows that it has joined", lambda: self.hosts.ferry(1, "disk", "ls", "--host", "h2", "--format", "json"))
 
     def ferry(self, *words, refusal=None):
         """`refusal` is a part of the message with which the command must fail."""

@@ -124,7 +124,9 @@ check "snapshots that have stayed behind are listed" await has_state app/snapsho
 # ---- what stays of a deleted machine ----
 write "own2/$first" "an edit"
 stop app
-quiet on 1 vm set app --remove disk3
+quiet on 1 vm set app --remove disk1 --remove disk3
+check "a detached file with a hard link can be forgotten" await quiet on 1 disk rm own:hard.img --host h1
+check "and stays" has own1/hard.img news
 check "the machine is deleted" quiet on 1 vm delete app --wait
 check "with its disk" await test ! -e "$work/own1/$first"
 check "but not with the diverged copy" has "own2/$first" "an edit"
