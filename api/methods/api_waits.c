@@ -158,6 +158,12 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
     text[0] = 0;
     if (host_is_cluster(owner->host) && !entry->tombstone.mod)
         return describe_handover(owner, text);
+    if (entry->tombstone.mod && owner->unbounded && record_view_owner_is_over(view, owner)) {
+        snprintf(text, RECORD_TEXT_SIZE,
+                 "for its lost host, where it may still run: `ferry vm declare-dead` if it "
+                 "certainly doesn't");
+        return true;
+    }
     if (!waits->hidden && describe_stranded_disks(view, entry, text))
         return true;
     if (!waits->hidden && owner->offline && migration_is_under_way(owner))

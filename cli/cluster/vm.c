@@ -42,6 +42,17 @@ static void vm_show_status(struct awaited *awaited, const struct error *status)
     awaited->shown = *status;
 }
 
+// A wait that may only end when a person acts is always shown, with its whole text.
+static void vm_show_obstacle(struct awaited *awaited, const struct error *status)
+{
+    if (strcmp(awaited->shown.message, status->message) == 0)
+        return;
+    fprintf(stderr, "%s%s\n", awaited->terminal && awaited->shown.code ? "\n" : "",
+            status->message);
+    awaited->shown = *status;
+    awaited->shown.code = 0; // the line is complete
+}
+
 // Whether the machine fails again and again, or ferry doesn't try any more.
 static bool is_hopeless(struct awaited *awaited, const json_t *machine)
 {
@@ -65,7 +76,10 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
     const char *why = output_text_of(machine, "waits");
     why = why[0] ? why : output_text_of(machine, "reason");
     error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
-    vm_show_status(awaited, err);
+    if (why[0] && (strcmp(state, "lost") == 0 || json_is_true(json_object_get(machine, "stuck"))))
+        vm_show_obstacle(awaited, err);
+    else
+        vm_show_status(awaited, err);
     bool is_given_up =
         strcmp(state, "failed") == 0 && strcmp(output_text_of(machine, "desired"), "stopped") == 0;
     // A machine whose start has failed is on no host once it is to be stopped.

@@ -58,10 +58,17 @@ static struct operation_status operations_check_start(const struct record_view *
     return runs(view, entry) ? done() : say_state(entry);
 }
 
+// The end of a lost machine may need an operator, and its reason says so.
+static struct operation_status operations_say_ending(const struct machine_entry *entry,
+                                                     const char *text)
+{
+    return strcmp(entry->state.state, "lost") == 0 ? say_state(entry)
+                                                   : operations_say(OPERATION_RUNNING, "%s", text);
+}
+
 static struct operation_status check_stop(const struct machine_entry *entry)
 {
-    return owner_is_for_guest(&entry->owner) ? operations_say(OPERATION_RUNNING, "stopping")
-                                             : done();
+    return owner_is_for_guest(&entry->owner) ? operations_say_ending(entry, "stopping") : done();
 }
 
 static struct operation_status operations_check_migration(const struct record_view *view,
@@ -139,7 +146,7 @@ struct operation_status operation_check(const struct record_view *view,
     if (!entry || !entry->machine.mod)
         return deletes ? done() : operations_say(OPERATION_CANCELLED, "the machine was deleted");
     if (deletes)
-        return operations_say(OPERATION_RUNNING, "deleting");
+        return operations_say_ending(entry, "deleting");
     if (strcmp(method, "vm.migrate") == 0)
         return operations_check_migration(view, entry, operation);
     if (entry->machine.desired_version != operation->desired_version)

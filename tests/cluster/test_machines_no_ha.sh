@@ -141,9 +141,13 @@ check "the host comes back" await host_state_is "$home" alive
 
 find_home "$ask"
 on "$ask" vm create pinned --host "h$home" --no-ha --kernel "$guest" --append test=idle --memory 16M --wait >/dev/null
+on "$ask" vm create doomed --host "h$home" --no-ha --kernel "$guest" --append test=idle --memory 16M --wait >/dev/null
 power_off "$home"
 check "its next host is lost as well" await machine_is n lost "$ask"
-on "$ask" vm stop pinned >/dev/null
+on "$ask" vm stop pinned --wait >"$work/stop" 2>&1 &
+on "$ask" vm delete doomed --wait >"$work/delete" 2>&1 &
+check "a stop says that it waits for a person" await grep -q "^lost: .*declare-dead" "$work/stop"
+check "so does a deletion" await grep -q "^deleting: .*declare-dead" "$work/delete"
 since=$(on "$ask" cluster status --format json | jq .revision)
 check "a person declares that host dead" quietly on "$ask" cluster declare-dead "h$home" --yes
 check "and it runs elsewhere" await is_elsewhere "$home"
