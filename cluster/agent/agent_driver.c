@@ -2,6 +2,7 @@
 #include "cluster/agent/agent_slot.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/agent/host_report.h"
+#include "cluster/agent/lease_targets.h"
 #include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
 
@@ -568,33 +569,6 @@ static void forget_unseen(struct agent_driver *driver)
     }
 }
 
-static void publish_targets(struct agent_driver *driver, const struct agent_self *self)
-{
-    size_t count = 0, capacity = 0;
-    struct lease_target *targets = NULL;
-    bool has_machines = false;
-    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
-        char path[PATH_MAX];
-        const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
-        has_machines = has_machines || slot->unread || slot->report.view.process != LOCAL_NONE;
-        if (!agent_machine_is_renewed(self, entry, &slot->report.view) ||
-            slot->report.view.process == LOCAL_NONE ||
-            local_control_path(&driver->local, slot->uuid, path))
-            continue;
-        if (array_reserve(targets, count, capacity))
-            break;
-        memset(&targets[count], 0, sizeof(*targets)); // their bytes are compared
-        targets[count].owner_mod = entry->owner.mod;
-        targets[count].owner_epoch = entry->owner.epoch;
-        snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);
-        snprintf(targets[count].path, sizeof(targets[count].path), "%.*s",
-                 LOCAL_SOCKET_PATH_LIMIT - 1, path);
-        targets[count++].epoch = slot->report.view.epoch;
-    }
-    host_lease_set_targets(driver->lease, targets, count, has_machines);
-    free(targets);
-}
-
 static void learn(struct agent_driver *driver)
 {
     struct error err;
@@ -714,6 +688,7 @@ static void agent_poll(struct agent_driver *driver)
     if (!self.incarnation)
         return;
     learn(driver);
+    lease_targets_publish_first(driver, &self);
     host_report_prepare(driver);
     driver->busy = driver->pools.pid;
     host_report_commit(driver, &self);
@@ -725,7 +700,7 @@ static void agent_poll(struct agent_driver *driver)
             agent_driver_step_machine(driver, slot);
     }
     host_lease_self(driver->lease, &self, trouble);
-    publish_targets(driver, &self);
+    lease_targets_publish(driver, &self);
     if (!atomic_load(&driver->thread.stop)) // else some machines have had no step
         restore_report_poll(driver);
     forget_unseen(driver);

@@ -76,7 +76,7 @@ status_says() { # TEXT
 }
 check "the status shows etcd's members" await status_says "3 voters (http://.*:1379.*): any one may fail"
 on 1 vm create web --wait --kernel "$guest" --append "test=idle" --memory 16M --restart always >/dev/null
-check "a machine runs" machine_is web running
+check "a machine runs" await machine_is web running
 
 etcd_kill 1
 check "the status shows that one is lost" await status_says "1379 is down"

@@ -38,7 +38,13 @@ has_other_heartbeat() { heartbeat_pid "$1" | grep -qvx "$2"; }
 check "the failsafe mode is the default" status_has "^failsafe  on"
 check "the lease of a healthy host isn't revoked" refuses "ferry cluster drain h2" on 1 cluster revoke-lease h2
 heartbeat=$(heartbeat_pid 2)
+# The machine doesn't answer ferryd's last query, as on a busy host.
+machine=$(pgrep -f "ferry-machine $(cat "$work/uuid2") ")
+kill -STOP $machine
+on 1 vm set m2 --memory 20M >/dev/null
+sleep 1
 ferryd_kill 2
+kill -CONT $machine
 check "a host whose ferryd has crashed is unmanaged" await host_is 2 unmanaged
 check "the status says what to do" status_has "ferry cluster revoke-lease h2"
 check "no machine migrates there" refuses "is unmanaged" on 1 vm migrate m1 --to h2

@@ -1,0 +1,59 @@
+#include "cluster/agent/lease_targets.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/array.h"
+#include "cluster/agent/agent_slot.h"
+
+// A process that hasn't answered in time must keep its deadlines, because the next poll may never
+// come. So it is taken for the process that the record allows. Any other one refuses that epoch.
+static struct local_view lease_targets_expect_process(const struct agent_driver *driver,
+                                                      const struct agent_slot *slot,
+                                                      const struct machine_entry *entry)
+{
+    if (slot->report.view.process != LOCAL_STARTING || !entry)
+        return slot->report.view;
+    if (strcmp(entry->owner.host, driver->host) == 0)
+        return (struct local_view){.process = LOCAL_LIVE, .epoch = entry->owner.epoch};
+    return (struct local_view){.process = LOCAL_INCOMING, .epoch = entry->owner.epoch + 1};
+}
+
+void lease_targets_publish(struct agent_driver *driver, const struct agent_self *self)
+{
+    size_t count = 0, capacity = 0;
+    struct lease_target *targets = NULL;
+    bool has_machines = false;
+    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
+        char path[PATH_MAX];
+        const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+        has_machines = has_machines || slot->unread || slot->report.view.process != LOCAL_NONE;
+        const struct local_view local = lease_targets_expect_process(driver, slot, entry);
+        if (!agent_machine_is_renewed(self, entry, &local) || local.process == LOCAL_NONE ||
+            local_control_path(&driver->local, slot->uuid, path))
+            continue;
+        if (array_reserve(targets, count, capacity))
+            break;
+        memset(&targets[count], 0, sizeof(*targets)); // their bytes are compared
+        targets[count].owner_mod = entry->owner.mod;
+        targets[count].owner_epoch = entry->owner.epoch;
+        snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);
+        snprintf(targets[count].path, sizeof(targets[count].path), "%.*s",
+                 LOCAL_SOCKET_PATH_LIMIT - 1, path);
+        targets[count++].epoch = local.epoch;
+    }
+    host_lease_set_targets(driver->lease, targets, count, has_machines);
+    free(targets);
+}
+
+// After a start of ferryd, machines may have had no heartbeat for seconds. Their deadlines must not
+// wait for the first steps, each of which may wait for the store.
+void lease_targets_publish_first(struct agent_driver *driver, const struct agent_self *self)
+{
+    if (heartbeat_link_has(&driver->lease->link, HEARTBEAT_TARGETS))
+        return;
+    for (struct agent_slot *slot = driver->slots; slot; slot = slot->next)
+        if (slot->seen && !slot->unread)
+            local_query(&driver->local, slot->uuid, &slot->report);
+    lease_targets_publish(driver, self);
+}
