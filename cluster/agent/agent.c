@@ -573,8 +573,12 @@ static enum agent_action step_target(struct step *s)
     bool ours = strcmp(local->migration_id, migration->id) == 0;
     if (local->process == LOCAL_STARTING || local->is_tidying)
         return AGENT_WAIT;
-    // It only runs after the switch, so the view is older than that.
-    if (local->process == LOCAL_LIVE && local->ran && local->epoch == s->owner->epoch + 1)
+    // It only runs after the switch, so the view is older than that. A process whose deadline has
+    // passed doesn't report whether it ran. If it didn't, the source aborts the migration.
+    const bool may_have_run =
+        (local->process == LOCAL_LIVE && local->ran) ||
+        (local->process == LOCAL_LOST && migration->stage != MIGRATION_RESERVED);
+    if (may_have_run && local->epoch == s->owner->epoch + 1)
         return AGENT_WAIT;
     // A source in another cluster would ask this one to take a machine whose memory is gone.
     if (local->process == LOCAL_NONE &&
