@@ -323,7 +323,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.host = daemon->agent.host = daemon->manager.host = daemon->options.host;
     daemon->lease.settings = daemon->agent.settings = daemon->manager.settings = *settings;
     daemon->lease.identity = daemon->identity;
-    daemon->lease.boot_id = daemon->boot_id;
+    daemon->lease.boot_id = daemon->manager.boot_id = daemon->boot_id;
     daemon->lease.data = daemon->options.data;
     daemon->lease.address = daemon->options.address;
     daemon->lease.listen = daemon->options.listen;
@@ -369,6 +369,15 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     if (!r && !daemon->api.client_host)
         r = record_cleaner_start(&daemon->cleaner, err);
     return r;
+}
+
+void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, promise_visitor *visit,
+                                void *opaque)
+{
+    if (daemon->api.lease)
+        heartbeat_link_promises(&daemon->lease.link, since, visit, opaque);
+    else // the heartbeat of an earlier ferryd may run
+        visit(opaque, NULL, clock_boottime_ns(), OWNER_CLAIM_UNKNOWN);
 }
 
 void host_daemon_member_ended(struct host_daemon *daemon, int error)

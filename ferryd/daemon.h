@@ -10,6 +10,7 @@
 #include <uv.h>
 
 #include "base/error.h"
+#include "cluster/records/owner_claim.h"
 
 struct connection;
 struct connection_callbacks;
@@ -66,6 +67,9 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
                       struct error *err);
 // Records that another computer was refused, because it has a copy of a host's disk.
 void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const char *address);
+// For `promises` of struct member_options.
+void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, promise_visitor *visit,
+                                void *opaque);
 // Ends the heartbeat if the reason for the member's end also voids the host's lease: the host was
 // removed (`error` is 0) or is a copy, or etcd has lost changes.
 void host_daemon_member_ended(struct host_daemon *daemon, int error);

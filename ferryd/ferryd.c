@@ -210,6 +210,14 @@ static void member_copied(void *context, const char *name, const char *address)
         host_daemon_report_copy(daemon->host, name, address);
 }
 
+static void ferryd_visit_promises(void *context, uint64_t since, promise_visitor *visit,
+                                  void *opaque)
+{
+    struct daemon *daemon = context;
+    if (daemon->host)
+        host_daemon_visit_promises(daemon->host, since, visit, opaque);
+}
+
 static const char *ferryd_certificate_fault(void *context, const struct tls_subject *subject)
 {
     struct daemon *daemon = context;
@@ -550,6 +558,7 @@ static int ferryd_serve(struct daemon *daemon, struct member_options *options,
     daemon->host_options.route = &daemon->route;
     options->ended = member_ended;
     options->copied = member_copied;
+    options->promises = ferryd_visit_promises;
     options->context = daemon;
     if (ferryd_check_options(daemon, options, &err) || check_directory(options->directory, &err) ||
         host_left_clear(options->directory, &err) || keep_name(daemon, options, &err) ||

@@ -3,6 +3,7 @@
 
 #include "api/methods.h"
 #include "cluster/agent/host_lease.h"
+#include "cluster/manager/lease_upkeep.h"
 #include "cluster/records/host_directory.h"
 #include "cluster/records/machine_counts.h"
 #include "store/client/store_admin.h"
@@ -44,11 +45,6 @@ int api_leave_check(struct api_call *call, struct change *change)
     return host ? api_check_disks(call, host) : 0;
 }
 
-// Drains this host, so that it gets no more machines. A change that gives it a machine may still be
-// under way. Such a change compares the status record, so rewriting that record makes it fail. The
-// removal then checks that none came first.
-//
-// The host must not fence itself instead: a fence tells the manager that all deadlines have passed.
 static int api_leave_fill_drain(struct api_call *call, struct change *change)
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
@@ -57,15 +53,7 @@ static int api_leave_fill_drain(struct api_call *call, struct change *change)
         return r;
     if (!host || !host->status.mod || host->status.fenced)
         return 1;
-    change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
-    change_compare(change, RECORD_HOST, host->name, host->host.mod);
-    struct host_status_record *status =
-        &change_put(change, RECORD_HOST_STATUS, host->name)->host_status;
-    *status = host->status;
-    status->since = host_status_since(&host->status);
-    struct host_record *drained = &change_put(change, RECORD_HOST, host->name)->host;
-    *drained = host->host;
-    drained->draining = true;
+    lease_upkeep_begin_leave(host, change);
     return 0;
 }
 

@@ -126,6 +126,48 @@ static void host_lease_send_grant(struct host_lease *lease)
         grant->renewal.over = true;
 }
 
+// Adds the renewals to what the agent knows of the peers. The agent of a client host doesn't follow
+// renewals. The caller frees the view.
+static int host_lease_read_peers(struct host_lease *lease, struct record_view *peers,
+                                 struct error *err)
+{
+    pthread_mutex_lock(&lease->lock);
+    int r = record_view_copy_hosts(peers, &lease->peers, NULL);
+    pthread_mutex_unlock(&lease->lock);
+    if (r)
+        return error_set(err, ENOMEM, "out of memory");
+    for (size_t i = 0; i < peers->host_count; i++) {
+        struct record last;
+        r = record_client_get(&lease->records, RECORD_RENEWAL, peers->hosts[i].name, &last, err);
+        if (r)
+            return r;
+        peers->hosts[i].renewal = last.value.renewal;
+    }
+    return 0;
+}
+
+// Returns what renewal_register() does.
+static int host_lease_plan_registration(struct host_lease *lease,
+                                        const struct host_status_record *status,
+                                        const struct renewal_record *last, struct change *change,
+                                        struct error *err)
+{
+    struct registration *registration = &lease->registration;
+    struct record_view peers = {0};
+    int r = 0;
+    registration->peers_read_at = clock_boottime_ns();
+    if (renewal_needs_peers(registration, status, last, &lease->settings))
+        r = host_lease_read_peers(lease, &peers, err);
+    registration->peers = peers.revision ? &peers : NULL;
+    registration->sent = heartbeat_link_sent(&lease->link);
+    if (!r)
+        r = renewal_register(registration, status, last, &lease->settings, clock_boottime_ns(),
+                             change, err);
+    registration->peers = NULL;
+    record_view_free(&peers);
+    return r;
+}
+
 static int do_register(struct host_lease *lease, struct error *err)
 {
     struct registration *registration = &lease->registration;
@@ -147,9 +189,7 @@ static int do_register(struct host_lease *lease, struct error *err)
         atomic_store(&lease->leaves, HOST_HAS_LEFT);
         return error_set(err, ECANCELED, "it goes on leaving its cluster");
     }
-    registration->sent = heartbeat_link_sent(&lease->link);
-    r = renewal_register(registration, status, &last.value.renewal, &lease->settings,
-                         clock_boottime_ns(), &change, err);
+    r = host_lease_plan_registration(lease, status, &last.value.renewal, &change, err);
     if (r < 0)
         return r == -ENOTUNIQ ? end_as_copy(lease, err) : r;
     if (!registration->start) {
@@ -432,6 +472,7 @@ void host_lease_stop(struct host_lease *lease)
     heartbeat_link_free(&lease->link);
     record_client_close(&lease->records);
     failsafe_free(&lease->failsafe);
+    record_view_free(&lease->peers);
     pthread_mutex_destroy(&lease->lock);
 }
 
@@ -498,7 +539,7 @@ void host_lease_set_members(struct host_lease *lease, const char *addresses)
 }
 
 // The peers of `failsafe` are in the order of the view. No host asks a client host, so such a host
-// needs only its peers.
+// needs only the hosts that have a manager.
 static void host_lease_describe_hosts(const struct host_lease *lease,
                                       const struct record_view *view, struct heartbeat_view *input)
 {
@@ -510,16 +551,19 @@ static void host_lease_describe_hosts(const struct host_lease *lease,
             peers < failsafe->count && strcmp(failsafe->peers[peers].host, entry->name) == 0;
         if (is_self)
             snprintf(input->key, sizeof(input->key), "%s", entry->host.heartbeat_key);
-        if (is_self || (lease->client_host && !is_peer))
+        if (is_self || (lease->client_host && entry->host.client))
             continue;
         struct heartbeat_host *host = &input->hosts[input->count++];
         snprintf(host->name, sizeof(host->name), "%s", entry->name);
         host->least_incarnation = failsafe_least_incarnation(&entry->status);
-        if (!is_peer)
+        if (!is_peer && (entry->host.client || entry->status.declared_dead))
             continue;
-        host->status_mod = entry->status.mod;
-        snprintf(host->key, sizeof(host->key), "%s", entry->host.heartbeat_key);
-        snprintf(host->address, sizeof(host->address), "%s", failsafe->peers[peers++].address);
+        peers += is_peer;
+        host->status_mod = is_peer ? entry->status.mod : 0;
+        // The key of an earlier incarnation may belong to another computer.
+        if (strtoull(entry->host.heartbeat_key, NULL, 10) == entry->status.incarnation)
+            snprintf(host->key, sizeof(host->key), "%s", entry->host.heartbeat_key);
+        snprintf(host->address, sizeof(host->address), "%s", entry->host.address);
     }
 }
 
@@ -543,13 +587,31 @@ static void host_lease_send_view(struct host_lease *lease, const struct record_v
                          sizeof(input->seen));
 }
 
+// Without memory, the peers stay unknown. The caller holds the lock.
+static void host_lease_note_peers(struct host_lease *lease, const struct record_view *view)
+{
+    int r = 0;
+    record_view_clear(&lease->peers);
+    for (size_t i = 0; i < view->host_count && !r; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        if (host->host.client || !host->status.mod || host->status.fenced)
+            continue;
+        r = record_view_add(&lease->peers,
+                            &(struct record){.key = record_key_of(RECORD_HOST_STATUS, host->name),
+                                             .value.host_status = host->status});
+    }
+    lease->peers.revision = r ? 0 : view->revision;
+}
+
 void host_lease_learn(struct host_lease *lease, const struct record_view *view, uint64_t read_at)
 {
     pthread_mutex_lock(&lease->lock);
     // While ferryd hangs, etcd may lose the start of a machine that the heartbeat doesn't know yet.
     if (lease->in_etcd)
         lease->starts_until = read_at + view->settings.deadline_ns;
-    if (lease->self.incarnation && view->revision >= lease->least_seen)
+    if (!lease->self.incarnation)
+        host_lease_note_peers(lease, view);
+    else if (view->revision >= lease->least_seen)
         host_lease_send_view(lease, view);
     pthread_mutex_unlock(&lease->lock);
 }

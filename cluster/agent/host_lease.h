@@ -43,6 +43,8 @@ struct host_lease {
     char trouble[RECORD_TEXT_SIZE]; // why it isn't registered or renewed
     char learned[HEARTBEAT_ADDRESSES_SIZE]; // of the members, from the agent
     struct failsafe failsafe;
+    // Until the first registration: the status records of the hosts that have a manager.
+    struct record_view peers;
     uint64_t least_seen;   // views before this revision are older than what renewals have claimed
     uint64_t starts_until; // with etcd: no machine starts with a later deadline; 0: no limit
     bool confirmed;        // the deadline is from the confirmations of other hosts

@@ -11,7 +11,7 @@
 #include "base/clock.h"
 #include "base/net/host_port.h"
 
-enum { DATAGRAM_VERSION = 1, DATAGRAMS_AT_ONCE = 64, PROBES_UNTIL_REPORT = 5 };
+enum { DATAGRAM_VERSION = 2, DATAGRAMS_AT_ONCE = 64, PROBES_UNTIL_REPORT = 5 };
 enum { DATAGRAM_IS_ANSWER = 1, DATAGRAM_IS_PROBE = 2 };
 #define PROBE_NS (5 * 60 * NSEC_PER_SEC)
 
@@ -20,6 +20,7 @@ struct datagram {
     uint8_t version, flags;
     char store[64], asker[64], asked[64];
     uint8_t incarnation[8], nonce[8], asked_at[8]; // of the asker
+    uint8_t claim_revision[8], claim_digest[8];
     uint8_t mac[32];
 };
 
@@ -46,12 +47,15 @@ static size_t confirmations_count_peers(const struct heartbeat_view *view)
 
 struct confirmation_peer *confirmations_find_peers(const struct heartbeat_view *view)
 {
-    struct confirmation_peer *peers = calloc(confirmations_count_peers(view) + 1, sizeof(*peers));
-    for (size_t i = 0, count = 0; peers && i < view->count; i++) {
-        if (!view->hosts[i].status_mod)
+    struct confirmation_peer *peers = calloc(view->count + 1, sizeof(*peers));
+    size_t next = 0, next_fenced = confirmations_count_peers(view);
+    for (size_t i = 0; peers && i < view->count; i++) {
+        const struct heartbeat_host *host = &view->hosts[i];
+        if (!host->status_mod && !host->address[0])
             continue;
-        peers[count].host = &view->hosts[i];
-        confirmations_resolve(view->hosts[i].address, &peers[count++].address);
+        struct confirmation_peer *peer = &peers[host->status_mod ? next++ : next_fenced++];
+        peer->host = host;
+        confirmations_resolve(host->address, &peer->address);
     }
     return peers;
 }
@@ -69,7 +73,8 @@ int confirmations_open(struct confirmations *confirmations, struct heartbeat_pag
     int fd = confirmations_open_socket(AF_INET6);
     if (fd < 0)
         fd = confirmations_open_socket(AF_INET);
-    *confirmations = (struct confirmations){.asking = fd, .answering = -1, .page = page};
+    *confirmations = (struct confirmations){
+        .asking = fd, .answering = -1, .page = page, .promised_at = clock_boottime_ns()};
     return fd < 0 ? -errno : random_bytes(&confirmations->nonce, sizeof(confirmations->nonce));
 }
 
@@ -147,6 +152,14 @@ static void datagram_send(struct datagram *datagram, const char *key, int fd,
 
 // ---- asking ----
 
+void confirmations_claim(struct confirmations *confirmations, const struct lease_target *target)
+{
+    if (target->owner_mod <= confirmations->claim.revision)
+        return;
+    confirmations->claim = owner_claim_of(target->uuid, target->owner_epoch, target->owner_mod);
+    failsafe_forget_confirmations(&confirmations->failsafe);
+}
+
 static void confirmations_ask_peer(const struct confirmations *confirmations, const char *self,
                                    const struct confirmation_peer *peer, uint8_t flags)
 {
@@ -156,6 +169,8 @@ static void confirmations_ask_peer(const struct confirmations *confirmations, co
     snprintf(question.asked, sizeof(question.asked), "%s", peer->host->name);
     bytes_put_u64(question.incarnation, confirmations->view->incarnation);
     bytes_put_u64(question.nonce, confirmations->nonce);
+    bytes_put_u64(question.claim_revision, confirmations->claim.revision);
+    bytes_put_u64(question.claim_digest, confirmations->claim.digest);
     // The clock is read before the question is sent, because the deadline counts from then.
     bytes_put_u64(question.asked_at, clock_boottime_ns());
     datagram_send(&question, peer->host->key, confirmations->asking, &peer->address);
@@ -163,7 +178,8 @@ static void confirmations_ask_peer(const struct confirmations *confirmations, co
 
 void confirmations_ask(struct confirmations *confirmations, const char *self)
 {
-    for (size_t i = 0; i < confirmations->failsafe.count; i++)
+    // The answers of fenced hosts aren't needed. But etcd may have lost their fences.
+    for (size_t i = 0; confirmations->peers && confirmations->peers[i].host; i++)
         confirmations_ask_peer(confirmations, self, &confirmations->peers[i], 0);
 }
 
@@ -199,7 +215,8 @@ static void confirmations_take_answer(struct confirmations *confirmations, const
             !datagram_is_signed(answer, peer->host->key))
             continue;
         peer->unanswered = 0;
-        if (!(answer->flags & DATAGRAM_IS_PROBE))
+        if (!(answer->flags & DATAGRAM_IS_PROBE) &&
+            bytes_get_u64(answer->claim_revision) == confirmations->claim.revision)
             failsafe_confirmed(&confirmations->failsafe, answer->asked, asked_at);
     }
 }
@@ -221,6 +238,17 @@ static struct heartbeat_promise *confirmations_find_promise(struct heartbeat_pag
     return &page->promises[count];
 }
 
+static void confirmations_note_claim(struct heartbeat_promise *promise,
+                                     const struct datagram *question)
+{
+    const uint64_t revision = bytes_get_u64(question->claim_revision);
+    if (revision == atomic_load(&promise->claim_revision))
+        return;
+    atomic_store(&promise->claim_revision, UINT64_MAX);
+    atomic_store(&promise->claim_digest, bytes_get_u64(question->claim_digest));
+    atomic_store(&promise->claim_revision, revision);
+}
+
 // Promises that this host's manager won't fence the asker for the length of a lease.
 static bool confirmations_promise(struct confirmations *confirmations,
                                   const struct datagram *question)
@@ -240,7 +268,9 @@ static bool confirmations_promise(struct confirmations *confirmations,
         return false;
     promise->incarnation = incarnation;
     promise->asked_at = asked_at;
-    atomic_store(&promise->at, clock_boottime_ns());
+    confirmations_note_claim(promise, question);
+    confirmations->promised_at = clock_boottime_ns();
+    atomic_store(&promise->at, confirmations->promised_at);
     return true;
 }
 

@@ -16,8 +16,11 @@ struct confirmations {
     struct heartbeat_page *page;
     struct heartbeat_view *view; // owned; NULL: none yet
     struct failsafe failsafe;
-    struct confirmation_peer *peers; // in the order of failsafe.peers
-    uint64_t probe_at;               // CLOCK_BOOTTIME
+    // In the order of failsafe.peers, then the fenced hosts, then an entry without a host.
+    struct confirmation_peer *peers;
+    struct owner_claim claim; // for this host's questions
+    uint64_t promised_at;     // the last confirmation of any host, or the start of this heartbeat
+    uint64_t probe_at;        // CLOCK_BOOTTIME
 };
 
 // Turns "HOST:PORT" into an address, or into AF_UNSPEC. It may wait for a name server.
@@ -34,6 +37,10 @@ void confirmations_close(struct confirmations *confirmations);
 // Takes ownership of the view and its peers. Earlier confirmations don't count any more.
 void confirmations_set_view(struct confirmations *confirmations, struct heartbeat_view *view,
                             struct confirmation_peer *peers);
+
+// Later questions name the owner record of this machine, if it is the newest so far. Then answers
+// to earlier questions don't count any more.
+void confirmations_claim(struct confirmations *confirmations, const struct lease_target *target);
 
 // Asks all peers to confirm this host, whose name is `self`.
 void confirmations_ask(struct confirmations *confirmations, const char *self);

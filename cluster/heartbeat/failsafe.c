@@ -53,7 +53,6 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
         const struct failsafe_peer *old = same ? find_peer(failsafe, other->name) : NULL;
         struct failsafe_peer *peer = &peers[count++];
         snprintf(peer->host, sizeof(peer->host), "%s", other->name);
-        snprintf(peer->address, sizeof(peer->address), "%s", other->host.address);
         peer->confirmed = old ? old->confirmed : 0;
     }
     free(failsafe->peers);
@@ -83,6 +82,12 @@ void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t as
     struct failsafe_peer *peer = find_peer(failsafe, host);
     if (peer && asked_at > peer->confirmed)
         peer->confirmed = asked_at;
+}
+
+void failsafe_forget_confirmations(struct failsafe *failsafe)
+{
+    for (size_t i = 0; i < failsafe->count; i++)
+        failsafe->peers[i].confirmed = 0;
 }
 
 // How many peers have confirmed this host at `since` or later.

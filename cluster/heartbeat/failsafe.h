@@ -13,7 +13,6 @@
 // A host that could fence this one.
 struct failsafe_peer {
     char host[NAME_LIMIT + 1];
-    char address[RECORD_ADDRESS_SIZE];
     uint64_t confirmed; // when the last question that it has confirmed was sent; 0: none
 };
 
@@ -43,6 +42,8 @@ bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *rene
 uint64_t failsafe_least_incarnation(const struct host_status_record *status);
 // A peer has confirmed the question that was sent after `asked_at`.
 void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at);
+// The confirmations so far don't count any more.
+void failsafe_forget_confirmations(struct failsafe *failsafe);
 // Returns the time since which all peers have confirmed this host, or 0. That is `now` if there are
 // no peers.
 uint64_t failsafe_since(const struct failsafe *failsafe, uint64_t now);

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -37,11 +38,11 @@ void heartbeat_send_report(struct heartbeat *heartbeat)
 void heartbeat_forward(struct heartbeat *heartbeat)
 {
     struct heartbeat_report *state = &heartbeat->state;
-    const bool verifies = state->setup.in_etcd && !state->renewal.is_confirmed;
+    const uint64_t verified = state->setup.in_etcd ? heartbeat->verified : UINT64_MAX;
     if (!state->renewal.over)
         state->misses_socket =
             !deadlines_send(&heartbeat->deadlines, state->setup.boot_id, state->renewal.deadline,
-                            verifies ? heartbeat->verified : UINT64_MAX);
+                            state->renewal.is_confirmed ? heartbeat->claimed : verified);
 }
 
 static void heartbeat_renew_now(struct heartbeat *heartbeat)
@@ -80,6 +81,8 @@ static void heartbeat_take_targets(struct heartbeat *heartbeat,
     // A machine that the agent has just found may not have the time to wait for the next renewal.
     heartbeat_forward(heartbeat);
     const struct lease_target *newest = deadlines_newest(&heartbeat->deadlines);
+    if (newest)
+        confirmations_claim(&heartbeat->confirmations, newest);
     if (heartbeat->state.setup.in_etcd && newest && newest->owner_mod > heartbeat->verified)
         heartbeat_renew_now(heartbeat);
 }
@@ -184,6 +187,16 @@ static void heartbeat_serve_ferryd(struct heartbeat *heartbeat)
         heartbeat_greet(heartbeat, link);
 }
 
+// Neither the store nor another host has been heard for two leases, as when all hosts have shut
+// down. So no fence may ever come, and no host depends on this one's confirmations.
+static bool heartbeat_is_isolated(const struct heartbeat *heartbeat)
+{
+    const struct renewal *renewal = &heartbeat->state.renewal;
+    const uint64_t answered_at = MAX(renewal->renewed, heartbeat->read_at);
+    return clock_boottime_ns() >
+           MAX(answered_at, heartbeat->confirmations.promised_at) + 2 * renewal->times.lease_ns;
+}
+
 static bool heartbeat_is_needed(const struct heartbeat *heartbeat)
 {
     const struct renewal *renewal = &heartbeat->state.renewal;
@@ -196,7 +209,8 @@ static bool heartbeat_is_needed(const struct heartbeat *heartbeat)
     // A host whose data directory was emptied doesn't belong to its cluster any more.
     if (fstat(heartbeat->identity, &identity) == 0 && !identity.st_nlink)
         return false;
-    return !heartbeat->is_empty || (!heartbeat->state.setup.client_host && view && view->count);
+    return !heartbeat->is_empty || (!heartbeat->state.setup.client_host && view && view->count &&
+                                    !heartbeat_is_isolated(heartbeat));
 }
 
 // ---- other hosts ----
@@ -226,12 +240,14 @@ static uint64_t heartbeat_serve_hosts(struct heartbeat *heartbeat)
     // The clock is read after the answers. Otherwise, if this thread was stopped in between, it
     // could take confirmations that came after the deadline.
     uint64_t now = clock_boottime_ns();
-    if (heartbeat->rests || !failsafe_covers(&confirmations->failsafe, renewal) ||
+    const bool is_idle = heartbeat->rests || (heartbeat->is_empty && heartbeat->link < 0);
+    if (is_idle || !failsafe_covers(&confirmations->failsafe, renewal) ||
         !renewal_needs_confirmation(renewal, now, renew_ns)) {
         const uint64_t overdue_at = renewal_overdue_at(renewal, renew_ns);
         return now <= overdue_at ? overdue_at + 1 : now + pause;
     }
     if (renewal_confirmed(renewal, failsafe_since(&confirmations->failsafe, now), now)) {
+        heartbeat->claimed = confirmations->claim.revision;
         heartbeat_forward(heartbeat);
         heartbeat_send_report(heartbeat);
     }

@@ -23,7 +23,9 @@ struct heartbeat {
     uint64_t term;     // grows when a grant replaces `state.renewal`
     uint64_t renew_at; // the next attempt; 0: at once
     uint64_t ask_at;   // the next questions to other hosts
+    uint64_t read_at;  // while it rests: when the store has last answered
     uint64_t verified; // the store is known to have the owner records up to this revision
+    uint64_t claimed;  // the last confirmations were for the owner records up to this revision
     bool is_empty;     // ferryd has reported that the host has no machines
     bool rests;        // without ferryd and machines, it lets the lease run out
     bool ends;

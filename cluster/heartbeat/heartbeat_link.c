@@ -266,19 +266,27 @@ bool heartbeat_link_has(struct heartbeat_link *link, enum heartbeat_input kind)
     return has;
 }
 
-void heartbeat_link_promises(struct heartbeat_link *link, uint64_t since,
-                             void (*take)(void *opaque, const char *host, uint64_t at),
+static struct owner_claim heartbeat_link_read_claim(const struct heartbeat_promise *promise)
+{
+    struct owner_claim claim = {.revision = atomic_load(&promise->claim_revision)};
+    claim.digest = atomic_load(&promise->claim_digest);
+    return claim.revision == atomic_load(&promise->claim_revision) ? claim : OWNER_CLAIM_UNKNOWN;
+}
+
+void heartbeat_link_promises(struct heartbeat_link *link, uint64_t since, promise_visitor *take,
                              void *opaque)
 {
     pthread_mutex_lock(&link->lock);
     if (link->promised_all > since)
         take(opaque, NULL,
-             link->promised_all == UINT64_MAX ? clock_boottime_ns() : link->promised_all);
+             link->promised_all == UINT64_MAX ? clock_boottime_ns() : link->promised_all,
+             OWNER_CLAIM_UNKNOWN);
     const unsigned count = link->page ? atomic_load(&link->page->promise_count) : 0;
     for (unsigned i = 0; i < count; i++) {
         const uint64_t at = atomic_load(&link->page->promises[i].at);
         if (at > since)
-            take(opaque, link->page->promises[i].host, at);
+            take(opaque, link->page->promises[i].host, at,
+                 heartbeat_link_read_claim(&link->page->promises[i]));
     }
     pthread_mutex_unlock(&link->lock);
 }

@@ -49,10 +49,8 @@ uint64_t heartbeat_link_sent(struct heartbeat_link *link);
 int heartbeat_link_set(struct heartbeat_link *link, enum heartbeat_input kind, const void *bytes,
                        size_t size, size_t ignored);
 bool heartbeat_link_has(struct heartbeat_link *link, enum heartbeat_input kind);
-// Calls `take` for each host that was confirmed after `since`, with the time (CLOCK_BOOTTIME).
-// A host of NULL means all hosts.
-void heartbeat_link_promises(struct heartbeat_link *link, uint64_t since,
-                             void (*take)(void *opaque, const char *host, uint64_t at),
+// Calls `take` for each host that was confirmed after `since` (CLOCK_BOOTTIME).
+void heartbeat_link_promises(struct heartbeat_link *link, uint64_t since, promise_visitor *take,
                              void *opaque);
 // Kills the heartbeat of this data directory, without waiting. Returns false if none runs.
 bool heartbeat_kill(const char *data);

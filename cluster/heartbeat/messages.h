@@ -15,13 +15,14 @@
 #include "base/control/local_socket.h"
 #include "cluster/heartbeat/failsafe.h"
 #include "cluster/heartbeat/renewal.h"
+#include "cluster/records/owner_claim.h"
 
 #define HEARTBEAT_PROGRAM "ferry-heartbeat"
 #define HEARTBEAT_SOCKET  ".heartbeat.sock" // in the runtime directory
 // In the data directory. ferryd locks the first byte of this file, and the heartbeat the second.
 #define HOST_IDENTITY_FILE "host-id"
 
-enum { HEARTBEAT_VERSION = 1, HEARTBEAT_LOCK_BYTE = 1, HEARTBEAT_ADDRESSES_SIZE = 2048 };
+enum { HEARTBEAT_VERSION = 2, HEARTBEAT_LOCK_BYTE = 1, HEARTBEAT_ADDRESSES_SIZE = 2048 };
 
 // A new heartbeat gets the inputs in this order.
 enum heartbeat_input {
@@ -68,8 +69,8 @@ struct heartbeat_targets {
 struct heartbeat_host {
     char name[NAME_LIMIT + 1];
     uint64_t least_incarnation; // earlier ones get no confirmation
-    // Only if the host could fence this one.
-    uint64_t status_mod;
+    uint64_t status_mod;        // only if the host could fence this one
+    // Also of fenced hosts that have a manager.
     char key[HEARTBEAT_KEY_SIZE];
     char address[RECORD_ADDRESS_SIZE];
 };
@@ -117,5 +118,7 @@ struct heartbeat_page {
         char host[NAME_LIMIT + 1];
         atomic_ulong at;                // CLOCK_BOOTTIME, before the last confirmation was sent
         uint64_t incarnation, asked_at; // of that question
+        // Its struct owner_claim. The revision is UINT64_MAX while the digest changes.
+        atomic_ulong claim_revision, claim_digest;
     } promises[HEARTBEAT_PROMISES];
 };

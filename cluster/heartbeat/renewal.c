@@ -2,12 +2,14 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum { RENEWALS_OF_COPY = 3, CLOCKS_AGREE_MS = 100 };
 
 struct lease_times lease_times_of(const struct settings_record *settings)
 {
     return (struct lease_times){.settings_mod = settings->mod,
+                                .lease_ns = settings->lease_ns,
                                 .deadline_ns = settings->deadline_ns,
                                 .renew_ns = settings->renew_ns,
                                 .pace_ns = settings_pace_ns(settings),
@@ -77,6 +79,16 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     record->unattended = renewal->unattended;
     memcpy(record->unreached, renewal->unreached, sizeof(record->unreached));
     record->start = renewal->start;
+    if (now >= renewal->promised_at + renewal->times.lease_ns)
+        record->quiet_after = renewal->record_mod;
+}
+
+bool renewal_was_overtaken(const struct renewal *renewal, const struct host_status_record *status,
+                           const struct renewal_record *last)
+{
+    return status->mod == renewal->status_mod && renewal->record_mod &&
+           last->mod > renewal->record_mod && last->start == renewal->start &&
+           last->count < renewal->count;
 }
 
 void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision)
@@ -146,8 +158,6 @@ static int refuse_copy(const struct registration *registration, const char *what
 static int await_lease(struct registration *registration, const struct renewal_record *last,
                        const struct settings_record *settings, uint64_t now, struct error *err)
 {
-    if (registration->alone)
-        return 0;
     bool is_first = !registration->began_at;
     if (is_first)
         registration->began_at = now;
@@ -157,8 +167,8 @@ static int await_lease(struct registration *registration, const struct renewal_r
             registration->late_renewals++;
         registration->renewal_mod = last->mod;
         registration->renewed_at = now;
+        registration->lease_end_mod = 0;
     }
-    registration->read_at = now;
     // A few renewals of the last boot may have been under way for long.
     if (registration->late_renewals >= RENEWALS_OF_COPY)
         return refuse_copy(registration, "runs", err);
@@ -167,6 +177,77 @@ static int await_lease(struct registration *registration, const struct renewal_r
     return error_set(err, EAGAIN,
                      "it has booted, and waits until the lease of its last boot is over (%lu s)",
                      settings->lease_ns / 1000000000);
+}
+
+bool renewal_needs_peers(const struct registration *registration,
+                         const struct host_status_record *status, const struct renewal_record *last,
+                         const struct settings_record *settings)
+{
+    return status->mod && !status->fenced && last->mod && !registration->alone &&
+           strcmp(status->boot_id, registration->boot_id) != 0 &&
+           renewal_relies_on_failsafe(last, settings);
+}
+
+// What the hosts whose confirmations the last incarnation needs say about it.
+enum peer_report {
+    PEERS_UNDECIDED,
+    PEERS_ABSENT, // there are none, or none renews its lease, as after a power failure of all hosts
+    PEERS_QUIET,  // one of them hasn't confirmed it, so its deadline has passed
+};
+
+static enum peer_report renewal_observe_peers(struct registration *registration,
+                                              const struct host_status_record *status,
+                                              const struct renewal_record *last,
+                                              const struct settings_record *settings, uint64_t now)
+{
+    const struct record_view *peers = registration->peers;
+    uint64_t newest = 0, quiet_after = 0;
+    if (!peers)
+        return PEERS_UNDECIDED;
+    for (size_t i = 0; i < peers->host_count; i++) {
+        const struct host_entry *peer = &peers->hosts[i];
+        // Hosts of version 0.2.0 name no settings, and don't report their confirmations.
+        if (strcmp(peer->name, registration->host) == 0 || !peer->renewal.settings_mod ||
+            !host_status_is_known_to(&peer->status, status, last))
+            continue;
+        newest = MAX(newest, peer->renewal.mod);
+        if (peer->renewal.incarnation == peer->status.incarnation)
+            quiet_after = MAX(quiet_after, peer->renewal.quiet_after);
+    }
+    // No peer can renew its lease during an outage of the store, so long gaps don't count.
+    registration->peers_silent_ns += MIN(now - registration->read_at, settings->lease_ns / 4);
+    if (newest > registration->peers_mod) {
+        registration->peers_mod = newest;
+        registration->peers_silent_ns = 0;
+    }
+    // Before the end of its lease, the last incarnation could still begin to ask.
+    if (!registration->lease_end_mod &&
+        registration->peers_read_at >= registration->renewed_at + settings->lease_ns)
+        registration->lease_end_mod = registration->peers_mod;
+    if (registration->lease_end_mod && quiet_after > registration->lease_end_mod)
+        return PEERS_QUIET;
+    return !newest || registration->peers_silent_ns >= settings->lease_ns ? PEERS_ABSENT
+                                                                          : PEERS_UNDECIDED;
+}
+
+// After a boot: waits until neither renewals nor confirmations keep the last incarnation alive.
+static int renewal_await_last_boot(struct registration *registration,
+                                   const struct host_status_record *status,
+                                   const struct renewal_record *last,
+                                   const struct settings_record *settings, uint64_t now,
+                                   enum peer_report *peers, struct error *err)
+{
+    if (registration->alone)
+        return 0;
+    const int r = await_lease(registration, last, settings, now, err);
+    if (renewal_needs_peers(registration, status, last, settings))
+        *peers = renewal_observe_peers(registration, status, last, settings, now);
+    registration->read_at = now;
+    if (r || *peers != PEERS_UNDECIDED)
+        return r;
+    return error_set(err, EAGAIN,
+                     "it has booted, and waits until the other hosts don't confirm its last boot. "
+                     "If that lasts, look for another computer with a copy of its disk");
 }
 
 // ferryd is back before the fence, so the reason for the revocation is gone.
@@ -203,7 +284,10 @@ int renewal_register(struct registration *registration, const struct host_status
         return refuse_copy(registration, "has run", err);
     if (known && !status->fenced && same_boot)
         return status->revoked ? renewal_cancel_revocation(host, status, change) : 0;
-    int r = known && !status->fenced ? await_lease(registration, last, settings, now, err) : 0;
+    enum peer_report peers = PEERS_ABSENT;
+    int r = known && !status->fenced
+                ? renewal_await_last_boot(registration, status, last, settings, now, &peers, err)
+                : 0;
     if (r)
         return r;
     change_clear(change);
@@ -219,9 +303,10 @@ int renewal_register(struct registration *registration, const struct host_status
         change_compare(change, RECORD_SETTINGS, "", settings->mod); // the length of the wait
         new->stopped_ms = renewal_end_ms(last, settings);
     }
-    // Hosts that relied on this one during an outage go on to do so after its boot, but not after a
-    // fence.
-    if (status->mod && !status->fenced)
+    // Others may still ask the heartbeat of the last incarnation, so the host counts as new to
+    // them. But after a power failure of all hosts, the first one must be able to fence the missing
+    // ones.
+    if (status->mod && !status->fenced && peers == PEERS_ABSENT)
         new->since = host_status_since(status);
     snprintf(new->identity, sizeof(new->identity), "%s", registration->identity);
     snprintf(new->boot_id, sizeof(new->boot_id), "%s", boot_id);

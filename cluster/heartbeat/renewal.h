@@ -11,12 +11,12 @@
 // This code has no clock and no I/O. The caller passes times and outcomes.
 #pragma once
 
-#include "cluster/records/records.h"
+#include "cluster/records/view.h"
 
 // What renewals need of the cluster's settings.
 struct lease_times {
     uint64_t settings_mod;
-    uint64_t deadline_ns; // D
+    uint64_t lease_ns, deadline_ns; // L, D
     uint64_t renew_ns, pace_ns, timeout_ns;
 };
 struct lease_times lease_times_of(const struct settings_record *settings);
@@ -37,6 +37,7 @@ struct renewal {
     // The caller sets these for the next renewal_record.
     bool unattended;
     char unreached[NAME_LIMIT + 1];
+    uint64_t promised_at; // when a heartbeat of this host may last have confirmed another host
 };
 
 struct registration;
@@ -52,6 +53,11 @@ void renewal_take_times(struct renewal *renewal, const struct lease_times *times
 // renewal_record, before. `seen` is that of its struct failsafe.
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
                      uint64_t seen, struct change *change);
+// Whether a renewal was refused only because one of this host's earlier attempts, whose outcome was
+// unknown, was committed late. The records are from after the refusal, which then counts as
+// CHANGE_UNKNOWN.
+bool renewal_was_overtaken(const struct renewal *renewal, const struct host_status_record *status,
+                           const struct renewal_record *last);
 // `revision` is that of a committed renewal.
 void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision);
 
@@ -83,6 +89,10 @@ struct registration {
     uint64_t sent;     // number of renewals that this process has sent
     // No other computer can reach the store, so that none could renew this host's lease.
     bool alone;
+    // With renewal_needs_peers(): the status records and renewals of the hosts that have a manager,
+    // and the time before the renewals were read. NULL: they aren't known.
+    const struct record_view *peers;
+    uint64_t peers_read_at;
     // For renewal_register().
     uint64_t incarnation; // the last one of this process; 0: none
     uint64_t renewal_mod; // the host's last renewal
@@ -90,7 +100,15 @@ struct registration {
     uint64_t began_at;    // when the first renewal was seen
     uint64_t read_at;     // when the records were last read
     unsigned late_renewals;
+    uint64_t peers_mod;       // the last renewal of any peer
+    uint64_t peers_silent_ns; // for how long the store has answered without a later one
+    uint64_t lease_end_mod;   // later renewals of peers came after the end of the lease; 0: not yet
 };
+
+// Whether the host has booted, and its last incarnation could still run on confirmations.
+bool renewal_needs_peers(const struct registration *registration,
+                         const struct host_status_record *status, const struct renewal_record *last,
+                         const struct settings_record *settings);
 
 // Decides how this host registers. `last` is the host's last renewal, and `now` is read after it.
 // Returns 1 if *change must be committed first: at the first registration, after a boot, a fence or
@@ -98,7 +116,7 @@ struct registration {
 //   -EEXIST    The name belongs to another host, which isn't fenced. Its place is free after that.
 //   -EAGAIN    After a boot, the lease of the last incarnation isn't over yet. The disk may be a
 //              copy, and the other computer may still run. So only a fence, or the time of a lease
-//              without a renewal, is a proof that the incarnation is over.
+//              without a renewal or a confirmation, is a proof that the incarnation is over.
 //   -ENOTUNIQ  Another computer runs, or has run, with the data of this host.
 int renewal_register(struct registration *registration, const struct host_status_record *status,
                      const struct renewal_record *last, const struct settings_record *settings,

@@ -113,6 +113,22 @@ static void renewer_leave_silent_relay(struct heartbeat *heartbeat)
     store_client_leave_silent_relay(heartbeat->records.client);
 }
 
+// Without ferryd, a refusal would stop the machines. So the heartbeat finds its reason, and changes
+// *outcome if that is harmless. Returns an error if the store doesn't answer.
+static int renewer_explain_refusal(struct record_client *records, const struct renewal *sent,
+                                   enum change_outcome *outcome, struct error *err)
+{
+    struct record status, last;
+    int r = record_client_get(records, RECORD_HOST_STATUS, sent->host, &status, err);
+    if (!r)
+        r = record_client_get(records, RECORD_RENEWAL, sent->host, &last, err);
+    if (!r && renewal_was_overtaken(sent, &status.value.host_status, &last.value.renewal)) {
+        error_set(err, EAGAIN, "an earlier renewal has arrived late");
+        *outcome = CHANGE_UNKNOWN;
+    }
+    return r;
+}
+
 static void renewer_renew(struct heartbeat *heartbeat)
 {
     struct heartbeat_report *state = &heartbeat->state;
@@ -121,22 +137,26 @@ static void renewer_renew(struct heartbeat *heartbeat)
     const struct lease_target unverified = renewer_find_unverified(heartbeat);
     const uint64_t term = heartbeat->term;
     struct change change;
-    struct error err;
+    struct error err = {0};
     uint64_t revision = 0;
     snprintf(renewal->unreached, sizeof(renewal->unreached), "%s",
              confirmations_probe(&heartbeat->confirmations, renewal->host));
+    renewal->promised_at = heartbeat->confirmations.promised_at;
     // The clock is read before the first attempt to send, because the deadline counts from then.
     const uint64_t now = clock_boottime_ns();
     renewal_attempt(renewal, now, clock_realtime_ns() / NSEC_PER_MSEC,
                     record_client_time_ms(records), heartbeat->confirmations.failsafe.seen,
                     &change);
     atomic_store(&heartbeat->page->sent, renewal->count);
+    const struct renewal sent = *renewal;
     pthread_mutex_unlock(&heartbeat->lock);
     enum change_outcome outcome = record_client_commit(records, &change, &revision, &err);
+    const bool is_unexplained =
+        outcome == CHANGE_REFUSED && renewer_explain_refusal(records, &sent, &outcome, &err);
     if (outcome == CHANGE_COMMITTED && unverified.owner_mod)
         outcome = renewer_verify(records, &unverified, revision, &err);
     pthread_mutex_lock(&heartbeat->lock);
-    if (term != heartbeat->term)
+    if (term != heartbeat->term || is_unexplained) // the next attempt compares the same records
         return;
     renewal_outcome(renewal, outcome, revision);
     snprintf(state->trouble, sizeof(state->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
@@ -169,6 +189,8 @@ static void renewer_await_fence(struct heartbeat *heartbeat)
     pthread_mutex_unlock(&heartbeat->lock);
     int r = record_client_get(&heartbeat->records, RECORD_HOST_STATUS, renewal.host, &status, &err);
     pthread_mutex_lock(&heartbeat->lock);
+    if (!r)
+        heartbeat->read_at = clock_boottime_ns();
     if (!r && term == heartbeat->term && status.value.mod != renewal.status_mod)
         heartbeat->state.renewal.over = true;
 }

@@ -94,3 +94,21 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
     status->revoked = true;
     return 0;
 }
+
+// A change that gives the host a machine may still be
+// under way. Such a change compares the status record, so rewriting that record makes it fail. The
+// removal then checks that none came first.
+//
+// The host must not fence itself instead: a fence tells the manager that all deadlines have passed.
+void lease_upkeep_begin_leave(const struct host_entry *host, struct change *change)
+{
+    change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
+    change_compare(change, RECORD_HOST, host->name, host->host.mod);
+    struct host_status_record *status =
+        &change_put(change, RECORD_HOST_STATUS, host->name)->host_status;
+    *status = host->status;
+    status->since = host_status_since(&host->status);
+    struct host_record *drained = &change_put(change, RECORD_HOST, host->name)->host;
+    *drained = host->host;
+    drained->draining = true;
+}

@@ -27,3 +27,5 @@ bool lease_upkeep_is_unattended(const struct host_entry *host);
 // Revokes the lease of such a host. Returns 0, 1 if there is nothing to do, or -EBUSY with a
 // message.
 int lease_upkeep_revoke(const struct host_entry *host, struct change *change, struct error *err);
+// Adds to *change what keeps an unfenced host that leaves its cluster from getting machines.
+void lease_upkeep_begin_leave(const struct host_entry *host, struct change *change);

@@ -141,19 +141,30 @@ static bool manager_delays_fence(struct manager *manager, const struct record_vi
                                        manager_silence(watch, now), watch->is_one_of_many, now);
 }
 
+// Returns the manager's own host, or NULL if that isn't registered in this boot. Then this computer
+// may be a copy, which doesn't know what the original's heartbeat has promised.
+static const struct host_entry *manager_find_self(const struct manager *manager,
+                                                  const struct record_view *view, const char *host)
+{
+    const struct host_entry *self = record_view_host(view, host);
+    if (self && manager->boot_id && strcmp(self->status.boot_id, manager->boot_id) != 0)
+        return NULL;
+    return self;
+}
+
 // Whether only other hosts may fence a silent host.
 static bool leaves_fence_to_others(struct manager *manager, const struct record_view *view,
                                    const char *host, uint64_t now)
 {
-    const struct host_entry *self = record_view_host(view, host);
+    const struct host_entry *self = manager_find_self(manager, view, host);
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *silent = &view->hosts[i];
         if (!is_silent(manager, view, silent, now) || record_view_may_fence(view, self, silent))
             continue;
         for (size_t j = 0; j < view->host_count; j++) {
             const struct host_entry *other = &view->hosts[j];
-            if (other != self && !other->host.client && !is_silent(manager, view, other, now) &&
-                record_view_may_fence(view, other, silent))
+            if (strcmp(other->name, host) != 0 && !other->host.client &&
+                !is_silent(manager, view, other, now) && record_view_may_fence(view, other, silent))
                 return true;
         }
     }
@@ -203,7 +214,7 @@ static struct change *next_change(struct manager_changes *changes, const struct 
 static void fence_silent_hosts(struct manager *manager, const struct record_view *view,
                                uint64_t now, struct manager_changes *changes)
 {
-    const struct host_entry *self = record_view_host(view, view->manager.host);
+    const struct host_entry *self = manager_find_self(manager, view, view->manager.host);
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
         if (!is_silent(manager, view, host, now) || !record_view_may_fence(view, self, host))

@@ -38,6 +38,7 @@ struct manager_watch {
 };
 
 struct manager {
+    const char *boot_id; // of its computer; NULL: that of its host's status record
     struct manager_watch *watches;
     size_t count, capacity;
     struct brakes brakes;

@@ -150,7 +150,8 @@ static void manager_take_step(struct manager_driver *driver, struct record_view 
     }
 }
 
-static void manager_take_promise(void *core, const char *host, uint64_t at)
+static void manager_take_promise(void *core, const char *host, uint64_t at,
+                                 struct owner_claim claim)
 {
     manager_confirm(core, host, at);
 }
@@ -243,6 +244,7 @@ static void *manager_main(void *opaque)
 int manager_driver_start(struct manager_driver *driver, struct error *err)
 {
     manager_init(&driver->core, manager_place, driver);
+    driver->core.boot_id = driver->boot_id;
     driver->core.fits = manager_fits;
     driver->core.select = manager_select;
     snprintf(driver->instance, sizeof(driver->instance), "%s", new_id(driver));

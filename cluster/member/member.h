@@ -18,6 +18,7 @@
 #include <uv.h>
 
 #include "base/error.h"
+#include "cluster/records/owner_claim.h"
 #include "store/client/protocol.h"
 #include "store/wal/files.h"
 
@@ -86,6 +87,8 @@ struct member_options {
     // Called when another computer was refused, because it runs with a copy of a member's disk.
     // `name` is the member's. May be NULL.
     void (*copied)(void *context, const char *name, const char *address);
+    // Visits the hosts that this host's heartbeat has confirmed after `since`. May be NULL.
+    void (*promises)(void *context, uint64_t since, promise_visitor *visit, void *opaque);
     void *context;
 };
 

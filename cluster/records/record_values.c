@@ -156,6 +156,7 @@ static const struct field renewal_fields[] = {
     FIELD("settings_mod", renewal_record, settings_mod, FIELD_NUMBER, true),
     FIELD("unattended", renewal_record, unattended, FIELD_BOOL, true),
     FIELD("unreached", renewal_record, unreached, FIELD_TEXT, true),
+    FIELD("quiet_after", renewal_record, quiet_after, FIELD_NUMBER, true),
     {0},
 };
 
@@ -687,6 +688,8 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
         json_object_del(object, "unattended");
     if (kind == RECORD_RENEWAL && !value->renewal.unreached[0])
         json_object_del(object, "unreached");
+    if (kind == RECORD_RENEWAL && !value->renewal.quiet_after)
+        json_object_del(object, "quiet_after");
     if (written_ms && kind != RECORD_RENEWAL)
         json_object_set_new(object, "written_ms", json_integer((json_int_t)written_ms));
     if (json_object_set_new(object, "v", json_integer(format_of(kind, value))) == 0 &&

@@ -184,6 +184,9 @@ struct renewal_record {
     uint64_t settings_mod;          // of the times that the host uses; 0 from older versions
     bool unattended;                // ferryd is dead or hangs
     char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this one, or ""
+    // At some time after this revision, the host had confirmed no other host for the length of a
+    // lease. 0: it may have confirmed one.
+    uint64_t quiet_after;
 };
 
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };

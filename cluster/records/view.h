@@ -97,3 +97,11 @@ bool record_view_may_fence(const struct record_view *view, const struct host_ent
 // their names, and are sorted by them.
 size_t record_view_search(const void *entries, size_t count, size_t size, const char *name,
                           bool *found);
+// Whether the failsafe mode is on, or the host with this last renewal may not know that it is off.
+bool renewal_relies_on_failsafe(const struct renewal_record *last,
+                                const struct settings_record *settings);
+// Whether `peer` is registered, and `host`, whose last renewal is `last`, can't run on
+// confirmations without asking it.
+bool host_status_is_known_to(const struct host_status_record *peer,
+                             const struct host_status_record *host,
+                             const struct renewal_record *last);

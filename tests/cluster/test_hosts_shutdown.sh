@@ -46,5 +46,8 @@ is_drained() {
     [ "$(on "$here" cluster hosts --format json | jq -r ".[] | select(.name == \"h$here\") | .state")" = drained ]
 }
 check "an operator's drain doesn't end with a boot" await is_drained
+for i in 1 2 3; do on "$i" cluster shutdown; done
+for i in 1 2 3; do kill "$(ferryd_pid "$i")"; done
+for i in 1 2 3; do check "after the whole cluster's shutdown, heartbeat $i ends" await not heartbeat_pid "$i"; done
 check "no machine ran twice" check_traces
 finish

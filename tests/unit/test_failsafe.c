@@ -79,8 +79,6 @@ START_TEST(test_who_must_confirm)
         learn(&cases[i].cluster, 1);
         ck_assert_msg(failsafe.on == cases[i].on, "case %zu", i);
         ck_assert_msg(strcmp(peers(), cases[i].peers) == 0, "case %zu: %s", i, peers());
-        if (peers()[0] == 'b')
-            ck_assert_str_eq(failsafe.peers[0].address, "10.0.0.2:7001");
         ck_assert_uint_eq(failsafe_since(&failsafe, 50), 0); // no host has confirmed it
         failsafe_free(&failsafe);
         ck_assert(!failsafe.on && !failsafe.count);

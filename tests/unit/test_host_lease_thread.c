@@ -532,6 +532,23 @@ START_TEST(test_a_copy_of_the_memory_is_found)
 }
 END_TEST
 
+// An attempt whose outcome was unknown is committed after later ones. The heartbeat must go on
+// without another grant, because ferryd may be dead.
+START_TEST(test_a_late_renewal_ends_no_lease)
+{
+    union record_value renewal;
+    next_deadline();
+    store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
+    next_deadline();
+    next_deadline();
+    const uint64_t grant = lease.grant.number;
+    store_server_put(&server, RECORD_RENEWAL, "a", &renewal);
+    const uint64_t put_at = clock_boottime_ns();
+    AWAIT(next_deadline() > put_at + lease.settings.deadline_ns);
+    ck_assert_uint_eq(lease.grant.number, grant);
+}
+END_TEST
+
 // It wanted to leave its cluster, and couldn't.
 START_TEST(test_a_host_that_stays_is_no_copy)
 {
@@ -555,13 +572,13 @@ struct side {
 };
 static struct side side_a, side_b;
 
-// Each side has the key "key", and knows one other host.
+// Each side has the key "1:key", and knows one other host.
 static void side_open(struct side *side, const char *store, struct heartbeat_host other)
 {
     struct heartbeat_view *view = calloc(1, sizeof(*view) + sizeof(other));
     union heartbeat_address address;
     socklen_t size = sizeof(address);
-    *view = (struct heartbeat_view){.incarnation = 1, .failsafe = true, .key = "key", .count = 1};
+    *view = (struct heartbeat_view){.incarnation = 1, .failsafe = true, .key = "1:key", .count = 1};
     snprintf(view->store, sizeof(view->store), "%s", store);
     view->hosts[0] = other;
     side->page.promise_count = 0;
@@ -586,10 +603,10 @@ START_TEST(test_who_is_confirmed)
         uint64_t least_incarnation;
         bool probes;
     } cases[] = {
-        {"cluster/3", "b", "key", 1, false}, // only this one
-        {"another/3", "b", "key", 1, false}, {"cluster/4", "b", "key", 1, false},
-        {"cluster/3", "c", "key", 1, false}, {"cluster/3", "b", "guess", 1, false},
-        {"cluster/3", "b", "key", 2, false}, {"cluster/3", "b", "key", 1, true},
+        {"cluster/3", "b", "1:key", 1, false}, // only this one
+        {"another/3", "b", "1:key", 1, false}, {"cluster/4", "b", "1:key", 1, false},
+        {"cluster/3", "c", "1:key", 1, false}, {"cluster/3", "b", "guess", 1, false},
+        {"cluster/3", "b", "1:key", 2, false}, {"cluster/3", "b", "1:key", 1, true},
     };
     struct heartbeat_host a = {.name = "a", .least_incarnation = cases[_i].least_incarnation};
     struct heartbeat_host b = {.name = "b", .status_mod = 1};
@@ -617,6 +634,31 @@ START_TEST(test_who_is_confirmed)
 }
 END_TEST
 
+// A confirmation only counts for the machines that its question has named. Fenced hosts get the
+// question, too.
+START_TEST(test_questions_name_the_newest_machine)
+{
+    struct heartbeat_host b = {.name = "b", .status_mod = (uint64_t)_i, .key = "1:key"};
+    struct lease_target target = {.uuid = "u", .owner_mod = 7, .owner_epoch = 2};
+    side_open(&side_b, "cluster/3", (struct heartbeat_host){.name = "a"});
+    snprintf(b.address, sizeof(b.address), "%s", side_b.address);
+    side_open(&side_a, "cluster/3", b);
+    confirmations_claim(&side_a.confirmations, &target);
+    confirmations_ask(&side_a.confirmations, "a");
+    await_datagram(side_b.confirmations.answering);
+    confirmations_receive(&side_b.confirmations, "b");
+    ck_assert_uint_eq(side_b.page.promises[0].claim_revision, 7);
+    ck_assert_uint_eq(side_b.page.promises[0].claim_digest, owner_claim_of("u", 2, 7).digest);
+    target.owner_mod++;
+    confirmations_claim(&side_a.confirmations, &target);
+    await_datagram(side_a.confirmations.asking);
+    confirmations_receive(&side_a.confirmations, "a");
+    ck_assert_uint_eq(failsafe_since(&side_a.confirmations.failsafe, 1), b.status_mod ? 0 : 1);
+    confirmations_close(&side_a.confirmations);
+    confirmations_close(&side_b.confirmations);
+}
+END_TEST
+
 // Waits until the host asks "b", because the store doesn't answer.
 static void lose_store(void)
 {
@@ -636,7 +678,7 @@ static void lose_store(void)
     change_put(&change, RECORD_HOST_STATUS, "b")->host_status.incarnation = 1;
     struct host_record *b = &change_put(&change, RECORD_HOST, "b")->host;
     snprintf(b->address, sizeof(b->address), "%s", side_b.address);
-    snprintf(b->heartbeat_key, sizeof(b->heartbeat_key), "key");
+    snprintf(b->heartbeat_key, sizeof(b->heartbeat_key), "1:key");
     ck_assert_int_eq(record_view_apply(&view, &change, 1000), 0);
     view.settings = settings.settings;
     host_lease_learn(&lease, &view, 0);
@@ -705,6 +747,7 @@ int main(void)
     tcase_add_loop_test(tc, test_another_generation_gives_no_lease, 0, 2);
     tcase_add_test(tc, test_a_copy_stays_out);
     tcase_add_test(tc, test_a_copy_of_the_memory_is_found);
+    tcase_add_test(tc, test_a_late_renewal_ends_no_lease);
     tcase_add_test(tc, test_a_host_that_stays_is_no_copy);
     tcase_add_test(tc, test_machines_get_their_own_epoch);
     tcase_add_test(tc, test_the_store_has_new_addresses);
@@ -723,6 +766,7 @@ int main(void)
     tcase_add_test(tc, test_a_lost_leader_costs_one_attempt);
     tcase_add_test(tc, test_a_slow_leader_keeps_its_connection);
     tcase_add_loop_test(tc, test_a_lost_start_gets_no_deadline, 0, 3);
+    tcase_add_loop_test(tc, test_questions_name_the_newest_machine, 0, 2);
     tcase_add_loop_test(tc, test_who_is_confirmed, 0, 7);
     tcase_add_test(tc, test_confirmations_replace_renewals);
     tcase_add_test(tc, test_confirmations_come_too_late);

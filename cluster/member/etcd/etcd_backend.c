@@ -80,6 +80,7 @@ struct etcd_store {
     bool saves;
     uint64_t watches;    // of the copy when it was last compared with etcd
     uint64_t takes_from; // before this time (CLOCK_BOOTTIME) this host takes no machine
+    bool was_alone;      // the cluster had no other host when the watch began
     bool loss_noted;     // a host has noted in etcd that this has lost changes
     struct description descriptions[ETCD_ENDPOINTS_MAX];
     struct etcd_member members[ETCD_ENDPOINTS_MAX];
@@ -251,10 +252,22 @@ static enum store_status etcd_backend_status_of(const struct etcd_result *result
 
 static void save_revision(struct member *member);
 
-// Whether this host may start machines and fence others.
-static bool may_take(const struct etcd_store *store)
+static struct etcd_claims etcd_backend_check_claims(const struct member *member)
 {
-    return !store->loss_noted && clock_boottime_ns() >= store->takes_from;
+    struct etcd_claims claims = {.mvcc = &member->state_machine->mvcc,
+                                 .was_alone = member->etcd->was_alone};
+    const uint64_t now = clock_boottime_ns(), lease = etcd_rights_delay(claims.mvcc);
+    if (member->options.promises && lease)
+        member->options.promises(member->options.context, now > lease ? now - lease : 0,
+                                 etcd_claims_take, &claims);
+    return claims;
+}
+
+// Whether this host may start machines and fence others.
+static bool may_take(const struct member *member)
+{
+    return !member->etcd->loss_noted && clock_boottime_ns() >= member->etcd->takes_from &&
+           !etcd_backend_check_claims(member).is_in_doubt;
 }
 
 static void finish_writing(struct writing *writing, enum store_status status)
@@ -287,7 +300,7 @@ static void answer_writing(struct writing *writing)
         save_revision(member);
         return;
     }
-    bool refused = writing->wrote && writing->rights.takes && !may_take(store);
+    bool refused = writing->wrote && writing->rights.takes && !may_take(member);
     finish_writing(writing, refused ? STORE_UNKNOWN : STORE_OK);
 }
 
@@ -426,7 +439,7 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
         free(writing);
         return STORE_BUSY;
     }
-    if (writing->rights.takes && !may_take(store)) {
+    if (writing->rights.takes && !may_take(member)) {
         json_decref(writing->unsent);
         free(writing);
         return STORE_UNKNOWN; // clients would repeat a refusal at once
@@ -459,6 +472,7 @@ static void delay_takeovers(struct member *member)
     store->watches = store->copy.watches;
     uint64_t delay = etcd_rights_delay(&member->state_machine->mvcc);
     store->takes_from = clock_boottime_ns() + delay;
+    store->was_alone = !delay;
     if (delay)
         log_info("this host had no contact with etcd, which may have lost changes meanwhile: no "
                  "machine starts here, and no host is fenced, for %.1f s",
@@ -478,6 +492,17 @@ static void find_loss(struct member *member)
             "docs/guide/etcd.md, \"After etcd has lost changes\"",
             host);
     store->loss_noted = noted;
+}
+
+// A host that runs on confirmations reaches no member, so it can't note a loss itself.
+static void etcd_backend_note_lost_claim(struct member *member)
+{
+    struct error err = {0};
+    if (member->etcd->loss_noted || !etcd_backend_is_usable(member->etcd))
+        return;
+    const struct etcd_claims claims = etcd_backend_check_claims(member);
+    if (claims.lost[0] && etcd_loss_note(&member->etcd->file, claims.lost, &err))
+        etcd_backend_log_refusal(member, "noting that etcd has lost changes", err.message);
 }
 
 static void copy_changed(void *context)
@@ -702,6 +727,7 @@ static void etcd_backend_tick(struct member *member)
         etcd_backend_ask(member); // a host without requests also notices that etcd is lost
     if (!store->copy.loaded)
         return;
+    etcd_backend_note_lost_claim(member);
     membership_correct_own(member);
     member_end_token(member, member->id);
     if (member_was_removed(member, member->id))

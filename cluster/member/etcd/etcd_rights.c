@@ -1,5 +1,7 @@
 #include "cluster/member/etcd/etcd_rights.h"
 
+#include <stdio.h>
+
 #include "cluster/records/records.h"
 
 static const struct mvcc_version *newest_of(const struct mvcc *mvcc, struct store_bytes key)
@@ -66,4 +68,31 @@ uint64_t etcd_rights_delay(const struct mvcc *mvcc)
         count_hosts(mvcc) < 2)
         return 0; // no other host has seen anything
     return value.settings.lease_ns;
+}
+
+static bool etcd_rights_event_is_claimed(const struct mvcc_event *event, struct owner_claim claim)
+{
+    const struct mvcc_version *version = mvcc_at(event->key, event->revision);
+    union record_value value;
+    struct record_key key;
+    if (!version || record_key_parse(event->key->key, &key) || key.kind != RECORD_OWNER)
+        return false;
+    // A record of a later version is no sign of a loss.
+    return record_decode(RECORD_OWNER, mvcc_value(version), &value, NULL) ||
+           owner_claim_of(key.name, value.owner.epoch, event->revision).digest == claim.digest;
+}
+
+void etcd_claims_take(void *opaque, const char *host, uint64_t at, struct owner_claim claim)
+{
+    struct etcd_claims *claims = opaque;
+    const struct mvcc *mvcc = claims->mvcc;
+    if (claim.revision <= mvcc->compacted || (!host && claims->was_alone))
+        return;
+    for (size_t i = mvcc_event_find(mvcc, claim.revision);
+         i < mvcc->event_count && mvcc_event_at(mvcc, i)->revision == claim.revision; i++)
+        if (etcd_rights_event_is_claimed(mvcc_event_at(mvcc, i), claim))
+            return;
+    claims->is_in_doubt = true;
+    if (host && claim.revision <= mvcc->revision) // else the copy may only be behind
+        snprintf(claims->lost, sizeof(claims->lost), "%s", host);
 }

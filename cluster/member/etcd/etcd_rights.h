@@ -2,6 +2,8 @@
 // (docs/internals/leases.md#when-etcd-loses-changes).
 #pragma once
 
+#include "base/ids.h"
+#include "cluster/records/owner_claim.h"
 #include "store/state/mvcc.h"
 #include "store/state/store.h"
 
@@ -19,3 +21,14 @@ struct etcd_rights etcd_rights_of(const struct mvcc *mvcc, const struct store_tx
 // no lease any more. So when the length of a lease has passed, no machine runs because of a lost
 // change.
 uint64_t etcd_rights_delay(const struct mvcc *mvcc);
+
+// What the claims of the hosts that this host has confirmed say about etcd.
+struct etcd_claims {
+    const struct mvcc *mvcc;
+    bool was_alone; // no other host can have seen a lost change, so unknown claims don't matter
+    // The results.
+    bool is_in_doubt;          // a machine may run because of a change that the copy doesn't have
+    char lost[NAME_LIMIT + 1]; // a host whose owner record etcd has certainly lost, or ""
+};
+// Its first argument is a struct etcd_claims. Claims that are older than the history count as true.
+promise_visitor etcd_claims_take;

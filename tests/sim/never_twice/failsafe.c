@@ -12,6 +12,7 @@ struct question {
     int from, to;
     uint32_t generation; // of the heartbeat that asks
     uint64_t incarnation, asked_at;
+    struct sim_claim claim;
 };
 
 struct sim_failsafe {
@@ -45,6 +46,18 @@ static sim_time delay(struct world *world)
     return sim_random_between(&state->random, 50, slow ? 5 * SIM_SECOND : 2000);
 }
 
+static void failsafe_extend(struct host *host)
+{
+    struct sim_heartbeat *heartbeat = &host->heartbeat;
+    const uint64_t now = host_clock(host);
+    if (!failsafe_covers(&heartbeat->failsafe, &heartbeat->renewal) ||
+        !renewal_confirmed(&heartbeat->renewal, failsafe_since(&heartbeat->failsafe, now), now))
+        return;
+    host->world->confirmed++;
+    heartbeat->claimed = heartbeat->claim.revision;
+    heartbeat_send_deadline(host);
+}
+
 // The answer. If its receiver is paused, it waits.
 static void answer_arrives(void *owner, uint64_t argument)
 {
@@ -60,16 +73,14 @@ static void answer_arrives(void *owner, uint64_t argument)
         return;
     }
     question->number = 0;
-    if (!heartbeat->part.up || heartbeat->part.generation != question->generation)
+    if (!heartbeat->part.up || heartbeat->part.generation != question->generation ||
+        question->claim.revision != heartbeat->claim.revision ||
+        heartbeat->computers[host_number(&world->hosts[question->to])] != question->to)
         return;
     uint64_t now = host_clock(host);
     failsafe_confirmed(&heartbeat->failsafe, world->hosts[question->to].name,
                        IS_MUTANT(CONFIRMED_FROM_REPLY) ? now : question->asked_at);
-    if (failsafe_covers(&heartbeat->failsafe, &heartbeat->renewal) &&
-        renewal_confirmed(&heartbeat->renewal, failsafe_since(&heartbeat->failsafe, now), now)) {
-        world->confirmed++;
-        heartbeat_send_deadline(host);
-    }
+    failsafe_extend(host);
 }
 
 static void question_arrives(void *owner, uint64_t argument)
@@ -85,10 +96,15 @@ static void question_arrives(void *owner, uint64_t argument)
                        question_arrives, world, argument);
         return;
     }
-    bool confirms = heartbeat->part.up &&
-                    question->incarnation >= heartbeat->least_incarnations[question->from];
-    if (confirms)
-        heartbeat->promises[question->from] = host_clock(host);
+    const int asker = host_number(&world->hosts[question->from]);
+    bool confirms =
+        heartbeat->part.up && question->incarnation >= heartbeat->least_incarnations[asker];
+    if (confirms) {
+        heartbeat->promises[asker] = host_clock(host);
+        if (question->claim.revision >
+            heartbeat->claims[asker].revision) // questions overtake others
+            heartbeat->claims[asker] = question->claim;
+    }
     if (!confirms || is_lost(world, question->to, question->from))
         question->number = 0;
     else
@@ -108,6 +124,7 @@ static void ask(struct host *host, int to, uint64_t now)
                                   .to = to,
                                   .generation = host->heartbeat.part.generation,
                                   .incarnation = host->heartbeat.renewal.incarnation,
+                                  .claim = host->heartbeat.claim,
                                   .asked_at = now};
     sim_events_add(&world->events, delay(world), question_arrives, world,
                    (uint64_t)question->number * QUESTIONS +
@@ -121,10 +138,11 @@ void failsafe_ask(struct host *host)
     if (!failsafe_covers(&heartbeat->failsafe, &heartbeat->renewal) ||
         !renewal_needs_confirmation(&heartbeat->renewal, now, host->world->settings.renew_ns))
         return;
-    for (size_t i = 0; i < heartbeat->failsafe.count; i++)
-        ask(host, heartbeat->failsafe.peers[i].host[1] - '0', now);
-    if (!heartbeat->failsafe.count && renewal_confirmed(&heartbeat->renewal, now, now))
-        heartbeat_send_deadline(host);
+    for (int i = 0; i < host->world->host_count; i++)
+        if (i != host_number(host) && heartbeat->least_incarnations[i]) // also fenced hosts
+            ask(host, heartbeat->computers[i], now);
+    if (!heartbeat->failsafe.count)
+        failsafe_extend(host);
 }
 
 // ---- faults ----
@@ -156,6 +174,10 @@ static void faults(void *owner, uint64_t argument)
     (void)argument;
     if (world->events.now >= world->faults_end)
         return;
+    if (world_skips_fault(world)) {
+        sim_events_add(&world->events, 10 * SIM_SECOND, faults, world, 0);
+        return;
+    }
     sim_time pause = sim_random_between(&state->random, 2 * SIM_SECOND, 12 * SIM_SECOND);
     // Mostly the present manager isn't reached, because only it could fence the other host.
     int to = world->store.manager.mod && sim_random_chance(&state->random, 800000)

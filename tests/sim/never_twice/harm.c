@@ -9,13 +9,6 @@
 
 enum { MISHAP_AT_SECONDS = 25 }; // all machines run by then
 
-static void harm_set_link(void *owner, uint64_t is_cut)
-{
-    struct host *host = owner;
-    world_trace(host->world, "the link of %s is %s", host->name, is_cut ? "gone" : "back");
-    host->cut_to_store = host->cut_from_store = is_cut;
-}
-
 static void harm_elect(void *owner, uint64_t argument)
 {
     struct world *world = owner;
@@ -31,15 +24,18 @@ static void harm_kill_ferryd(void *owner, uint64_t argument)
 sim_time harm_begin(struct world *world)
 {
     const sim_time begin = MISHAP_AT_SECONDS * SIM_SECOND, lease = world->settings.lease_ns / 1000;
-    const sim_time end = begin + sim_random_between(&world->plans, 2 * lease, 15 * lease);
+    const bool is_short = world->mishap == MISHAP_THREE_LINKS; // its brake ends by itself
+    const sim_time end =
+        begin + sim_random_between(&world->plans, 2 * lease, (is_short ? 3 : 15) * lease);
     const int hit[MISHAP_COUNT] = {[MISHAP_ONE_LINK] = 1,
+                                   [MISHAP_THREE_LINKS] = 3,
                                    [MISHAP_MOST_LINKS] = world->host_count / 2 + 1,
                                    [MISHAP_ALL_LINKS] = world->host_count};
     for (int i = 0; i < hit[world->mishap]; i++) {
-        sim_time late = i ? 0 : sim_random_between(&world->plans, 0, 5 * lease);
+        sim_time late = i ? 0 : sim_random_between(&world->plans, 0, (is_short ? 3 : 5) * lease);
         world->hosts[i].is_hit = true;
-        sim_events_add(&world->events, begin, harm_set_link, &world->hosts[i], true);
-        sim_events_add(&world->events, end + late, harm_set_link, &world->hosts[i], false);
+        sim_events_add(&world->events, begin, host_set_link, &world->hosts[i], true);
+        sim_events_add(&world->events, end + late, host_set_link, &world->hosts[i], false);
     }
     for (sim_time at = begin; world->mishap == MISHAP_ELECTIONS && at < end; at += lease)
         sim_events_add(&world->events, at, harm_elect, world, 0);

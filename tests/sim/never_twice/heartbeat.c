@@ -61,6 +61,7 @@ void heartbeat_send_deadline(struct host *host)
         const struct sim_target *target = &heartbeat->targets[m];
         const struct process *process = &world->processes[target->process];
         if (!target->number || process->epoch != target->epoch ||
+            (heartbeat->renewal.is_confirmed && target->owner_mod > heartbeat->claimed) ||
             (world->faulty && sim_random_chance(&world->faults, 50000)))
             continue;
         bool slow = world->faulty && sim_random_chance(&world->faults, 50000);
@@ -101,6 +102,9 @@ static void heartbeat_beat(void *owner, uint64_t generation)
     heartbeat->renewing = true;
     heartbeat->drops_outcome = false;
     renewal->unattended = heartbeat_is_alone(host);
+    for (int i = 0; i < HOSTS; i++)
+        if (heartbeat->promises[i] > renewal->promised_at)
+            renewal->promised_at = heartbeat->promises[i];
     renewal_take_times(renewal, &heartbeat->times);
     renewal_attempt(renewal, host_clock(host), host_time_ms(host), host_time_ms(host),
                     heartbeat->failsafe.seen, &request.change);
@@ -115,8 +119,12 @@ void heartbeat_answered(struct host *host, const struct request *request)
     heartbeat->renewing = false;
     if (heartbeat->drops_outcome)
         return;
+    const struct host_entry *entry = record_view_host(&host->world->store, host->name);
+    if (outcome == CHANGE_REFUSED && entry &&
+        renewal_was_overtaken(&heartbeat->renewal, &entry->status, &entry->renewal))
+        outcome = CHANGE_UNKNOWN;
     for (int m = 0; m < MACHINES && outcome == CHANGE_COMMITTED; m++)
-        if (losses_have_taken(host, request, &heartbeat->targets[m]))
+        if (losses_have_taken(host, request, &heartbeat->targets[m]) && !IS_MUTANT(LOSS_RENEWED))
             outcome = CHANGE_REFUSED;
     if (IS_MUTANT(DEADLINE_FROM_REPLY))
         heartbeat->renewal.began = host_clock(host);
@@ -144,9 +152,14 @@ void heartbeat_set_view(struct host *host)
     if (failsafe_learn(&heartbeat->failsafe, view, host->name, host->agent.renewal.incarnation))
         abort();
     heartbeat->times = lease_times_of(&view->settings);
-    for (size_t i = 0; i < view->host_count; i++)
-        heartbeat->least_incarnations[view->hosts[i].name[1] - '0'] =
-            failsafe_least_incarnation(&view->hosts[i].status);
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_status_record *status = &view->hosts[i].status;
+        const int number = view->hosts[i].name[1] - '0';
+        const struct host *copy = host->world->copy;
+        heartbeat->least_incarnations[number] = failsafe_least_incarnation(status);
+        heartbeat->computers[number] =
+            copy && strcmp(status->boot_id, copy->boot_id) == 0 ? copy->index : number;
+    }
     heartbeat_report(host);
 }
 
@@ -168,6 +181,10 @@ void heartbeat_set_targets(struct host *host)
                                           .branch = host->agent.branch};
         else if (!IS_MUTANT(HEARTBEAT_OUT_OF_SIGHT) || host->heartbeat.place == host->place)
             *target = (struct sim_target){0};
+        if (target->owner_mod > host->heartbeat.claim.revision) {
+            host->heartbeat.claim = (struct sim_claim){target->owner_mod, target->branch};
+            failsafe_forget_confirmations(&host->heartbeat.failsafe);
+        }
     }
 }
 
@@ -191,6 +208,9 @@ static void heartbeat_start(struct host *host)
     heartbeat->renewal = (struct renewal){0};
     heartbeat->renewing = false;
     heartbeat->place = host->place;
+    heartbeat->started_at = host_clock(host);
+    heartbeat->claimed = 0;
+    memset(heartbeat->claims, 0, sizeof(heartbeat->claims));
     for (int i = 0; i < HOSTS; i++)
         heartbeat->promises[i] = host_clock(host);
     if (host->agent.registered)
@@ -271,7 +291,7 @@ static void heartbeat_faults(void *owner, uint64_t changes_times)
     const sim_time until = world->events.now + sim_random_between(&world->beats, 0, 8 * SIM_SECOND);
     if (!world->faulty || world->events.now >= world->faults_end)
         return;
-    const uint64_t kind = sim_random_below(&world->beats, 8);
+    const uint64_t kind = world_skips_fault(world) ? 8 : sim_random_below(&world->beats, 8);
     if (kind == 0) {
         world_trace(world, "%s's heartbeat is killed", host->name);
         heartbeat_end(host);
@@ -284,6 +304,8 @@ static void heartbeat_faults(void *owner, uint64_t changes_times)
         heartbeat_disturb_change(host);
     } else if (kind == 3) {
         heartbeat_revoke(world, host);
+    } else if (kind == 4 && !world->loses && !world->restores) {
+        operators_leave(host);
     }
     sim_events_add(&world->events, sim_random_between(&world->beats, 1000, 5 * SIM_SECOND),
                    heartbeat_faults, world, changes_times);

@@ -58,12 +58,15 @@ static void send_change(struct host *host, enum request_kind kind, const struct 
                                        .change = *change});
 }
 
-// ---- registration ----
-
-static void boot_id_of(const struct host *host, char out[UUID_TEXT_SIZE])
+// The request frees the old view.
+static void hosts_take_view(struct record_view *view, struct request *request)
 {
-    snprintf(out, UUID_TEXT_SIZE, "%d-boot-%lu", host->index, host->boots);
+    const struct record_view old = *view;
+    *view = request->view;
+    request->view = old;
 }
+
+// ---- registration ----
 
 static void keep_lease(void *owner, uint64_t argument)
 {
@@ -105,21 +108,21 @@ static void begin_start(struct host *host, uint64_t seen)
     host->starts[1] = seen;
 }
 
-static void take_registration(struct host *host, const struct record_view *view)
+static void take_registration(struct host *host, const struct record_view *view, uint64_t read_at)
 {
     struct sim_agent *agent = &host->agent;
     const struct host_entry *entry = record_view_host(view, host->name);
     const struct host_status_record none = {0}, *status = entry ? &entry->status : &none;
-    char boot_id[UUID_TEXT_SIZE];
     struct change change;
     struct error err = {0};
-    boot_id_of(host, boot_id);
     if (agent->registered || agent->committing_status)
         return;
     const struct renewal_record first = {0}, *last = entry ? &entry->renewal : &first;
     struct registration *registration = &agent->registration;
     registration->host = registration->identity = host->name;
-    registration->boot_id = boot_id;
+    registration->boot_id = host->boot_id;
+    registration->peers = view;
+    registration->peers_read_at = read_at;
     registration->starts = host->starts;
     registration->start_count = STARTS;
     registration->sent = host->heartbeat.sent;
@@ -127,6 +130,8 @@ static void take_registration(struct host *host, const struct record_view *view)
     agent->last_seen = last->seen < last->mod ? last->seen : 0;
     int r = renewal_register(registration, status, last, &view->settings, host_clock(host), &change,
                              &err);
+    if (renewal_needs_peers(registration, status, last, &view->settings))
+        copies_judge_registration(host, view, r > 0);
     if (r == -ENOTUNIQ && host->world->copy) {
         world_trace(host->world, "%s is refused: %s", host->name, err.message);
         host->world->copies_refused++;
@@ -222,7 +227,8 @@ static void act(struct host *host, int machine, enum agent_action action, int in
         break;
     case AGENT_ORPHAN:
         // The process of a deleted machine whose last owner was another host. It stops by itself.
-        if (process->phase == PROCESS_RUNNING && process->in_guest && entry)
+        if (process->phase == PROCESS_RUNNING && process->in_guest && entry &&
+            !losses_happened(world))
             world_fail(world, "machine %d on %s is taken for an orphan", machine, host->name);
         break;
     default:
@@ -273,14 +279,14 @@ static void report(void *owner, uint64_t argument)
     send_read(host, REQUEST_READ_AGENT, &agent->part);
 }
 
-static void agent_sees(struct host *host, const struct request *request)
+static void agent_sees(struct host *host, struct request *request)
 {
     struct sim_agent *agent = &host->agent;
     agent->reading = false;
     // Ignore views that are older than the agent's own last change.
     if (request->outcome != CHANGE_COMMITTED || request->view.revision < agent->view.revision)
         return;
-    store_view_copy(&agent->view, &request->view);
+    hosts_take_view(&agent->view, request);
     agent->branch = request->branch;
     agent->starts_until = agent->read_at + agent->view.settings.deadline_ns;
     heartbeat_set_view(host);
@@ -326,11 +332,9 @@ void agent_kill(struct host *host)
 
 void agent_change_place(struct host *host, unsigned place)
 {
-    char boot_id[UUID_TEXT_SIZE];
-    boot_id_of(host, boot_id);
     host->place = place;
     // The first PID namespace has this number on each computer.
-    snprintf(host->place_text, sizeof(host->place_text), "%s/%u", boot_id,
+    snprintf(host->place_text, sizeof(host->place_text), "%s/%u", host->boot_id,
              place ? place : 4026531836u);
     for (int i = 0; i < PROCESSES; i++) {
         struct process *process = &host->world->processes[i];
@@ -386,6 +390,8 @@ static bool place(void *opaque, const struct record_view *view, const struct mac
     bool runs =
         machine->owner.stage == OWNER_STARTED && !record_view_owner_is_over(view, &machine->owner);
     const char *home = runs ? NULL : own_disks_home(opaque, machine);
+    if (!home)
+        home = losses_home(opaque);
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *entry = &view->hosts[i];
         if (!entry->status.mod || entry->status.fenced || (home && strcmp(home, entry->name) != 0))
@@ -459,14 +465,14 @@ static void send_changes(void *owner, uint64_t argument)
                     0);
 }
 
-static void manager_sees(struct host *host, const struct request *request)
+static void manager_sees(struct host *host, struct request *request)
 {
     struct sim_manager *manager = &host->manager;
     struct world *world = host->world;
     manager->reading = false;
     if (request->outcome != CHANGE_COMMITTED || request->view.revision < manager->view.revision)
         return;
-    store_view_copy(&manager->view, &request->view);
+    hosts_take_view(&manager->view, request);
     if (manager_observe(&manager->core, &manager->view, host_clock(host)))
         abort();
     for (int i = 0; world->failsafe && i < world->host_count; i++)
@@ -497,10 +503,11 @@ void manager_begin(struct host *host)
     record_view_free(&manager->view);
     manager_free(&manager->core);
     *manager = (struct sim_manager){.part = {.up = true, .generation = generation}};
-    snprintf(manager->instance, sizeof(manager->instance), "%s-%u", host->name, generation);
+    snprintf(manager->instance, sizeof(manager->instance), "%d-%u", host->index, generation);
     manager->takes_over_at =
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
     manager_init(&manager->core, place, host->world);
+    manager->core.boot_id = host->boot_id;
     if (!host->world->brakes)
         manager->core.brakes.leases = 0;
     later(host, &manager->part, 3000, manage);
@@ -522,6 +529,7 @@ void host_boot(struct host *host)
         most = 200000;
     host->up = true;
     host->boots++;
+    snprintf(host->boot_id, sizeof(host->boot_id), "%d-boot-%lu", host->index, host->boots);
     host->clock_base = world->events.now;
     host->clock_offset = sim_random_between(&world->random, 1, 1000) * UINT64_C(1000000000);
     host->ppm = (int64_t)sim_random_between(&world->random, 0, (uint64_t)(2 * most)) - most;
@@ -567,7 +575,7 @@ static void deliver(struct host *host, struct request *request)
         break;
     case REQUEST_READ_REGISTER:
         if (request->outcome == CHANGE_COMMITTED)
-            take_registration(host, &request->view);
+            take_registration(host, &request->view, request->sent_at);
         break;
     case REQUEST_READ_ARBITER:
         arbiter_sees(host, request);

@@ -24,6 +24,7 @@ struct sim_losses {
     bool noted;                  // all hosts can know of the loss
     uint64_t noted_at;           // revision
     bool taken_before[MACHINES]; // the last start was allowed before the note, but after the loss
+    unsigned unseen_from;        // the first state that only the first host has seen; 0: none
     struct memory {
         unsigned branch;   // of the last contact
         uint64_t seen;     // by the watch
@@ -49,6 +50,8 @@ static void go_back(void *owner, uint64_t argument)
     struct world *world = owner;
     struct sim_losses *losses = world->losses;
     unsigned back = 1 + (unsigned)sim_random_below(&losses->random, STATES - 2);
+    if (losses->unseen_from)
+        back = losses->count - losses->unseen_from;
     const struct record_view *state = &losses->states[(losses->count - back) % STATES];
     (void)argument;
     world_trace(world, "the store goes back from revision %lu to %lu", world->revision,
@@ -60,10 +63,65 @@ static void go_back(void *owner, uint64_t argument)
     world->revision = state->revision;
     // One host's ferryd hangs, so only its heartbeat could notice the loss. Others saw nothing of
     // it.
-    if (world->failsafe || world->machines[0].no_ha || !sim_random_chance(&losses->random, 500000))
+    if (world->failsafe || world->machines[0].no_ha ||
+        (!losses->unseen_from && !sim_random_chance(&losses->random, 500000)))
         return;
     world->hosts[0].agent.part.paused_until = world->events.now + 20 * SIM_SECOND;
     manager_kill(&world->hosts[0]);
+}
+
+static void losses_set_desired(void *owner, uint64_t desired)
+{
+    struct world *world = owner;
+    const struct machine_entry *entry = record_view_machine(&world->store, world->machines[0].uuid);
+    struct change change;
+    if (!entry || !entry->machine.mod)
+        return;
+    change_clear(&change);
+    struct machine_record *machine = &change_put(&change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    machine->desired = (enum desired_state)desired;
+    store_client_change(world, &change);
+}
+
+static void losses_isolate_others(void *owner, uint64_t is_cut)
+{
+    struct world *world = owner;
+    for (int i = 1; i < world->host_count; i++)
+        host_set_link(&world->hosts[i], is_cut);
+    world->hosts[is_cut ? 0 : 1].manager.takes_over_at = 0;
+    if (is_cut)
+        world->losses->unseen_from = world->losses->count;
+}
+
+static void losses_kill_heartbeat(void *owner, uint64_t argument)
+{
+    heartbeat_end(owner);
+}
+
+const char *losses_home(const struct world *world)
+{
+    const struct sim_losses *losses = world->losses;
+    return losses && losses->unseen_from ? world->hosts[losses->branch].name : NULL;
+}
+
+// A machine starts on the first host while the others are cut off, and on the second one after the
+// loss. Meanwhile the first host runs on confirmations, or its heartbeat renews without ferryd.
+static void losses_plan_lost_start(struct world *world, sim_time loss)
+{
+    struct sim_events *events = &world->events;
+    const sim_time cut = loss - sim_random_between(&world->losses->random, 2500000, 8 * SIM_SECOND);
+    world->stage_begin = loss - 20 * SIM_SECOND;
+    world->stage_end = loss + 15 * SIM_SECOND;
+    sim_events_add(events, loss + 10 * SIM_SECOND, losses_kill_heartbeat, &world->hosts[1], 0);
+    sim_events_add(events, cut - 2 * SIM_SECOND, losses_set_desired, world, DESIRED_STOPPED);
+    sim_events_add(events, cut, losses_isolate_others, world, true);
+    sim_events_add(events, cut + SIM_SECOND / 4, losses_set_desired, world, DESIRED_RUNNING);
+    sim_events_add(events, loss - SIM_SECOND / 2, host_set_link, &world->hosts[0], true);
+    sim_events_add(events, loss + 1, losses_isolate_others, world, false);
+    sim_events_add(events, loss + 1, losses_set_desired, world, DESIRED_RUNNING);
+    sim_events_add(events, loss + (world->failsafe ? 25 * SIM_SECOND : 1), host_set_link,
+                   &world->hosts[0], false);
 }
 
 void losses_begin(struct world *world, uint64_t seed)
@@ -76,9 +134,10 @@ void losses_begin(struct world *world, uint64_t seed)
         record_view_init(&losses->states[i]);
     sim_random_seed(&losses->random, seed, 7);
     note_state(world, 0);
-    sim_events_add(&world->events,
-                   sim_random_between(&losses->random, 20 * SIM_SECOND, 70 * SIM_SECOND), go_back,
-                   world, 0);
+    const sim_time loss = sim_random_between(&losses->random, 20 * SIM_SECOND, 70 * SIM_SECOND);
+    sim_events_add(&world->events, loss, go_back, world, 0);
+    if (seed_has_lost_start(seed))
+        losses_plan_lost_start(world, loss);
 }
 
 void losses_free(struct world *world)
@@ -172,6 +231,43 @@ static bool takes_machine(const struct world *world, const struct change *change
     return false;
 }
 
+static bool losses_claim_is_lost(const struct sim_losses *losses, struct sim_claim claim)
+{
+    return claim.branch < losses->branch && claim.revision > losses->last_kept;
+}
+
+// What etcd_backend_check_claims() finds.
+static bool losses_claims_are_in_doubt(const struct host *host)
+{
+    const struct sim_heartbeat *heartbeat = &host->heartbeat;
+    const uint64_t now = host_clock(host), lease = host->world->settings.lease_ns;
+    if (!host->world->failsafe || IS_MUTANT(LOSS_CONFIRMED))
+        return false;
+    for (int i = 0; i < HOSTS; i++)
+        if (now < heartbeat->promises[i] + lease &&
+            losses_claim_is_lost(host->world->losses, heartbeat->claims[i]))
+            return true;
+    return now < heartbeat->started_at + lease && !IS_MUTANT(CLAIMS_FORGOTTEN);
+}
+
+// Whether a host relies on a lost start, takes `taker` for fenced, and hasn't reached its
+// heartbeat.
+static bool losses_have_hidden_host(const struct host *taker)
+{
+    const struct world *world = taker->world;
+    for (int i = 0; world->failsafe && i < world->host_count; i++) {
+        const struct host *host = &world->hosts[i];
+        const struct sim_heartbeat *heartbeat = &host->heartbeat;
+        bool asks = host == taker;
+        for (size_t k = 0; k < heartbeat->failsafe.count; k++)
+            asks |= strcmp(heartbeat->failsafe.peers[k].host, taker->name) == 0;
+        if (!asks && host->up && host_clock(host) < heartbeat->renewal.deadline &&
+            losses_claim_is_lost(world->losses, heartbeat->claim))
+            return true;
+    }
+    return false;
+}
+
 bool losses_send(struct host *host, struct request *request)
 {
     struct sim_losses *losses = host->world->losses;
@@ -183,8 +279,11 @@ bool losses_send(struct host *host, struct request *request)
     // The watch may not have brought the note yet.
     bool knows =
         losses->noted && sim_random_chance(&losses->random, 500000) && !IS_MUTANT(LOSS_UNREPORTED);
-    return !knows && (IS_MUTANT(STARTS_AFTER_LOSS) ||
-                      host_clock(host) >= losses->hosts[host->index].waits_to);
+    if (knows || losses_claims_are_in_doubt(host) ||
+        (host_clock(host) < losses->hosts[host->index].waits_to && !IS_MUTANT(STARTS_AFTER_LOSS)))
+        return false;
+    host->world->is_at_limit |= losses_have_hidden_host(host);
+    return !host->world->is_at_limit;
 }
 
 bool losses_refuse_fence(const struct world *world)

@@ -20,7 +20,14 @@ static bool seed_suits_mutant(uint64_t seed, enum mutant mutant)
 {
     if (mutant >= MUTANT_CONFIRMED_BY_MAJORITY && mutant <= MUTANT_RETURNS_AS_KNOWN)
         return seed_has_failsafe(seed);
-    if (mutant >= MUTANT_NAME_REPORTS && mutant <= MUTANT_LATER_HOST_FORGOTTEN)
+    if (mutant >= MUTANT_BOOT_IGNORES_PROMISES && mutant <= MUTANT_COPY_RETURNS_AS_KNOWN)
+        return seed_has_failsafe_copy(seed);
+    if (mutant == MUTANT_STARTS_AFTER_LOSS || mutant >= MUTANT_LOSS_RENEWED)
+        return seed_has_lost_start(seed) &&
+               seed_has_failsafe(seed) == (mutant >= MUTANT_LOSS_CONFIRMED);
+    if (mutant >= MUTANT_FENCE_AFTER_OUTAGE && mutant <= MUTANT_MANY_FENCED)
+        return seed_is_calm(seed);
+    if (mutant >= MUTANT_NAME_REPORTS && mutant <= MUTANT_CLUSTERS_UNASKED)
         return seed_has_restore(seed);
     return true;
 }
@@ -64,10 +71,11 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
              excused = 0, moved = 0, limited = 0, restored = 0;
     uint64_t copies_deleted = 0, copies_kept = 0;
-    uint64_t without_ferryd = 0, revoked = 0, new_times = 0;
+    uint64_t without_ferryd = 0, revoked = 0, new_times = 0, at_limit = 0;
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
         without_ferryd += world->without_ferryd;
+        at_limit += world->is_at_limit;
         revoked += world->revoked;
         new_times += world->new_times;
         starts += world->starts;
@@ -99,6 +107,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
+    tap_ok(&tap, at_limit <= seeds * step / 30,
+           "%lu runs have ended at a limit of the failsafe mode", at_limit);
     if (world->loses) {
         tap_ok(&tap, retired > seeds / 2, "%lu hosts have noticed that the store lost changes",
                retired);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cluster/manager/declare.h"
+#include "cluster/records/machine_counts.h"
 #include "world.h"
 
 struct pending_declaration {
@@ -133,6 +134,36 @@ void operators_act(void *owner, uint64_t argument)
     sim_events_add(&world->events,
                    sim_random_between(&world->faults, 200 * SIM_MILLISECOND, 2 * SIM_SECOND),
                    operators_act, world, 0);
+}
+
+// The change of a leave arrives. An operator ends its drain at once.
+static void operators_leave_late(void *owner, uint64_t status_mod)
+{
+    struct host *host = owner;
+    const struct host_entry *entry = record_view_host(&host->world->store, host->name);
+    struct change change;
+    if (entry->status.mod != status_mod)
+        return;
+    change_clear(&change);
+    lease_upkeep_begin_leave(entry, &change);
+    store_client_change(host->world, &change);
+    change_clear(&change);
+    change_remove(&change, RECORD_HOST, host->name);
+    store_client_change(host->world, &change);
+}
+
+void operators_leave(struct host *host)
+{
+    struct world *world = host->world;
+    const struct host_entry *entry = record_view_host(&world->store, host->name);
+    if (!entry || entry->status.fenced || heartbeat_is_alone(host))
+        return;
+    for (size_t i = 0; i < world->store.machine_count; i++)
+        if (machine_involves_host(&world->store, &world->store.machines[i], host->name))
+            return;
+    world_trace(world, "%s begins to leave", host->name);
+    sim_events_add(&world->events, sim_random_between(&world->beats, 0, 6 * SIM_SECOND),
+                   operators_leave_late, host, entry->status.mod);
 }
 
 void operators_free(struct world *world)

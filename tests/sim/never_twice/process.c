@@ -80,6 +80,7 @@ void process_judge(struct world *world)
             world->machines[process->machine].has_disk && process->writes_end > world->events.now;
     }
     for (int m = 0; m < world->machine_count; m++) {
+        running[m] += world->machines[m].has_left;
         if (running[m] > 1 && losses_excuse(world, m))
             world->excused = 1;
         else if (running[m] > 1)
@@ -317,7 +318,7 @@ void process_renew(struct process *process, uint64_t deadline)
     default:
         break;
     }
-    if (process->phase == PROCESS_RUNNING && has_expired(process)) {
+    if (has_expired(process)) { // lease_renew() refuses it in any state, also that of a receiver
         if (IS_MUTANT(RENEWED_AFTER_EXPIRY) && deadline > process->deadline)
             process->deadline = deadline;
         else
@@ -457,6 +458,11 @@ int process_begin(struct host *host, int machine, uint64_t epoch, const char *mi
 
 void process_continue(struct process *process, uint64_t epoch)
 {
+    // lease.reinstate notices that another process has used the disk. Only a loss may need that.
+    if (losses_happened(process->world) && machine_of(process)->disk_epoch > process->epoch) {
+        process_end(process, END_FAILED);
+        return;
+    }
     process->deadline = host_of(process)->agent.self.deadline;
     process->unbounded = machine_of(process)->no_ha;
     process->lease_revision = 0;

@@ -1,6 +1,6 @@
 // Runs in which the cluster is restored from a backup. The hosts' processes go on, and the hosts
 // join the new cluster at different times. Another computer may take a host's name first, and the
-// backup may lack a host.
+// backup may lack a host, or have a machine that has migrated to another cluster since.
 #include <stdlib.h>
 #include <string.h>
 
@@ -99,6 +99,37 @@ static void restores_edit_records(struct world *world)
     }
 }
 
+// What restore_report_ask_all() does when the other cluster answers.
+static void restores_ask_cluster(void *owner, uint64_t machine)
+{
+    struct world *world = owner;
+    const struct machine_entry *entry =
+        record_view_machine(&world->store, world->machines[machine].uuid);
+    struct change change;
+    if (entry && entry->owner.restored && entry->owner.stage == OWNER_NONE) {
+        restored_leave_machine(entry, "c0:", world->hosts[0].name, &change);
+        store_client_change(world, &change);
+    }
+    change_clear(&change);
+    struct settings_record *settings = &change_put(&change, RECORD_SETTINGS, "")->settings;
+    *settings = world->store.settings;
+    restored_set_unasked(settings, "c0", false);
+    store_client_change(world, &change);
+}
+
+// The last machine has migrated to another cluster just before the restore.
+static void restores_lose_machine(struct world *world)
+{
+    const int machine = world->machine_count - 1;
+    for (int i = 0; i < PROCESSES; i++)
+        if (world->processes[i].phase != PROCESS_FREE && world->processes[i].machine == machine)
+            process_power_off(&world->processes[i]);
+    world->machines[machine].has_left = true;
+    restored_set_unasked(&world->store.settings, "c0", true);
+    sim_events_add(&world->events, sim_random_between(&world->plans, 1, 45 * SIM_SECOND),
+                   restores_ask_cluster, world, (uint64_t)machine);
+}
+
 static void restores_restore(void *owner, uint64_t argument)
 {
     struct world *world = owner;
@@ -121,6 +152,8 @@ static void restores_restore(void *owner, uint64_t argument)
         record_view_remove(&world->store, &late);
     else if (sim_random_chance(&world->plans, 500000))
         restores_take_name(world, record_view_host(&world->store, late.name));
+    else
+        restores_lose_machine(world);
 }
 
 static void restores_back_up(void *owner, uint64_t argument)

@@ -268,6 +268,7 @@ static uint64_t argument_of(const struct world *world, const struct request *req
 
 static void forget(struct request *request)
 {
+    request->view.host_count = request->view.machine_count = 0; // they own no strings
     record_view_free(&request->view);
     request->used = false;
 }
@@ -344,6 +345,7 @@ void store_send(struct host *host, const struct request *what)
            offsetof(struct request, change.puts) +
                what->change.put_count * sizeof(struct change_put));
     request->used = true;
+    request->sent_at = host_clock(host);
     request->number = ++world->next_number;
     uint64_t argument = argument_of(world, request);
     sim_events_add(&world->events, TIMEOUT_MS * SIM_MILLISECOND, time_out, world, argument);

@@ -144,7 +144,7 @@ static void fold_some(void *owner, uint64_t argument)
                            fold_late, world, argument);
     }
     if (!usage->exact)
-        usage->clock_errors[sim_random_below(&usage->random, HOSTS)] =
+        usage->clock_errors[sim_random_below(&usage->random, RANDOM_HOSTS)] =
             sim_random_below(&usage->random, 200000) - 100000; // wraps around, as intended
     sim_events_add(&world->events, 3 * SIM_SECOND / USAGE_FOLDS, fold_some, world, argument + 1);
 }

@@ -65,6 +65,12 @@ static void change_rate(struct host *host)
 
 // ---- faults ----
 
+bool world_skips_fault(struct world *world)
+{
+    return world->events.now >= world->stage_begin && world->events.now < world->stage_end &&
+           sim_random_chance(&world->plans, 850000);
+}
+
 static struct host *any_host(struct world *world)
 {
     return &world->hosts[sim_random_below(&world->faults, (uint64_t)world->host_count)];
@@ -139,6 +145,13 @@ void host_is_cut_off(void *owner, uint64_t argument)
     host->cut_to_store = host->cut_from_store = true;
 }
 
+void host_set_link(void *owner, uint64_t is_cut)
+{
+    struct host *host = owner;
+    world_trace(host->world, "the link of %s is %s", host->name, is_cut ? "gone" : "back");
+    host->cut_to_store = host->cut_from_store = is_cut;
+}
+
 static void lag_ends(void *owner, uint64_t argument)
 {
     struct host *host = owner;
@@ -173,7 +186,7 @@ static void one_fault(struct world *world)
 {
     struct host *host = any_host(world);
     sim_time pause = any_pause(world);
-    if (!host->up)
+    if (!host->up || world_skips_fault(world))
         return;
     uint64_t kind = sim_random_below(&world->faults, 16);
     if (world->focus == FOCUS_FENCE && sim_random_chance(&world->faults, 600000))
@@ -323,7 +336,7 @@ static void change_machines(void *owner, uint64_t argument)
     int index = (int)sim_random_below(&world->faults, (uint64_t)world->machine_count);
     const struct machine_entry *entry =
         record_view_machine(&world->store, world->machines[index].uuid);
-    if (entry && entry->owner.mod && !entry->tombstone.mod) {
+    if (entry && entry->owner.mod && !entry->tombstone.mod && !world_skips_fault(world)) {
         if (sim_random_chance(&world->faults, 40000))
             delete (world, entry);
         else
@@ -369,10 +382,12 @@ static void choose_plans(struct world *world, uint64_t seed)
     sim_random_seed(&world->plans, seed, 21);
     if (world->loses)
         return;
-    if (seed % 18 == 17) {
+    if (seed_is_calm(seed)) {
         world->mishap = (enum mishap)sim_random_between(&world->plans, 1, MISHAP_COUNT - 1);
         world->faulty = false;
         world->faults_end = 0;
+        if (world->mishap == MISHAP_THREE_LINKS)
+            world->host_count = HOSTS;
     }
     world->restores = seed_has_restore(seed) && !world->old_reads;
     world->lifts = seed % 3 == 0 || world->mishap;
@@ -392,7 +407,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     world->revision = 1;
     world->store.settings = world->settings;
     world->store.settings.mod = 1;
-    world->host_count = (int)sim_random_between(&world->random, 2, HOSTS);
+    world->host_count = (int)sim_random_between(&world->random, 2, RANDOM_HOSTS);
     world->machine_count = (int)sim_random_between(&world->random, 1, MACHINES);
     world->faulty = true;
     world->focus = seed % 2 ? FOCUS_MIXED : (enum focus)(seed / 2 % FOCUS_COUNT);
@@ -412,11 +427,12 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         // For machines without a disk the deadline is the only barrier against a second start.
         machine->has_disk = sim_random_chance(&world->random, 400000);
         // No mutant concerns these, and they would only change the seeds that find one.
-        machine->own_disks =
-            !active_mutant && !machine->has_disk && !world->loses && seed % 4 == 2 && i == 0;
+        machine->own_disks = !active_mutant && !machine->has_disk && !world->loses &&
+                             seed % 4 == 2 && !seed_has_failsafe_copy(seed) && i == 0;
         machine->own_disks |= world->mishap && !machine->has_disk && i % 2;
         machine->lock_holder = -1;
-        machine->no_ha = seed % (world->loses ? 2 : 5) == 0 && i % 2 == 0;
+        machine->no_ha = seed % (world->loses ? 2 : 5) == 0 && i % 2 == 0 &&
+                         !(world->loses && seed_has_lost_start(seed));
         create(world, i);
     }
     store_begin(world, seed);
@@ -443,7 +459,7 @@ static bool step(struct world *world)
     if (!sim_events_step(&world->events))
         return false;
     process_judge(world);
-    return !world->failure[0];
+    return !world->failure[0] && !world->is_at_limit;
 }
 
 static void heal(struct world *world)
@@ -480,6 +496,8 @@ static bool is_as_wanted(const struct world *world, int machine, const char **wh
     const struct machine_entry *entry =
         record_view_machine(&world->store, world->machines[machine].uuid);
     int running = running_processes(world, machine);
+    if (world->machines[machine].has_left)
+        return true;
     if (entry && entry->tombstone.mod) {
         *what = "isn't deleted";
         return false;
@@ -509,7 +527,7 @@ static void await_desired_states(struct world *world)
         sim_time until = world->events.now + SIM_SECOND;
         while (world->events.now < until && step(world))
             ;
-        if (world->failure[0])
+        if (world->failure[0] || world->is_at_limit)
             return;
         for (machine = 0; machine < world->machine_count; machine++)
             if (!is_as_wanted(world, machine, &what))
@@ -538,11 +556,11 @@ void world_run(struct world *world, uint64_t seed, bool trace)
     sim_time end = world->mishap ? harm_begin(world) : world->faults_end;
     while (world->events.now < end && step(world))
         ;
-    if (world->failure[0] || world->loses)
+    if (world->failure[0] || world->loses || world->is_at_limit)
         return; // the hosts wait for a person
     heal(world);
     await_desired_states(world);
-    if (!world->restores) // a backup lacks what was counted later
+    if (!world->restores && !world->is_at_limit) // a backup lacks what was counted later
         usage_judge(world);
 }
 

@@ -17,7 +17,8 @@
 #include "tests/sim/events.h"
 #include "tests/sim/random.h"
 
-enum { HOSTS = 4, MACHINES = 4, PROCESSES = 96, REQUESTS = 512, EPOCHS = 512, STARTS = 8 };
+enum { RANDOM_HOSTS = 4 }; // only one mishap needs more hosts
+enum { HOSTS = 6, MACHINES = 4, PROCESSES = 96, REQUESTS = 512, EPOCHS = 512, STARTS = 8 };
 
 #define FOREVER UINT64_MAX
 
@@ -34,12 +35,19 @@ struct sim_agent {
     bool registered, reading, committing_status;
     struct agent_self self;
     struct registration registration;
-    struct renewal renewal;          // as the heartbeat has reported it
-    struct settings_record settings; // of its registration
-    uint64_t last_seen;              // of the renewal before that
-    uint64_t read_at, starts_until;  // see host_lease_learn()
-    unsigned branch;                 // of the store, for `view`
+    struct renewal renewal;               // as the heartbeat has reported it
+    struct settings_record settings;      // of its registration
+    uint64_t last_seen;                   // of the renewal before that
+    uint64_t read_at, starts_until;       // see host_lease_learn()
+    unsigned branch;                      // of the store, for `view`
+    uint64_t peers_mod, peers_renewed_at; // see copies_judge_registration()
     struct agent_machine machines[MACHINES];
+};
+
+// Stands for struct owner_claim.
+struct sim_claim {
+    uint64_t revision;
+    unsigned branch;
 };
 
 struct sim_heartbeat {
@@ -48,10 +56,14 @@ struct sim_heartbeat {
     struct renewal renewal;
     bool renewing, drops_outcome;
     uint64_t sent, promises[HOSTS]; // the shared page
+    struct sim_claim claims[HOSTS]; // of these promises
+    struct sim_claim claim;         // its own
+    uint64_t claimed, started_at;
     // From the agent.
     struct failsafe failsafe;
     struct lease_times times;
     uint64_t least_incarnations[HOSTS];
+    int computers[HOSTS]; // by the number in a name: the host itself, or its copy
     struct sim_target {
         int process;
         uint32_t number; // of that process; 0: none
@@ -81,6 +93,7 @@ struct host {
     bool lagging, answers_lag;  // answers_lag: only the answers are slow
     sim_time switch_lags_until; // the arbiter is slow until then
     uint64_t boots;
+    char boot_id[UUID_TEXT_SIZE];
     // Another computer has a copy of its disk, and is the host now, or was so first.
     bool refused;
     uint64_t starts[STARTS]; // on its disk (struct registration)
@@ -152,6 +165,7 @@ struct sim_copy {
 struct machine {
     char uuid[UUID_TEXT_SIZE];
     bool no_ha;
+    bool has_left; // it runs in another cluster
     bool has_disk; // that all hosts reach
     uint64_t disk_epoch;
     bool own_disks; // that only its host has (own_disks.c)
@@ -193,8 +207,9 @@ struct request {
     uint32_t generation, process_number;
     enum arbiter_ask ask;
     bool reads;
-    bool takes;      // it starts a machine or fences a host
-    unsigned branch; // of the store, when it was carried out
+    uint64_t sent_at; // by its host's clock
+    bool takes;       // it starts a machine or fences a host
+    unsigned branch;  // of the store, when it was carried out
     enum change_outcome outcome;
     struct record_view view;
     uint64_t revision;
@@ -244,6 +259,7 @@ enum mishap {
     MISHAP_ELECTIONS,
     MISHAP_DEAD_FERRYD,
     MISHAP_ONE_LINK,
+    MISHAP_THREE_LINKS, // of six hosts
     MISHAP_MOST_LINKS,
     MISHAP_ALL_LINKS,
     MISHAP_COUNT
@@ -288,10 +304,13 @@ struct world {
     bool faulty, trace;
     uint32_t slow_rate, loss_rate; // of messages to and from the store, in a million
     sim_time faults_end;
+    // Few random faults come between these times, because most would spoil a planned sequence.
+    sim_time stage_begin, stage_end;
     struct settings_record settings;
     uint32_t tenant_cpus; // of the tenant that has all machines; 0: they have none
     struct tenant_client *clients;
     uint64_t over_limit; // requests that were refused because of it
+    bool is_at_limit;    // the run ends, because it has met a limit that failsafe.md names
     char failure[400];
     struct sim_usage usage;
     // To check that the runs do something.
@@ -309,6 +328,28 @@ static inline bool seed_has_failsafe(uint64_t seed)
     return seed % 4 == 2;
 }
 
+static inline bool seed_has_failsafe_copy(uint64_t seed)
+{
+    return seed % 16 == 6;
+}
+
+// With --losses: only one host sees the start of a machine that the store then loses.
+static inline bool seed_has_lost_start(uint64_t seed)
+{
+    return seed % 8 == 2 || seed % 8 == 3;
+}
+
+// The number in the host's name, which a copy shares with its original.
+static inline int host_number(const struct host *host)
+{
+    return host->name[1] - '0';
+}
+
+static inline bool seed_is_calm(uint64_t seed)
+{
+    return seed % 18 == 17;
+}
+
 static inline bool seed_has_restore(uint64_t seed)
 {
     return seed % 18 == 3;
@@ -320,12 +361,16 @@ void world_free(struct world *world);
 void world_fail(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void world_trace(struct world *world, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+// Whether the next random fault or request is left out.
+bool world_skips_fault(struct world *world);
 uint64_t host_clock(const struct host *host);
 // When this host's clock will show `local`; not before now.
 sim_time host_when(const struct host *host, uint64_t local);
 
 // Cuts a host off from the store for a while. The owner is the host.
 void host_is_cut_off(void *owner, uint64_t argument);
+// Cuts the host's link to the store, or restores it. The owner is the host.
+void host_set_link(void *owner, uint64_t is_cut);
 // Makes its connection to the store slow, and then cuts it.
 void host_lags(struct host *host, sim_time pause);
 
@@ -400,11 +445,15 @@ void own_disks_tidy(struct host *host, int machine, const struct machine_entry *
 // Copies a host's disk to another computer at some time, in some runs.
 void copies_begin(struct world *world, uint64_t seed);
 bool copies_exist(const struct world *world, const struct host *host);
+// The host has read this view for its registration, and has decided whether it registers.
+void copies_judge_registration(struct host *host, const struct record_view *view, bool registers);
 // Returns the computer that takes part in the cluster as this host.
 const struct host *copies_find_host(const struct world *world, const struct host *host);
 
 // operators.c
 void operators_act(void *owner, uint64_t argument);
+// The host begins to leave its cluster, and stays after all because the store answers too late.
+void operators_leave(struct host *host);
 // Called after the run.
 void operators_free(struct world *world);
 
@@ -419,6 +468,8 @@ void losses_begin(struct world *world, uint64_t seed);
 void losses_free(struct world *world);
 bool losses_happened(const struct world *world);
 unsigned losses_branch(const struct world *world);
+// The only host that gets machines now, or NULL.
+const char *losses_home(const struct world *world);
 void losses_committed(struct world *world);
 // A host's ferryd starts.
 void losses_restart(struct host *host);
