@@ -649,8 +649,8 @@ static enum agent_action end_local(const struct step *s, uint64_t epoch)
 
 static enum agent_action step_tombstone(struct step *s, bool mine)
 {
-    if (s->local->process != LOCAL_NONE)
-        return end_local(s, s->owner->epoch);
+    if (s->local->process != LOCAL_NONE) // a migration may have switched since this view
+        return end_local(s, s->owner->epoch + is_target(s->self, s->owner));
     if (mine && s->local->has_files)
         return AGENT_REMOVE_FILES;
     return mine ? commit_removal(s) : AGENT_WAIT;
