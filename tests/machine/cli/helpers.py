@@ -252,7 +252,6 @@ def main():
     os.mkdir("bin")
     for program in "ferry", "ferry-machine", "ferryd", "ferry-heartbeat":
         shutil.copy(ROOT / "build/defects" / program, "bin")
-    run("ip link set lo up")
     run("ip address add 10.9.0.1/24 dev lo")
     for step in download_in_cluster, import_archive, migrate, use_shared_disks, use_devices:
         step()
@@ -263,6 +262,9 @@ def main():
         report(f"{name} has a filter, and only what is its own", faults.get(name, ["it was not started"]))
 
 
+if not os.environ.get("FERRY_TEST_UNSHARED"):
+    namespaces = ("--user --map-root-user " if os.getuid() else "") + "--net --mount"
+    os.execv(ROOT / "tests/lib/unshared", ["unshared", namespaces, sys.executable, *sys.argv])
 with tempfile.TemporaryDirectory(prefix="ferry-helpers.") as work:
     os.chdir(work)
     try:
