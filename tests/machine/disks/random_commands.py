@@ -458,7 +458,7 @@ class World(SnapshotOperations):
             compare(f"the file {copy.path} that {arrived} uses", copy.data, disk.data)
             copy.former_files = dict(disk.former_files)
             if isinstance(disk, UserFile) and not read_only:
-                disk.away, copy.former_files[machine.host] = machine, disk
+                disk.away, disk.diverged, copy.former_files[machine.host] = machine, False, disk
             disks[disk_id] = Attachment(copy, read_only)
         arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
         arrived.snapshots = dict(machine.snapshots)
