@@ -175,8 +175,10 @@ static void judge_forgotten(struct world *world, const char *uuid)
     int machine = machine_index(world, uuid);
     for (int i = 0; i < PROCESSES; i++) {
         const struct process *process = &world->processes[i];
-        if (process->phase == PROCESS_FREE || process->phase == PROCESS_INCOMING ||
-            process->machine != machine || (process->phase != PROCESS_BEGUN && !process->on_host) ||
+        const bool is_receiver = process->phase == PROCESS_INCOMING ||
+                                 (process->phase == PROCESS_BEGUN && process->migration_id[0]);
+        if (process->phase == PROCESS_FREE || is_receiver || process->machine != machine ||
+            (process->phase != PROCESS_BEGUN && !process->on_host) ||
             is_declared_dead(world, &world->hosts[process->host]) ||
             copies_exist(world, &world->hosts[process->host]) || is_harmless_leftover(process))
             continue;
