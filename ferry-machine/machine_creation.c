@@ -279,7 +279,10 @@ static int create_incoming(struct process *p, struct error *err)
 static int create_restored(struct process *p, struct error *err)
 {
     struct snapshot_file *snapshot = p->request->snapshot;
-    int r = open_granted(p, err);
+    bool restarts = p->request->again && p->config->restart != RESTART_NO;
+    int r = restarts ? start_keeper(p, 0, err) : 0;
+    if (!r)
+        r = open_granted(p, err);
     if (!r)
         r = open_epochs(p, err);
     if (!r && !p->request->force && !p->request->lease)

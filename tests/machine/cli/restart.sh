@@ -87,6 +87,12 @@ check "it is started again" await runs_again always "$pid"
 pid=$(pid_of always)
 kill -9 "$pid"
 check "also the second time" await runs_again always "$pid"
+await is_state always running
+check "a snapshot" ferry snapshot always before
+check "is restored" ferry restore always before --yes
+pid=$(pid_of always)
+kill -9 "$pid"
+check "and the restart policy still applies" await runs_again always "$pid"
 kill -STOP "$(pid_of always)"
 says "kill ends it although it doesn't answer" 0 "*always: killed*" ferry kill always
 check "its keeper gives up" await no_keeper
