@@ -58,26 +58,28 @@ static int front_listen(struct front *front, struct error *err)
 // ---- channels ----
 
 struct front_channel {
+    LIST_ENTRY(front_channel) link;
     struct front *front;
     int fd;
 };
 
-static void front_count_channels(struct front *front, int change)
+static void front_channel_close(struct front_channel *channel)
 {
+    struct front *front = channel->front;
     pthread_mutex_lock(&front->lock);
-    front->channel_count += (unsigned)change;
+    LIST_REMOVE(channel, link);
     pthread_cond_broadcast(&front->changed);
     pthread_mutex_unlock(&front->lock);
+    close(channel->fd);
+    free(channel);
 }
 
 // The thread is detached, so that a slow method doesn't delay the start of the next process.
 static void *front_channel_run(void *opaque)
 {
-    const struct front_channel channel = *(struct front_channel *)opaque;
-    free(opaque);
-    front_serve_channel(channel.front, channel.fd);
-    close(channel.fd);
-    front_count_channels(channel.front, -1);
+    struct front_channel *channel = opaque;
+    front_serve_channel(channel->front, channel->fd);
+    front_channel_close(channel);
     return NULL;
 }
 
@@ -90,17 +92,30 @@ static int front_channel_open(struct front *front, int control)
     struct front_channel *channel = malloc(sizeof(*channel));
     int r = channel ? helper_send(control, "", 1, ends[1]) : -ENOMEM;
     close(ends[1]);
-    front_count_channels(front, 1);
-    if (!r) {
-        *channel = (struct front_channel){front, ends[0]};
-        r = -background_start_thread(front_channel_run, channel, CHANNEL_STACK_BYTES);
-    }
     if (r) {
-        front_count_channels(front, -1);
         close(ends[0]);
         free(channel);
+        return r;
     }
+    *channel = (struct front_channel){.front = front, .fd = ends[0]};
+    pthread_mutex_lock(&front->lock);
+    LIST_INSERT_HEAD(&front->channels, channel, link);
+    pthread_mutex_unlock(&front->lock);
+    r = -background_start_thread(front_channel_run, channel, CHANNEL_STACK_BYTES);
+    if (r)
+        front_channel_close(channel);
     return r;
+}
+
+// The end of the process isn't enough. An attacker can send the process's sockets into a channel
+// whose thread doesn't read, where they would keep that thread and the port for ever.
+static void front_channels_end(struct front *front)
+{
+    const struct front_channel *channel;
+    pthread_mutex_lock(&front->lock);
+    LIST_FOREACH (channel, &front->channels, link)
+        shutdown(channel->fd, SHUT_RDWR);
+    pthread_mutex_unlock(&front->lock);
 }
 
 // ---- the process ----
@@ -168,6 +183,7 @@ static int front_run_process(struct front *front, struct error *err)
     if (!r)
         front_follow_process(front, child.socket);
     helper_child_close(&child);
+    front_channels_end(front);
     front_sockets_check(front, true);
     return r ? error_set_errno(err, -r, "connecting its process") : 0;
 }
@@ -260,7 +276,7 @@ void front_stop(struct front *front)
     if (front->is_started)
         sleeping_thread_join(&front->supervisor);
     pthread_mutex_lock(&front->lock);
-    while (front->channel_count)
+    while (!LIST_EMPTY(&front->channels))
         pthread_cond_wait(&front->changed, &front->lock);
     pthread_mutex_unlock(&front->lock);
     front_sockets_check(front, true);

@@ -1,6 +1,8 @@
 // What the files of this folder share. No thread holds two of their locks.
 #pragma once
 
+#include <bsd/sys/queue.h>
+
 #include "api/events/event_feed.h"
 #include "api/front/front.h"
 #include "api/tokens.h"
@@ -31,7 +33,8 @@ struct front {
     pthread_mutex_t lock;   // guards the rest
     pthread_cond_t changed; // a channel has ended, or the event log has grown
     bool is_started;        // the supervisor can be woken
-    unsigned channel_count, socket_count;
+    LIST_HEAD(, front_channel) channels;
+    unsigned socket_count;
     struct front_socket sockets[FRONT_SOCKETS_MAX]; // only the supervisor removes one
 };
 

@@ -5,15 +5,19 @@ It reads the process's memory, makes system calls in it with ptrace, and uses it
 (docs/internals/front.md). The only token that it has is WORK/eva, of an operator of the tenant acme."""
 import ctypes
 import errno
+import fcntl
 import json
 import os
 import random
 import re
+import signal
 import socket
 import ssl
 import struct
 import subprocess
 import sys
+import termios
+import time
 
 CERTIFICATE, SIGN, IDENTIFY, RECOGNIZE, CALL, CONNECT, EVENTS_BEGIN, EVENTS_READ, METRICS = range(9)
 HASH, DATA, TRANSCRIPT = range(3)
@@ -33,11 +37,11 @@ def descriptors():
     return {int(fd): os.readlink(f"/proc/{pid}/fd/{fd}") for fd in os.listdir(f"/proc/{pid}/fd")}
 
 
-def channels():
+def sockets(family):
     pidfd_getfd, process = 438, os.pidfd_open(pid)
-    sockets = [socket.socket(fileno=system_call(pidfd_getfd, process, fd, 0))
-               for fd, target in descriptors().items() if target.startswith("socket:")]
-    return [one for one in sockets if (one.family, one.type) == (socket.AF_UNIX, socket.SOCK_STREAM)]
+    copies = [socket.socket(fileno=system_call(pidfd_getfd, process, fd, 0))
+              for fd, target in descriptors().items() if target.startswith("socket:")]
+    return [one for one in copies if (one.family, one.type) == (family, socket.SOCK_STREAM)]
 
 
 def blob(text):
@@ -188,6 +192,24 @@ def garbage():
     assert channel.recv(1) == b""
 
 
+def lingers():
+    """Descriptors that wait unread in a channel stay open after the end of their process."""
+    request = blob(bytes([EVENTS_READ]) + blob("") + blob(""))
+    channel.sendall(request)
+    # With the answers unread, ferryd's thread soon waits for room, and reads no further request.
+    for _ in range(5000):
+        for _ in range(500):
+            if not (unread := any(fcntl.ioctl(channel, termios.TIOCOUTQ, bytes(4)))):
+                break
+            time.sleep(0.001)
+        if unread:
+            break
+        channel.sendall(request)
+    kept = [channel, *sockets(socket.AF_INET)]
+    socket.send_fds(channel, [b"x"], [one.fileno() for one in kept])
+    os.kill(pid, signal.SIGKILL)
+
+
 def revoked():
     console = socket.socket(fileno=ask(CONNECT, token, b"\0" + blob("mine"))[2][0])
     console.setblocking(True)
@@ -198,5 +220,5 @@ def revoked():
     assert call("vm.list")[0] == errno.EKEYREJECTED
 
 
-channel = channels()[0]
+channel = sockets(socket.AF_UNIX)[0]
 globals()[sys.argv[1]]()

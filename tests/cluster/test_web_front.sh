@@ -48,6 +48,8 @@ are_gone() { # PID...
 kill -KILL $first && await are_gone $first
 check "killed processes start again" await serves
 check "which the log says" grep -q "the web server at 10.77.0.1:8443 starts again" "$work/log1"
+require "a process leaves its sockets in a channel" attack 8443 lingers
+require "the next one gets the port all the same" await serves
 check "ferryd ends the console of a revoked token" attack 8443 revoked
 second=$(front_pid 1)
 ferryd_kill 1
