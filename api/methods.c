@@ -1,5 +1,6 @@
 #include "api/methods.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "api/audit.h"
@@ -103,11 +104,26 @@ static void explain_confirmations(struct api_call *call)
                   why.message);
 }
 
+enum { BUDGET_NAME_SIZE = NAME_LIMIT + 32 };
+
+// Some methods have a budget of their own, which the tenant's other changes can't use up: a stolen
+// token must not prevent its revocation, and a guest is paused until its arrival is committed.
+static const char *api_call_budget(const struct api_call *call, char name[BUDGET_NAME_SIZE])
+{
+    const char *tenant = call->caller->tenant;
+    if (!tenant[0] || (call->method->call != api_cluster_token_revoke &&
+                       call->method->call != api_arrival_commit))
+        return tenant;
+    snprintf(name, BUDGET_NAME_SIZE, "%s (%.24s)", tenant, call->method->name);
+    return name;
+}
+
 // The last step before a call may change something.
 static int api_call_admit(struct api_call *call)
 {
+    char name[BUDGET_NAME_SIZE];
     if (api_method_changes(call->method) &&
-        tenant_budget_check(call->api->budgets, call->caller->tenant, clock_monotonic_ns(),
+        tenant_budget_check(call->api->budgets, api_call_budget(call, name), clock_monotonic_ns(),
                             &call->err))
         return -call->err.code;
     return api_audit_first(call);
@@ -116,8 +132,9 @@ static int api_call_admit(struct api_call *call)
 // Each call that the audit lists as a change counts for the tenant's budget.
 static void api_call_account(struct api_call *call, int r)
 {
+    char name[BUDGET_NAME_SIZE];
     if (call->audit_id[0] && (!r || call->audit_written))
-        tenant_budget_charge(call->api->budgets, call->caller->tenant, 1, 0);
+        tenant_budget_charge(call->api->budgets, api_call_budget(call, name), 1, 0);
     api_audit_end(call, r);
 }
 

@@ -141,7 +141,9 @@ def budget():
 
 
 def rate():
+    tokens = [request("acme", "POST", "/v1/tokens", truth("/v1/tokens"))[1]["id"] for _ in range(3)]
     assert any(request("acme", "POST", "/v1/machines/box/stop")[0] == 429 for _ in range(2000))
+    assert all(request("acme", "DELETE", "/v1/tokens/" + token)[0] == 200 for token in tokens)
     assert request("acme", "GET", "/v1/machines/box")[0] == 200
     assert request("root", "POST", "/v1/machines/acme%2Fbox/stop")[0] < 300
 
