@@ -173,6 +173,17 @@ static void image_site_describe_image(const struct image *image, struct cluster_
     snprintf(about->firmware, sizeof(about->firmware), "%s", firmware_names[image->firmware]);
 }
 
+// Anybody can put a trusted disk into an archive. So an imported machine doesn't replace the name
+// that another host has given to its first disk.
+static bool image_site_may_rename(const struct image_site *site, const struct image *image,
+                                  const struct image_copy_record *copy, const char *present)
+{
+    struct image named = {.lock = image->lock};
+    if (!*present || strcmp(present, copy->name) == 0)
+        return true;
+    return image_store_apply_name(site->store, image->name, &named, NULL) == 0 && !*named.machine;
+}
+
 // Writes the image's record if it is missing, or if the image has got a name here. That comes
 // before its list is computed, so that other hosts know the name at once. `record` returns the
 // record.
@@ -184,7 +195,7 @@ static int image_site_announce(struct image_site *site, const struct image *imag
     int r = record_client_get(&site->records, RECORD_IMAGE, image->digest, record, err);
     const uint64_t mod = about->mod;
     bool is_named = *image->name ? strcmp(image->name, copy->name) != 0 : *name && !about->name[0];
-    if (r || (mod && !is_named))
+    if (r || (mod && !(is_named && image_site_may_rename(site, image, copy, about->name))))
         return r;
     if (!mod)
         image_site_describe_image(image, about);

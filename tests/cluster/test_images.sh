@@ -70,6 +70,17 @@ check "and nothing is stored" test ! -e "$(image_path 3 "$work/own")"
 check "an image is removed from all hosts" quiet on 1 image rm own --cluster
 check "and from the list" test "$(on 1 image ls --cluster --format json | jq length)" = 0
 
+# ---- a stranger's archive with a trusted disk ----
+image_make "$work/trusted" 1
+image_import 1 "$work/trusted" trusted
+await holders_are trusted h1
+echo '<Envelope><File id="f" href="trusted"/><Item><ResourceType>17</ResourceType>
+    <HostResource>/file/f</HostResource></Item></Envelope>' >"$work/a.ovf"
+tar -C "$work" -cf "$work/a.ova" a.ovf trusted
+image_import 2 "$work/a.ova" stranger
+check "an archive doesn't take the name of an image of the cluster" await holders_are trusted "h1 h2"
+on 1 image rm trusted --cluster >/dev/null
+
 # ---- a client host that gives its image the checksum of another one ----
 image_make "$work/false" 1
 image_import 9 "$work/false" false # no host has this store
