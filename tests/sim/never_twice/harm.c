@@ -63,6 +63,10 @@ void harm_judge_end(const struct process *process, const struct machine_entry *e
     // An agent that couldn't see the process has given it up.
     if (!process->has_memory || process->overlooked || losses_happened(world))
         return;
+    // Only the model waits between a reinstatement and the guest's return, and looks like a new
+    // process meanwhile. A real one is "lease-lost" or "paused", and its agent keeps it.
+    if (process->phase == PROCESS_WAITING && entry->owner.stage == OWNER_ASSIGNED)
+        return;
     // After a stop, a declaration or a restore, the record keeps no epoch.
     bool is_needed = entry->tombstone.mod || entry->machine.desired != DESIRED_RUNNING ||
                      !entry->owner.kept_epoch;
