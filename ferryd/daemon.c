@@ -30,6 +30,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/origins.h"
 #include "ferryd/optional_parts.h"
+#include "store/client/store_admin.h"
 #include "store/net/connection.h"
 
 enum { POLL_SETTINGS_MS = 300 };
@@ -328,7 +329,6 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.address = daemon->options.address;
     daemon->lease.listen = daemon->options.listen;
     daemon->lease.runtime_dir = daemon->agent.local.dir.path;
-    daemon->lease.in_etcd = etcd_file_exists(daemon->options.data);
     daemon->manager.heartbeat = &daemon->lease.link;
     describe_place(daemon->boot_id, daemon->lease.place);
     daemon->agent.local.host = daemon->identity;
@@ -389,6 +389,19 @@ void host_daemon_member_ended(struct host_daemon *daemon, int error)
     heartbeat_kill(daemon->options.data);
 }
 
+// Finds out whether the cluster's data is in etcd. No file tells a client host, so it asks the
+// member that has just sent the settings. Returns false if that member doesn't answer.
+static bool daemon_identify_store(struct host_daemon *daemon, struct error *err)
+{
+    json_auto_t *status = NULL;
+    if (daemon->api.client_host &&
+        store_admin_ask(daemon->lease.records.client, REQUEST_STATUS, &status, err) != STORE_OK)
+        return false;
+    daemon->lease.in_etcd =
+        json_object_get(status, "etcd") || etcd_file_exists(daemon->options.data);
+    return true;
+}
+
 static void read_settings(uv_work_t *work)
 {
     struct host_daemon *daemon = work->data;
@@ -397,6 +410,8 @@ static void read_settings(uv_work_t *work)
         daemon->lease.records = record_client_of(daemon);
     // The next attempt, and then the lease's thread, go on with this connection.
     record_client_get(&daemon->lease.records, RECORD_SETTINGS, "", &daemon->settings, &err);
+    if (daemon->settings.value.mod && !daemon_identify_store(daemon, &err))
+        daemon->settings.value.mod = 0; // the next poll tries again
 }
 
 static void close_timer(struct host_daemon *daemon)

@@ -52,6 +52,13 @@ check "the host is back" await hosts_alive 2
 
 # ---- etcd loses changes ----
 check "a machine without a deadline runs on h1" create solo h1 --no-ha
+join_client() {
+    host_boot 3 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
+}
+network_add 3
+members=3
+join_client
+check "a client host joins" await hosts_alive 3
 for one in 1 2 3; do
     etcd_kill "$one"
 done
@@ -60,6 +67,7 @@ for one in 1 2 3; do
     etcd_start "$one"
 done
 check "it migrates to h2" await moves solo h2
+check "the other machine migrates to the client host" await moves web h3
 for one in 1 2 3; do
     etcd_kill "$one"
     rm -rf "$work/etcd$one"
@@ -97,9 +105,10 @@ warns_of_loss() {
 }
 check "a host that can't notice it learns of it" await warns_of_loss
 check "and can save what etcd has" on 1 cluster backup "$work/saved"
+check "renewals at that host give the client host no deadline" await grep -q "has lost the start of machine" "$work/log3"
 
 # ---- a person decides ----
-for one in 1 2; do
+for one in 1 2 3; do
     power_off "$one"
     rm -rf "$work/data$one"
 done
@@ -108,7 +117,8 @@ host_boot 1
 check "a host with an empty directory waits" await grep -qs "waiting for" "$work/log1"
 check "it makes a new cluster of that in etcd" on 1 cluster restore "$work/saved" --store "$(etcd_place)"
 host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
-check "the other host joins it" await hosts_alive 2
+join_client
+check "the other hosts join it" await hosts_alive 3
 check "the machines start again" await machine_is web running
 check "also the one without a deadline" await machine_is solo running
 check "no machine has run twice" check_traces
