@@ -384,8 +384,8 @@ static enum agent_action step_assigned(struct step *s)
         return commit_start(s, s->local->epoch);
     // The target has returned the machine, but the source still waits for the outcome. That ends at
     // its deadline at the latest, and then the memory can continue.
-    if (s->local->process == LOCAL_LIVE && s->local->ran && s->local->can_lift &&
-        s->local->epoch == s->owner->kept_epoch)
+    if (s->local->process == LOCAL_LIVE && s->local->ran &&
+        (s->local->can_lift || !s->local->is_lifted) && s->local->epoch == s->owner->kept_epoch)
         return s->local->is_lifted ? AGENT_LIMIT : AGENT_WAIT;
     return s->local->process == LOCAL_NONE ? commit_start(s, 0) : AGENT_DESTROY;
 }

@@ -90,6 +90,23 @@ START_TEST(test_a_start_has_time_to_come_up)
 }
 END_TEST
 
+// The machine is assigned to this host again before its process, of version 0.2.0, has paused.
+START_TEST(test_an_old_process_keeps_its_memory)
+{
+    struct fixture f;
+    setup(&f);
+    struct record owner = {.key = record_key_of(RECORD_OWNER, UUID)};
+    owner.value.owner = record_view_machine(&f.view, UUID)->owner;
+    owner.value.owner.kept_epoch = 3;
+    add(&f, &owner);
+    f.local = (struct local_view){.process = LOCAL_LIVE, .epoch = 3, .ran = true};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    f.local.is_lifted = true; // no deadline would end the wait
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_DESTROY);
+    record_view_free(&f.view);
+}
+END_TEST
+
 START_TEST(test_a_start_waits_for_the_disk)
 {
     struct fixture f;
@@ -651,6 +668,7 @@ int main(void)
     TCase *tcase = tcase_create("agent");
     tcase_add_test(tcase, test_a_machine_that_reports_nothing_is_not_asked);
     tcase_add_test(tcase, test_a_start_has_time_to_come_up);
+    tcase_add_test(tcase, test_an_old_process_keeps_its_memory);
     tcase_add_test(tcase, test_a_start_waits_for_the_disk);
     tcase_add_test(tcase, test_a_start_of_unknown_outcome_starts_nothing);
     tcase_add_test(tcase, test_a_machine_has_run_before_it_migrates);
