@@ -17,6 +17,7 @@
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/process/fatal_signal.h"
+#include "vmm/recorded_process.h"
 
 // A machine under an attacker's control can write what it likes to exit.json.
 enum { LIST_LOCK_WAIT_SECONDS = 10, EXIT_SIZE = 4096, EXIT_LIMIT = 64 * 1024 };
@@ -311,12 +312,30 @@ static int check_socket_path(const struct runtime_dir *dir, const char *name, st
                      dir->path, name, length, LOCAL_SOCKET_PATH_LIMIT - 1);
 }
 
+// Refuses a machine that only looks dead. An honest process ends just after it has freed its lock.
+static int runtime_dir_check_hidden(const struct runtime_dir *dir, const char *name,
+                                    struct error *err)
+{
+    enum { END_MS = 5000 };
+    pid_t pid;
+    auto_close int process = recorded_process_open(dir, name, &pid);
+    if (process < 0 || runtime_dir_is_alive(dir, name) == 1 ||
+        !recorded_process_outlasts(process, END_MS))
+        return 0;
+    return error_set(
+        err, EBUSY,
+        "'%s' has lost its lock, but its process %d still runs: end it first (ferry kill %s)", name,
+        (int)pid, name);
+}
+
 int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
                           struct runtime_machine *machine, struct error *err)
 {
     char generated[NAME_LIMIT + 1];
     if (*name && !name_is_valid(name))
         return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
+    if (runtime_dir_check_hidden(dir, name, err) != 0)
+        return -EBUSY;
     int lock = list_lock(dir, err);
     if (lock < 0)
         return lock;
@@ -439,13 +458,18 @@ static int open_lock(const struct runtime_dir *dir, const char *name)
 
 // Removes an empty directory. A start that failed in its sandbox, or was killed before it created
 // its lock, leaves one. Takes the list's lock, because a start in progress also has an empty
-// directory for a moment. Returns true if the directory no longer exists.
+// directory for a moment. Returns true if there is no such machine.
 static bool remove_empty(const struct runtime_dir *dir, const char *name)
 {
     int lock = list_lock(dir, NULL);
     if (lock < 0)
         return false;
-    bool gone = runtime_dir_remove_machine(dir, name) == 0 || errno == ENOENT;
+    // A process that has removed its lock must keep its record, which leads to the process.
+    pid_t pid;
+    auto_close int process = recorded_process_open(dir, name, &pid);
+    auto_close int own_lock = open_lock(dir, name);
+    bool gone = process >= 0 ? own_lock == -ENOENT
+                             : runtime_dir_remove_machine(dir, name) == 0 || errno == ENOENT;
     close(lock);
     return gone;
 }
@@ -551,6 +575,8 @@ void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, cha
 
 int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct error *err)
 {
+    if (runtime_dir_check_hidden(dir, name, err) != 0)
+        return -EBUSY;
     int lock = list_lock(dir, err);
     if (lock < 0)
         return lock;

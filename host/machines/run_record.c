@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/file.h>
@@ -14,6 +15,7 @@
 #include "base/files/file_range.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "vmm/recorded_process.h"
 
 // ---- the file ----
 
@@ -48,6 +50,7 @@ int run_record_create(const struct runtime_dir *dir, const struct machine_config
                                     "pid_namespace", (json_int_t)run_record_pid_namespace(),
                                     "description", machine_config_to_json(config), "cluster_name",
                                     config->network_name, "ssh_port", ssh_port);
+    json_object_set_new(record, "birth", recorded_process_birth(getpid()));
     return run_record_write(fd, record, err);
 }
 
@@ -60,12 +63,15 @@ static json_t *run_record_open(struct control_client *machine, int lock, int *fd
     if (getpeername(control_client_descriptor(machine), (struct sockaddr *)&peer, &length) != 0 ||
         peer.sun_family != AF_UNIX || peer.sun_path[0] != '/')
         return NULL;
+    if (strcmp(basename(peer.sun_path), "control.sock") != 0)
+        return NULL;
     *strrchr(peer.sun_path, '/') = 0; // leaves DIR/NAME
     const char *name = basename(peer.sun_path);
     if (snprintf(path, sizeof(path), "%.*s" RUNTIME_RUN_RECORD "%s", (int)(name - peer.sun_path),
                  peer.sun_path, name) >= (int)sizeof(path))
         return NULL;
-    *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC | (lock == LOCK_EX ? O_CREAT : 0),
+               RUNTIME_SHARED_FILE_MODE);
     if (*fd < 0)
         return NULL;
     while (flock(*fd, lock) != 0 && errno == EINTR)
@@ -81,10 +87,14 @@ static json_t *run_record_open(struct control_client *machine, int lock, int *fd
 json_t *run_record_read(struct control_client *machine)
 {
     auto_close int fd = -1;
-    return run_record_open(machine, LOCK_SH, &fd);
+    json_auto_t *record = run_record_open(machine, LOCK_SH, &fd);
+    return json_object_get(record, "description") ? json_incref(record) : NULL;
 }
 
 // ---- changes ----
+
+// In the place of a method: "device.remove" only asks the guest.
+#define DEVICE_IS_GONE "device-removed"
 
 // Each function applies a request to the description, and returns 0 or -errno with a message.
 typedef int run_record_edit(json_t *description, const json_t *request, struct error *err);
@@ -147,20 +157,61 @@ static int run_record_edit_cpu_time(json_t *description, const json_t *request, 
                : 0;
 }
 
-static int run_record_change(struct control_client *machine, run_record_edit *edit,
+static run_record_edit *run_record_find_edit(const char *method)
+{
+    return strcmp(method, "device.add") == 0     ? run_record_edit_add
+           : strcmp(method, "device.set") == 0   ? run_record_edit_limits
+           : strcmp(method, DEVICE_IS_GONE) == 0 ? run_record_edit_remove
+           : strcmp(method, "cpu") == 0          ? run_record_edit_cpu_time
+                                                 : NULL;
+}
+
+// For a process that has written no description. `record` may be NULL.
+static int run_record_append(int fd, pid_t process, const json_t *record, const char *method,
+                             const json_t *request, struct error *err)
+{
+    // After the end of the process, the file may be the record of its successor.
+    if (fd < 0 || process <= 0 || kill(process, 0) != 0)
+        return 0;
+    json_t *earlier = json_object_get(record, "requests");
+    json_t *requests = earlier ? json_incref(earlier) : json_array();
+    json_array_append_new(requests, json_pack("{s:s, s:O}", "method", method, "params", request));
+    json_auto_t *next = json_pack("{s:i, s:I, s:o}", "pid", (int)process, "pid_namespace",
+                                  (json_int_t)run_record_pid_namespace(), "requests", requests);
+    return run_record_write(fd, next, err);
+}
+
+int run_record_replay(struct control_client *machine, json_t *description, struct error *err)
+{
+    auto_close int fd = -1;
+    json_auto_t *record = run_record_open(machine, LOCK_SH, &fd);
+    const json_t *request;
+    size_t i;
+    json_array_foreach (json_object_get(record, "requests"), i, request) {
+        run_record_edit *edit = run_record_find_edit(json_field_text(request, "method"));
+        int r = edit ? edit(description, json_object_get(request, "params"), err) : 0;
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+static int run_record_change(struct control_client *machine, const char *method,
                              const json_t *request, struct error *err)
 {
     auto_config struct machine_config checked = {0};
     auto_close int fd = -1;
     json_auto_t *record = run_record_open(machine, LOCK_EX, &fd);
     json_t *description = json_object_get(record, "description");
-    if (!record)
-        return 0;
     if (machine_config_init(&checked) != 0)
         return error_set(err, ENOMEM, "out of memory");
     // The machine's consent doesn't prove that the request is valid.
-    if (edit(description, request, err) || machine_config_from_json(&checked, description, err) ||
-        run_record_write(fd, record, err))
+    bool has_failed = description ? run_record_find_edit(method)(description, request, err) ||
+                                        machine_config_from_json(&checked, description, err) ||
+                                        run_record_write(fd, record, err)
+                                  : run_record_append(fd, control_client_peer_pid(machine), record,
+                                                      method, request, err);
+    if (has_failed)
         return error_prefix(err,
                             "the machine has accepted the change, but this host can't record it");
     return 0;
@@ -171,20 +222,17 @@ int run_record_call(struct control_client *machine, const char *method, json_t *
                     struct error *err)
 {
     json_auto_t *request = json_copy(params);
-    run_record_edit *edit = strcmp(method, "device.add") == 0   ? run_record_edit_add
-                            : strcmp(method, "device.set") == 0 ? run_record_edit_limits
-                            : strcmp(method, "cpu") == 0        ? run_record_edit_cpu_time
-                                                                : NULL;
+    run_record_edit *edit = run_record_find_edit(method);
     int r = control_client_call(machine, method, params, fds, fd_count, timeout_ms, result, err);
     if (r || !edit)
         return r;
     if (edit == run_record_edit_add) // the machine may have chosen the device's number
         json_object_set(request, "id", json_object_get(*result, "id"));
-    return run_record_change(machine, edit, request, err);
+    return run_record_change(machine, method, request, err);
 }
 
 int run_record_remove_device(struct control_client *machine, const char *id, struct error *err)
 {
     json_auto_t *request = json_pack("{s:s}", "id", id);
-    return run_record_change(machine, run_record_edit_remove, request, err);
+    return run_record_change(machine, DEVICE_IS_GONE, request, err);
 }

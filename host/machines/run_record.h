@@ -3,11 +3,12 @@
 // where the sandboxed process can't reach it. So no command has to ask a machine for its paths,
 // ports or limits (docs/internals/gate.md).
 //
-//   {"pid": N, "pid_namespace": N, "description": {...}, "cluster_name": "web", "ssh_port": N}
+//   {"pid": N, "pid_namespace": N, "birth": "...", "description": {...},
+//    "cluster_name": "web", "ssh_port": N}
 //
 // The last two members are for machines of a cluster. A control connection leads to its machine's
-// record, because the kernel knows the path and the process of the socket. Processes of ferry 0.2.0
-// have no record, and neither has a connection through ferryd.
+// record, because the kernel knows the path and the process of the socket. A connection through
+// ferryd has no record. For a process of ferry 0.2.0, the file only lists later "requests".
 #pragma once
 
 #include "base/control/control_client.h"
@@ -20,6 +21,9 @@ int run_record_create(const struct runtime_dir *dir, const struct machine_config
                       uint16_t ssh_port, struct error *err);
 // Returns the record as a new object, or NULL if there is none.
 json_t *run_record_read(struct control_client *machine);
+// For a process without a record: applies the requests that commands have made since its start to
+// its saved description. Returns 0 or -errno with a message.
+int run_record_replay(struct control_client *machine, json_t *description, struct error *err);
 
 // Like control_client_call(). If the machine accepts a request that adds a device, or changes
 // limits or CPU time, the request goes into the record. `result` must not be NULL.

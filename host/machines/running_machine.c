@@ -175,6 +175,20 @@ static int running_machine_add_settings(struct machine_config *config,
     return r ? r : machine_config_from_json(config, description, err);
 }
 
+static int running_machine_read_saved(struct control_client *machine, const char *runtime_dir,
+                                      const char *name, struct machine_config *record,
+                                      struct error *err)
+{
+    auto_config struct machine_config saved = {0};
+    int r = machine_config_init(&saved) ? error_set(err, ENOMEM, "out of memory")
+                                        : saved_machine_read(runtime_dir, name, &saved, err);
+    if (r)
+        return r;
+    json_auto_t *description = machine_config_to_json(&saved);
+    r = run_record_replay(machine, description, err);
+    return r ? r : machine_config_from_json(record, description, err);
+}
+
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err)
@@ -192,7 +206,7 @@ int running_machine_describe(struct control_client *machine, const char *runtime
         return error_set(err, ENODATA, "this host has no record of the files and networks of '%s'",
                          name);
     r = run ? machine_config_from_json(&record, json_object_get(run, "description"), err)
-            : saved_machine_read(runtime_dir, name, &record, err);
+            : running_machine_read_saved(machine, runtime_dir, name, &record, err);
     if (!r)
         r = running_machine_add_settings(config, &record, !run, &offer.hardware, err);
     if (!r)

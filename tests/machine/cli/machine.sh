@@ -211,6 +211,11 @@ pid=$(ferry ps --format json | jq .[0].pid)
 kill -STOP "$pid"
 says "a hung process is killed all the same" 0 "*its process * was killed*dead: killed" ferry kill dead
 says "kill -9: rm" 0 "" ferry rm dead
+run hidden idle >/dev/null
+rm "$FERRY_RUNTIME_DIR"/hidden/* # its sandbox allows that
+says "a process that plays dead doesn't run twice" 1 "*lost its lock*ferry kill hidden*" ferry start hidden
+says "and is killed" 0 "*its process * was killed*hidden: killed" ferry kill hidden
+check "and then removed" ferry rm hidden
 run dead input --cpus 2 >/dev/null
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -SEGV "$pid"

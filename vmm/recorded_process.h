@@ -1,0 +1,13 @@
+// Finds a machine's process by its run record (host/machines/run_record.h). The process can remove
+// its lock and its sockets to look dead, but it can't reach that record.
+#pragma once
+
+#include "vmm/runtime_dir.h"
+
+// Returns a new string that differs between processes with the same ID, or NULL.
+json_t *recorded_process_birth(pid_t pid);
+// Returns a pidfd, which the caller closes, and sets `*pid`. Returns -1 if the process has ended,
+// has no record, or is the caller. So it does for machines of a cluster, which their agent finds.
+int recorded_process_open(const struct runtime_dir *dir, const char *name, pid_t *pid);
+// Whether the process of a pidfd still runs after `timeout_ms`. False for -1.
+bool recorded_process_outlasts(int process, int timeout_ms);
