@@ -308,6 +308,12 @@ static int migrate_describe(const struct migrate_options *o, const char *name,
         return r ? r : saved_machine_read(runtime_dir, name, config, err);
     }
     int r = running_machine_describe(client, runtime_dir, name, config, &unknown, &why);
+    auto_config struct machine_config saved = {0};
+    // `ferry set --restart` waits for the next process, and the target's process is that one.
+    if (!r && !config->temporary && saved_machine_read_same(runtime_dir, config, &saved)) {
+        config->restart = saved.restart;
+        config->restart_limit = saved.restart_limit;
+    }
     if (!r)
         why = unknown.disk.code ? unknown.disk : unknown.card;
     return why.code && r != -ENODATA ? error_set(err, why.code, "%s", why.message) : 0;

@@ -197,6 +197,26 @@ static int machine_launch_check_name(const struct start_request *request, const 
     return 0;
 }
 
+// A cluster names the disks to copy by their positions in its record. With other positions, a
+// wrong disk would be replaced, or the only copy of a disk would stay behind as an old one.
+static int machine_launch_check_copies(const struct start_request *request,
+                                       const struct machine_config *config, struct error *err)
+{
+    const struct machine_config *record = &request->grants->devices;
+    for (unsigned i = 0; i < record->disk_count; i++) {
+        const struct disk_config *disk = &record->disks[i], *sent = &config->disks[i];
+        bool fits = i < config->disk_count
+                        ? sent->number == disk->number && sent->read_only == disk->read_only
+                        : disk->read_only;
+        if (request->lease->new_disks & 1u << i && !fits)
+            return error_set(err, EPERM,
+                             "disk%u can't be copied, because the machine has other disks than its "
+                             "record: if its guest has ejected one, use `ferry vm restart`",
+                             disk->number);
+    }
+    return 0;
+}
+
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err)
 {
@@ -209,6 +229,8 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
                          "the machine would lose its restart policy or limits, because the source "
                          "has sent no record of them: update ferry there, or use `ferry receive`");
     int r = is_requested ? machine_launch_read_request(request->requested, offer, &known, err) : 0;
+    if (!r && request->incoming && request->lease)
+        r = machine_launch_check_copies(request, config, err);
     if (r)
         return r;
     snprintf(config->name, sizeof(config->name), "%s", offer->name.unchecked);

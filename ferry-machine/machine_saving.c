@@ -99,7 +99,9 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     saving->is_next = !r && (arrival->new_disks || !has_same_disks);
     if (saving->is_next)
         return saved_machine_write_next(runtime_dir, saving->config, err);
-    bool is_same = !arrival->login && !saving->request->offline;
+    // A user who has logged in brings what was changed on the other host.
+    bool is_same =
+        !json_is_object(saving->request->requested) && !arrival->login && !saving->request->offline;
     return r || is_same ? r : saved_machine_write(runtime_dir, saving->config, err);
 }
 

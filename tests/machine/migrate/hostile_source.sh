@@ -72,9 +72,20 @@ at a ferry device add honest --net user,tcp=4446 >/dev/null
 at a ferry device set honest net1 iops=9 >/dev/null
 check "a user who can log in migrates a machine" at a ferry migrate honest b --downtime 3s
 says "with all that the source has given to it" 0 "always 900 tcp=4445 77 tcp=4446 9" described b honest "$host_part"
+at b ferry set honest --restart on-failure --cpu-weight 60 >/dev/null
+check "it comes back with changes" at b ferry migrate honest a --downtime 3s
+at a ferry kill honest >/dev/null
+says "which count at its next start" 0 "on-failure 60 tcp=4445 77 tcp=4446 9" described a honest "$host_part"
+greedy older 4448
+rm "$work/a/.run-older" # as with a process of ferry 0.2.0
+at a ferry device add older --net user,tcp=4449 >/dev/null
+at a ferry device set older net0 iops=9 >/dev/null
+check "a process without a record migrates" at a ferry migrate older b --downtime 3s
+says "with what commands have changed" 0 "always 900 tcp=4448 9 tcp=4449 -" described b older "$host_part"
 # After a change of the host's record, what the process says is a lie.
 record() { jq -c ".description |= ($2)" "$work/a/.run-$1" >"$work/record" && cp "$work/record" "$work/a/.run-$1"; }
 greedy liar 4447
+at a ferry set liar --restart no >/dev/null
 record liar '.cpus = 2'
 says "a process that reports other sizes is refused" 1 "*other CPUs or memory*" at a ferry migrate liar b --downtime 3s
 record liar '.cpus = 1 | del(.restart, .cpu_time, .nets[0].forward, .nets[0].limits)'
@@ -109,4 +120,11 @@ described a confined ".disks[0].path = \"$work/operators//.//link/disk\"" >"$wor
 admit b --config "$work/config" --lease "uuid=$(described a confined .uuid),epoch=1,deadline=none,new-disks=1"
 says "a new disk isn't made through a link" 1 "*making the disk*" move a confined --disks copy
 check "nothing is made outside" [ -z "$(ls -A "$work/outside")" ]
+
+# A cluster has its target copy both disks, but the guest has ejected one.
+at a run ejected idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" >/dev/null
+described a ejected '.disks[].path += ".copy"' >"$work/config"
+at a ferry device remove ejected disk1 --force >/dev/null
+admit b --config "$work/config" --lease "uuid=$(described a ejected .uuid),epoch=1,deadline=none,new-disks=3"
+says "no disk of a cluster's record stays behind" 1 "*disk1 can't be copied*" move a ejected --disks copy
 finish
