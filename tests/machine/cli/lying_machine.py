@@ -116,13 +116,17 @@ def check_output(hosts, command, output):
         hosts.note({key: value for key, value in shown.items() if value is not None})
 
 
-def run_commands(hosts, commands, is_honest):
+def run_commands(hosts, commands, impostor):
+    is_honest = not impostor.teller.lie
     with concurrent.futures.ThreadPoolExecutor() as background:
         waiting = [background.submit(hosts.ferry, "a", command[1:]) for command in commands if command[0] == "&"]
         for command in commands[len(waiting):]:
             must_work = is_honest and command[0] != "?"
             check_output(hosts, command, hosts.must("a", command) if must_work else hosts.ferry("a", command.lstrip("?")).stdout)
             hosts.observe()
+        if waiting:  # after some lies the machine still runs, and these commands rightly wait
+            impostor.teller = lies.Teller()
+            hosts.ferry("a", "kill web")
         for command in waiting:
             command.result()
 
@@ -139,7 +143,7 @@ def scenario(name, has_record=True):
         impostor = impostor or Impostor(hosts, has_record, "--screen" if name == "screen" else "")
         impostor.teller = teller
         try:
-            run_commands(hosts, (READING | CHANGING)[name], not teller.lie)
+            run_commands(hosts, (READING | CHANGING)[name], impostor)
         finally:
             impostor.teller = lies.Teller()
     return play
