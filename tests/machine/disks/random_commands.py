@@ -235,7 +235,7 @@ class MachineOperations(Hosts):
     def disk_rm(self, dice):
         machine = self.pick_machine(dice)
         disk = dice.pick(machine.attached() | set(machine.detached))
-        in_snapshot = any(disk is kept for snapshot in machine.snapshots.values() for kept, _ in snapshot.disks.values())
+        in_snapshot = any(disk.lineage is kept.lineage for snapshot in machine.snapshots.values() for kept, _ in snapshot.disks.values())
         if self.ferry(machine.host, "disk", "rm", disk.path, must_refuse=disk in machine.attached() and "a machine has the disk",
                       may_refuse=in_snapshot and "a snapshot has the disk"):
             machine.detached.remove(disk)
