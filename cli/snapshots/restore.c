@@ -132,7 +132,8 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                                            .timeout = 24 * 3600 * NSEC_PER_SEC}; // for the disks
         return restore_in_cluster(command, &cluster, arguments);
     }
-    return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name)
+    return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name,
+                                     o->disks_only)
                    : snapshots_restore(command, common, arguments[0], arguments[1], o->yes,
                                        o->disks_only);
 }

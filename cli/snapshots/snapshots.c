@@ -235,13 +235,39 @@ int snapshots_restore(const struct subcommand *command, const struct common_opti
     return r ? command_fail(command, &err) : STATUS_OK;
 }
 
+static void snapshots_undo_clone(const struct subcommand *command, const char *runtime_dir,
+                                 const char *name)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    int r = runtime_dir_open(&dir, runtime_dir, &err);
+    if (!r) {
+        r = saved_machine_remove_whole(&dir, runtime_dir, name, &err);
+        runtime_dir_close(&dir);
+    }
+    if (r)
+        error_prefix(&err, "the copy '%s' remains", name);
+    else
+        error_set(&err, ECANCELED,
+                  "'%s' was not created. To change its settings before it starts, add --disks-only",
+                  name);
+    command_fail(command, &err);
+}
+
 int snapshots_clone(const struct subcommand *command, const struct common_options *common,
-                    const char *machine, const char *snapshot, const char *name)
+                    const char *machine, const char *snapshot, const char *name, bool disks_only)
 {
     struct error err = {0};
-    return snapshot_clone(common->runtime_dir, machine, snapshot, name, &err)
-               ? command_fail(command, &err)
-               : start_machine(common, name, command);
+    if (snapshot_clone(common->runtime_dir, machine, snapshot, name, &err))
+        return command_fail(command, &err);
+    if (disks_only) {
+        output_name(name, "stopped", common->format);
+        return STATUS_OK;
+    }
+    int status = start_machine(common, name, command);
+    if (status != STATUS_OK)
+        snapshots_undo_clone(command, common->runtime_dir, name);
+    return status;
 }
 
 // ---- ferry snapshot ls, rm ----

@@ -10,9 +10,10 @@ const struct subcommand *snapshots_command(const char *word);
 // Makes a snapshot of the machine of `freeze`, wherever it is. Returns the command's exit status.
 int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
                    bool disks_only);
-// Makes a second machine `name` from a snapshot, and starts it.
+// Makes a second machine `name` from a snapshot. Without `disks_only`, starts the copy, and removes
+// it if that fails.
 int snapshots_clone(const struct subcommand *command, const struct common_options *common,
-                    const char *machine, const char *snapshot, const char *name);
+                    const char *machine, const char *snapshot, const char *name, bool disks_only);
 // Without `yes`, asks whether all that came after the snapshot may be lost.
 int snapshots_make_sure(const char *machine, const char *name, bool yes, struct error *err);
 // Brings a machine of this host back to a snapshot. Without `yes`, asks before it throws away what

@@ -139,6 +139,18 @@ ferry snapshot origin first >/dev/null
 check "is copied" ferry restore origin first --name branch
 says "with only a seed of its own" 0 "$machines/branch/seed.iso" disk branch '1:]['
 
+# ---- a copy that can't start ----
+noise "$work/lent" 1M
+ferry set origin --disk "$work/lent,ro" >/dev/null
+ferry snapshot origin second >/dev/null
+require "another machine writes to a read-only disk" run borrower idle --disk "$work/lent"
+says "so a copy fails" 1 "*is being written*add --disks-only" ferry restore origin second --name spare
+check "and leaves nothing" [ ! -e "$machines/spare" ]
+says "a stopped copy can be made" 0 spare ferry restore origin second --name spare --disks-only
+stop borrower
+check "and starts later" ferry start spare
+stop spare
+
 # ---- a data directory that has moved ----
 stop branch
 ferry set origin --remove disk0 >/dev/null
