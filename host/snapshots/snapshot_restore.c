@@ -104,8 +104,10 @@ static void remove_copies(const struct snapshot_home *home, const json_t *record
     for (size_t i = 0; i < json_array_size(files); i++) {
         char path[PATH_MAX], buffer[PATH_MAX];
         const char *place = snapshots_place_of(home, record, json_array_get(files, i), buffer);
-        if (snapshots_name_copy(record, place, path))
-            disk_files_delete_staged(path);
+        if (!snapshots_name_copy(record, place, path))
+            continue;
+        disk_files_delete_staged(path);
+        sync_directory_of(path); // after a power failure, no record may know the copy any more
     }
 }
 
