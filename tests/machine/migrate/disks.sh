@@ -150,9 +150,10 @@ at a run back "blk mode=loop size=4M seconds=0" --disk "$work/own/back" >/dev/nu
 take b --new-disks "$work/both"
 check "a disk is copied to where both hosts reach it" move a back
 take a
-check "it isn't copied again when the machine comes back" move b back
+check "the machine comes back" move b back
+check "and finds all that it has written" works_on a back
 at a ferry kill back >/dev/null
-check "and the next start uses it, not the old one" [ "$(disk_of a back)" = "$work/both/back-disk.img" ]
+check "the file that the user has named is its disk again" [ "$(disk_of a back)" = "$work/own/back" ]
 
 # ---- failures: the machine goes on where it was, and no copy is left ----
 PATH=$DEFECTS:$PATH
