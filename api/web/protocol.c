@@ -1,7 +1,6 @@
 #include "api/web/protocol.h"
 
 #include <errno.h>
-#include <poll.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -48,9 +47,6 @@ int front_message_receive(int channel, size_t limit, struct byte_writer *buffer,
                           struct byte_reader *fields, int *fd)
 {
     byte_writer_reset(buffer);
-    // A thread that sleeps in recv() of a Unix socket is also woken when the other side reads the
-    // thread's last message. poll() saves that context switch.
-    poll(&(struct pollfd){.fd = channel, .events = POLLIN}, 1, -1);
     int r = front_message_read(channel, buffer, FIRST_READ_BYTES, fd);
     while (!r && buffer->length < HEAD_BYTES)
         r = front_message_read(channel, buffer, HEAD_BYTES - buffer->length, NULL);
