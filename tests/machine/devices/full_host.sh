@@ -52,7 +52,8 @@ check "but it can be killed" ferry kill three
 # A cluster's machine keeps its lease meanwhile.
 uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab
 in_seconds() { echo $(($(sed 's/ .*//; s/\.//; s/$/0000000/' /proc/uptime) + $1 * 1000000000)); }
-rm "$small"/* && truncate -s 4M "$small/disk"
+has_space() { [ "$(stat -f -c %a "$small")" -gt 64 ]; } # for the epoch file, once the last machine's disk is closed
+rm "$small"/* && await has_space && truncate -s 4M "$small/disk"
 run four "blk size=2M" --disk "$small/disk" --lease "uuid=$uuid,epoch=5,deadline=$(in_seconds 600),new-disks" >/dev/null </dev/null
 check "a cluster's machine waits" await is_state four paused
 deadline=$(in_seconds 700)
