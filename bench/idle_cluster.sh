@@ -110,6 +110,9 @@ sample() {
         i=$((i + 1))
     done
 }
+count_fences() {
+    cat "$work"/log* | grep -v "no host is fenced" | grep -c "is fenced"
+}
 # What each host has used between two samples, divided by a number.
 report_use() { # DIVISOR UNIT
     paste "$work/before" "$work/after" | awk -v s="$1" -v unit="$2" '
@@ -119,7 +122,7 @@ report_use() { # DIVISOR UNIT
                 printf "%d %s: each %.2f ms of CPU time, %.0f bytes to disk, %.0f received, %.0f sent, %s\n", n[role],
                     role, cpu[role] / n[role], disk[role] / n[role], rx[role] / n[role], tx[role] / n[role], unit
         }'
-    echo "$(cat "$work"/log* | grep -c "is fenced") fences so far, load $(cat /proc/loadavg)"
+    echo "$(count_fences) fences so far, load $(cat /proc/loadavg)"
 }
 sleep 3 # until the last host has joined for some time
 [ "$((simulated + hosts))" -le "${MEMBERS:-9}" ] || sleep 60 # until the client hosts have opened their spare connections
@@ -142,7 +145,8 @@ report_deadlines() { # since the last call
 event_leader() {
     await read_roles
     leader=$(jq -r '.[] | select(.role == "leader").name' "$work/roles" | tr -d h)
-    fences=$(cat "$work"/log* | grep -c "is fenced")
+    [ -n "$leader" ] || return 0 # with etcd, no host is the store's leader
+    fences=$(count_fences)
     report_deadlines >"$work/output"
     made=$(connections_made)
     ferryd_kill "$leader"
@@ -153,15 +157,13 @@ event_leader() {
     await read_roles
     sample >"$work/after"
     echo "change of the leader: $(($(connections_made) - made)) new connections," \
-        "$(($(cat "$work"/log* | grep -c "is fenced") - fences)) fences"
+        "$(($(count_fences) - fences)) fences"
     report_deadlines
     report_use 1 "from 1 s after the change on, for 25 s"
 }
 event_return() {
     simulated_off
-    until status_is hosts_alive "$hosts"; do
-        sleep 1
-    done
+    sleep 15 # longer than the default lease. No host is fenced while most of them are silent
     sample >"$work/before"
     made=$(connections_made)
     simulated_start second

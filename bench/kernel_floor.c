@@ -1,5 +1,5 @@
-// What the kernel alone takes for some of ferry's work (docs/reference/benchmarks.md, "Where ferry
-// is behind"). Each part makes the necessary system calls, and does nothing else.
+// What the kernel alone takes for some of ferry's work (docs/reference/all-figures.md). Each part
+// makes the necessary system calls, and does nothing else.
 #include <fcntl.h>
 #include <linux/kvm.h>
 #include <netinet/in.h>

@@ -28,7 +28,7 @@ placement-sim: $(B)/bench/placement_sim
 -include $(B)/obj/bench/placement_sim.d
 .PHONY: placement-sim
 
-# What the kernel alone takes (docs/reference/benchmarks.md).
+# What the kernel alone takes (docs/reference/all-figures.md).
 $(B)/bench/kernel_floor: $(B)/obj/bench/kernel_floor.o
 	@mkdir -p $(@D)
 	@echo "LINK $@"

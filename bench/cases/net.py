@@ -8,6 +8,7 @@ import peers
 from harness import Case, Guest, Metric, Unavailable
 
 SECONDS = 1
+UDP_HEADERS, TCP_HEADERS = 42, 54  # bytes, with those of Ethernet and IPv4
 HOST, NEAR, FAR = "10.97.0.1", "10.97.0.2", "10.97.0.3"
 TAPS = ("fb0", "fb1")
 state = {"holder": None, "why": ""}
@@ -85,7 +86,9 @@ def bulk(command_of, load):
         receiver.kill()
     got = numbers(receiver, rb"net receive frames=")
     cpu = sum(g.usage.ru_utime + g.usage.ru_stime for g in (sender, receiver))
-    return {"mb_per_s": got["mb_per_s"], "arrived_percent": 100 * got["bytes"] / max(1, sent["frames"] * sent["size"]),
+    # The receiver counts whole frames, and the sender only their payload.
+    payload = got["bytes"] - got["frames"] * (TCP_HEADERS if sent["gso"] else UDP_HEADERS)
+    return {"mb_per_s": got["mb_per_s"], "arrived_percent": 100 * payload / max(1, sent["frames"] * sent["size"]),
             "cpu_us_a_mb": cpu * 1e12 / max(1, got["bytes"])}
 
 

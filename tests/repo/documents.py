@@ -185,6 +185,13 @@ def check_methods():
     return report("the page of methods is that of ferryd's table")
 
 
+def check_figures():
+    result = subprocess.run([sys.executable, "-B", "bench/publish", "--check"], capture_output=True, text=True, check=False)
+    if result.returncode:
+        faults.append(result.stderr)
+    return report("the pages of benchmarks have the recorded figures")
+
+
 os.chdir(ROOT)
 sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_walks(),
-              check_promises(), check_methods()]))
+              check_promises(), check_methods(), check_figures()]))
