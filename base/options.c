@@ -34,9 +34,7 @@ bool options_has(const struct subcommand *command, const struct option_spec *opt
 
 static void print_option(const struct subcommand *command, const struct option_spec *option)
 {
-    static const char *const notes[] = {
-        [OPTION_ANYWHERE] = "", [OPTION_HERE] = " [this host]", [OPTION_IN_CLUSTER] = " [cluster]"};
-    char left[200], help[600];
+    char left[200], help[1000];
     if (!option->help || !options_has(command, option))
         return;
     if (option->heading)
@@ -45,9 +43,43 @@ static void print_option(const struct subcommand *command, const struct option_s
                               : snprintf(left, sizeof(left), "      ");
     snprintf(left + used, sizeof(left) - (size_t)used, "--%s%s%s", option->name,
              option->argument ? " " : "", option->argument ? option->argument : "");
-    snprintf(help, sizeof(help), "%s%s", option->help,
-             command->cluster_only ? "" : notes[option->scope]);
+    snprintf(help, sizeof(help), "%s", option->help);
+    if (option->needs)
+        text_list_add(help, sizeof(help), "; ", "needs --%s", option->needs);
+    if (option->excludes)
+        text_list_add(help, sizeof(help), "; ", "not with --%s", option->excludes);
+    if (option->implies)
+        text_list_add(help, sizeof(help), "; ", "implies --%s", option->implies);
     wrapped_text_row(stdout, left, HELP_COLUMN, help);
+}
+
+// The section of the help that lists an option.
+static enum option_scope options_section(const struct subcommand *command,
+                                         const struct option_spec *option)
+{
+    if (command->cluster_only)
+        return OPTION_ANYWHERE;
+    return option->scope == OPTION_CHOOSES_CLUSTER ? OPTION_IN_CLUSTER : option->scope;
+}
+
+static void options_print_section(const struct subcommand *command, enum option_scope section,
+                                  const char *heading)
+{
+    for (const struct option_spec *o = command->options; o->name; o++) {
+        if (!o->help || options_section(command, o) != section)
+            continue;
+        if (heading)
+            printf("\n%s:\n", heading);
+        heading = NULL;
+        print_option(command, o);
+    }
+}
+
+void options_print_examples(const char *lines)
+{
+    printf("\nExamples:\n");
+    for (const char *end; (end = strchr(lines, '\n')); lines = end + 1)
+        printf("  %.*s\n", (int)(end - lines), lines);
 }
 
 void options_print_help(const struct subcommand *command)
@@ -61,14 +93,21 @@ void options_print_help(const struct subcommand *command)
     printf("\n");
     const struct option_spec *o = command->options;
     for (; o->name && !o->heading; o++)
-        print_option(command, o);
+        if (options_section(command, o) == OPTION_ANYWHERE)
+            print_option(command, o);
     print_option(command, &help_option);
     for (; o->name; o++)
-        print_option(command, o);
+        if (options_section(command, o) == OPTION_ANYWHERE)
+            print_option(command, o);
+    options_print_section(command, OPTION_HERE, "Not for clusters");
+    options_print_section(command, OPTION_IN_CLUSTER, "For clusters");
     if (command->details) {
         printf("\n");
         wrapped_text_paragraphs(command->details);
     }
+    // A command that `ferry vm` shares with single hosts has examples for single hosts.
+    if (command->examples && (!command->cluster_only || strstr(command->examples, "ferry vm ")))
+        options_print_examples(command->examples);
 }
 
 // ---- values ----
@@ -204,13 +243,14 @@ static bool is_ambiguous(const struct subcommand *command, const char *word, siz
     return matches > 1;
 }
 
-static bool options_is_name(const struct subcommand *command, const char *word)
+static const struct option_spec *options_find_name(const struct subcommand *command,
+                                                   const char *name)
 {
     for (const struct option_spec *o = command->options; o->name; o++) {
-        if (strcmp(o->name, word) == 0)
-            return true;
+        if (strcmp(o->name, name) == 0)
+            return o;
     }
-    return false;
+    return NULL;
 }
 
 // Returns what to do instead of an option that only similar tools have, or NULL.
@@ -296,6 +336,45 @@ void options_count_arguments(const struct subcommand *command, unsigned *least, 
     }
 }
 
+bool options_is_given(const struct subcommand *command, const bool *given, const char *name)
+{
+    const struct option_spec *option = options_find_name(command, name);
+    return option && given[option - command->options];
+}
+
+int options_check_form(const struct subcommand *command, const bool *given, const char *form,
+                       const char *used)
+{
+    char list[400], word[64];
+    snprintf(list, sizeof(list), " %s ", used);
+    for (const struct option_spec *o = command->options; o->name; o++) {
+        snprintf(word, sizeof(word), " %s ", o->name);
+        if (given[o - command->options] && !strstr(list, word))
+            return options_usage_error(command, "--%s has no effect %s", o->name, form);
+    }
+    return OPTIONS_GO;
+}
+
+// Enforces `needs`, `excludes` and `implies` of an option that is given.
+static int options_check_relations(const struct subcommand *command,
+                                   const struct option_spec *option, void *values,
+                                   const bool *given)
+{
+    const struct option_spec *needed =
+        option->needs ? options_find_name(command, option->needs) : NULL;
+    const struct option_spec *implied =
+        option->implies ? options_find_name(command, option->implies) : NULL;
+    if (needed && !given[needed - command->options] &&
+        !(needed->environment && getenv(needed->environment)))
+        return options_usage_error(command, "--%s needs --%s", option->name, needed->name);
+    if (option->excludes && options_is_given(command, given, option->excludes))
+        return options_usage_error(command, "--%s has no effect with --%s", option->name,
+                                   option->excludes);
+    if (implied)
+        options_set(values, implied, "", NULL);
+    return OPTIONS_GO;
+}
+
 int options_parse(const struct subcommand *command, int argc, char **argv, void *values,
                   char ***arguments)
 {
@@ -328,7 +407,7 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
         struct error err = {0};
         // QEMU's "-name web" would be the option -n with the value "ame".
         word = argv[optind - 1];
-        if (optarg == word + 2 && options_is_name(command, word + 1))
+        if (optarg == word + 2 && options_find_name(command, word + 1))
             return options_usage_error(command, "%s: write -%s, with two dashes", word, word);
         given[option - command->options] = true;
         if (options_set(values, option, optarg, &err) != 0)
@@ -338,6 +417,9 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
         const char **value = (const char **)((char *)values + o->offset);
         if (o->environment && !*value)
             *value = getenv(o->environment);
+        if (given[o - command->options] &&
+            options_check_relations(command, o, values, given) != OPTIONS_GO)
+            return STATUS_USAGE;
     }
     unsigned count = (unsigned)(argc - optind), least, most;
     options_count_arguments(command, &least, &most);

@@ -32,7 +32,8 @@ enum option_kind {
 };
 
 // Some options of a command are only for machines of this host, or only for those of a cluster.
-enum option_scope { OPTION_ANYWHERE, OPTION_HERE, OPTION_IN_CLUSTER };
+// The help lists those apart from the others, together with the options that choose a cluster.
+enum option_scope { OPTION_ANYWHERE, OPTION_HERE, OPTION_IN_CLUSTER, OPTION_CHOOSES_CLUSTER };
 
 struct option_spec {
     const char *name; // without the dashes; NULL ends the table
@@ -53,6 +54,11 @@ struct option_spec {
     const char *heading;     // printed above this option in the help, where a group begins
     bool repeats;            // it can be given several times
     enum option_scope scope;
+    // An accepted option must have an effect. Each of these names another option of the command,
+    // without the dashes. The parser enforces them, and the help mentions them.
+    const char *needs;    // the option is refused without that one
+    const char *excludes; // the option is refused together with that one
+    const char *implies;  // a flag that the option also sets
     // For programs with a configuration file (base/options_file.h):
     bool command_line_only; // it can't be in the file
     bool live;              // a running program adopts a new value when it reads the file again
@@ -115,8 +121,9 @@ struct subcommand {
     // "NAME", "NAME...", "[NAME]", "", or several such forms: "add HOST | remove HOST". They also
     // say how many arguments there can be.
     const char *arguments;
-    const char *summary; // one line
-    const char *details; // printed below the options; may be NULL
+    const char *summary;  // one line
+    const char *details;  // printed below the options; may be NULL
+    const char *examples; // command lines at the end of the help, each with "\n"; may be NULL
     const struct option_spec *options;
     const struct subcommand *const *group;        // the commands of a group, which ends with NULL
     const struct option_hint *hints, *more_hints; // end with {0}; may be NULL
@@ -147,6 +154,12 @@ int options_parse(const struct subcommand *command, int argc, char **argv, void 
 // The same, and sets `given` for each row of the table whose option was there.
 int options_parse_given(const struct subcommand *command, int argc, char **argv, void *values,
                         char ***arguments, bool given[OPTIONS_LIMIT]);
+// Whether the command line had the option `name`.
+bool options_is_given(const struct subcommand *command, const bool *given, const char *name);
+// For a form of a command that uses only some options: `used` has their names, separated by spaces.
+// Returns OPTIONS_GO, or prints that another option "has no effect FORM" and returns STATUS_USAGE.
+int options_check_form(const struct subcommand *command, const bool *given, const char *form,
+                       const char *used);
 // Sets the value of one option. `text` must exist as long as `values`.
 int options_set(void *values, const struct option_spec *option, const char *text,
                 struct error *err);
@@ -158,3 +171,5 @@ int options_usage_error(const struct subcommand *command, const char *format, ..
 // Whether the command has this option where the user has called it.
 bool options_has(const struct subcommand *command, const struct option_spec *option);
 void options_print_help(const struct subcommand *command);
+// Prints the lines of subcommand.examples below a heading.
+void options_print_examples(const char *lines);

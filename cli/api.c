@@ -9,11 +9,18 @@
 #define API_CLIENT
 #include "api/method_table.h"
 
-static void list_methods(void)
+static void list_methods(int format)
 {
-    for (const struct api_method_entry *method = api_methods; method->name; method++)
-        if (api_method_is_served(method))
+    json_auto_t *list = json_array();
+    for (const struct api_method_entry *method = api_methods; method->name; method++) {
+        if (api_method_is_served(method) && format == OUTPUT_JSON)
+            json_array_append_new(
+                list, json_pack("{s:s, s:s}", "name", method->name, "summary", method->summary));
+        else if (api_method_is_served(method))
             printf("%-28s %s\n", method->name, method->summary);
+    }
+    if (format == OUTPUT_JSON)
+        output_json(list);
 }
 
 // Adds parameters of the form NAME=VALUE.
@@ -36,7 +43,9 @@ static int api(const struct subcommand *command, void *values, struct error *err
     const struct common_options *common = values;
     char **words = common->arguments;
     if (!*words) {
-        list_methods();
+        if (options_check_form(command, common->given, "without METHOD", "format") != OPTIONS_GO)
+            return STATUS_USAGE;
+        list_methods(common->format);
         return STATUS_OK;
     }
     const struct api_method_entry *method = api_find_method(*words);

@@ -122,6 +122,8 @@ int command_group_run(const struct subcommand *group, int argc, char **argv)
     char name[COMMAND_NAME_SIZE];
     if (argc >= 2 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0)) {
         command_group_print_help(stdout, group);
+        if (group->examples)
+            options_print_examples(group->examples);
         return STATUS_OK;
     }
     if (argc < 2) {

@@ -142,6 +142,7 @@ const struct subcommand command_console = {
     .details =
         "On a terminal Ctrl-] opens a menu. Otherwise standard input is sent and the console\n"
         "printed until the machine ends.",
+    .examples = "ferry console web\n",
     .options = options,
     .machines =
         &(const struct machine_command){.here = console_one, .in_cluster = console_in_cluster},

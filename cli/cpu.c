@@ -53,6 +53,8 @@ const struct subcommand command_cpu = {
     .arguments = "NAME",
     .summary = "shows or changes the CPU time settings of a machine",
     .details = "Without an option it prints the settings. The value `none` removes one.",
+    .examples = "ferry cpu web --cpu-weight 200\n"
+                "ferry cpu batch --cpu-cap 50%\n",
     .options = options,
     OPTION_VALUES(struct cpu_command_options),
     .machines = &(const struct machine_command){.here = cpu_here, .in_cluster = cpu_in_cluster},

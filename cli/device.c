@@ -128,6 +128,7 @@ static const struct subcommand add_command = {
     .summary = "adds a disk or a network to a running machine, and prints its id",
     .details = "A machine of a cluster keeps it when it migrates or starts again. If it doesn't "
                "run, it gets the device\nat its next start.",
+    .examples = "ferry device add web --disk data.img,size=10G\n",
     .options = add_options,
     .run = device_add_run,
 };

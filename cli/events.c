@@ -172,8 +172,8 @@ static const struct option_spec options[] = {
         "since", "TIME|REVISION", set_since,
         "also events of this last time, such as 1h, or after a revision of the store (from now on)",
         .scope = OPTION_IN_CLUSTER),
-    FLAG_OPTION("once", struct events_options, once,
-                "print the events so far and end (needs --since)", .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION("once", struct events_options, once, "print the events so far and end",
+                .needs = "since", .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
 };

@@ -269,6 +269,7 @@ const struct subcommand command_exec = {
         "Exit status: the command's own, or 128 + N if signal N killed it. 125: ferry or the agent "
         "failed.\n"
         "126: the command can't be executed. 127: it was not found.",
+    .examples = "ferry exec web -- uname -a\n",
     .options = options,
     .hints = hints,
     .options_first = true,

@@ -145,6 +145,8 @@ const struct subcommand command_inspect = {
     .summary = "prints a machine's description as JSON, for `ferry run --config`",
     .details = "The description is JSON in either format. That of a machine of a cluster is in the "
                "member \"description\":\nthe others say where it is, and in which state.",
+    .examples = "ferry inspect web >web.json\n"
+                "ferry inspect web --next\n",
     .options = options,
     OPTION_VALUES(struct inspect_options),
     .machines =

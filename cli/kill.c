@@ -117,6 +117,7 @@ const struct subcommand command_kill = {
     .arguments = "NAME...",
     .summary = "ends machines at once, without a shutdown",
     .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.",
+    .examples = "ferry kill web\n",
     .options = options_common,
     .hints = hints,
     .machines = &(const struct machine_command){.here = kill_one, .in_cluster = kill_in_cluster},

@@ -77,6 +77,8 @@ const struct subcommand command_logs = {
     .name = "logs",
     .arguments = "NAME",
     .summary = "prints the console output of a machine (the newest 2 to 4 MiB)",
+    .examples = "ferry logs web --follow --tail 20\n"
+                "ferry logs web --vmm\n",
     .options = options,
     OPTION_VALUES(struct logs_options, .tail = UINT64_MAX),
     .machines = &(const struct machine_command){.here = logs_here, .in_cluster = logs_in_cluster},

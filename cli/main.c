@@ -87,6 +87,8 @@ static void print_help(FILE *out)
                  "Runs guest machines on Linux KVM.\n");
     for (int i = 0; commands[i]; i++) {
         char name[40];
+        if (commands[i] == &command_serve_disks) // only the service ferry-disks calls it
+            continue;
         if (group < sizeof(headings) / sizeof(headings[0]) && commands[i] == headings[group].first)
             fprintf(out, "\n%s:\n", headings[group++].text);
         snprintf(name, sizeof(name), "  %s", commands[i]->name);

@@ -607,6 +607,9 @@ const struct subcommand command_migrate = {
         "such as paris:, is another cluster that accepts machines from this one.\n\n"
         "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
         "fails before the switch, the machine continues to run here.",
+    .examples = "ferry migrate web host2\n"
+                "ferry migrate web anna@host2 --bandwidth 100M\n"
+                "ferry migrate web --status\n",
     .options = options,
     .run = migrate,
 };

@@ -38,10 +38,11 @@ extern const char *const output_format_names[];
 #define OPTIONS_CLUSTER                                                                            \
     TEXT_OPTION("cluster", "DIR|tls://A,B|none", struct common_options, cluster,                   \
                 "a cluster elsewhere, or none: only machines of this host (or FERRY_CLUSTER)",     \
-                .environment = "FERRY_CLUSTER"),                                                   \
+                .environment = "FERRY_CLUSTER", .scope = OPTION_CHOOSES_CLUSTER),                  \
         TEXT_OPTION("certificates", "DIR", struct common_options, certificates,                    \
                     "with tls://: where cert.pem, key.pem and ca.pem are (or FERRY_CERTIFICATES)", \
-                    .environment = "FERRY_CERTIFICATES")
+                    .environment = "FERRY_CERTIFICATES", .scope = OPTION_CHOOSES_CLUSTER,          \
+                    .needs = "cluster")
 #define OPTIONS_COMMON OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER
 #define OPTIONS_WIDE                                                                               \
     FLAG_OPTION("wide", struct common_options, wide,                                               \

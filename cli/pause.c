@@ -37,6 +37,7 @@ const struct subcommand command_pause = {
     .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
                "migrates. If its host\n"
                "fails, it starts again on another one, and isn't paused there.",
+    .examples = "ferry pause web\n",
     .options = options_common,
     OPTION_VALUES(struct state_options, .method = "pause"),
     .machines = &(const struct machine_command){.on_link = change_state},
@@ -62,6 +63,7 @@ const struct subcommand command_resume = {
     .name = "resume",
     .arguments = "NAME...",
     .summary = "resumes paused machines",
+    .examples = "ferry resume web\n",
     .options = resume_options,
     OPTION_VALUES(struct state_options, .method = "resume"),
     .machines = &(const struct machine_command){.on_link = change_state},

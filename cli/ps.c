@@ -33,9 +33,13 @@ static const struct option_spec options[] = {
     FLAG_OPTION("all", struct ps_options, all, "also machines that have ended", .letter = 'a'),
     FLAG_OPTION("quiet", struct ps_options, quiet,
                 "print only names, for `ferry stop $(ferry ps -q)`; without machines of a cluster",
-                .letter = 'q'),
+                .letter = 'q', .excludes = "wide"),
     OPTIONS_WIDE,
-    OPTIONS_COMMON,
+    OPTIONS_FORMAT,
+    OPTIONS_RUNTIME_DIR,
+    TEXT_OPTION("cluster", "none", struct common_options, cluster,
+                "don't mention that other hosts of the cluster run machines",
+                .environment = "FERRY_CLUSTER", .scope = OPTION_CHOOSES_CLUSTER),
     {0},
 };
 
@@ -182,10 +186,11 @@ static void ps_add_row(struct table *table, const json_t *machine)
 }
 
 // People may look for a machine that is on another host. Scripts list those with `ferry vm ls`.
-static void mention_cluster(const struct common_options *common, const json_t *list)
+static void mention_cluster(struct common_options *common, const json_t *list)
 {
     if (!isatty(STDOUT_FILENO) || cluster_access_is_none(common))
         return;
+    common->certificates = getenv("FERRY_CERTIFICATES");
     json_auto_t *cluster = daemon_call_briefly(common, "vm.list");
     const json_t *machine;
     size_t i, others = 0;
@@ -225,6 +230,13 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
 {
     struct ps_options *o = values;
     struct runtime_dir dir;
+    if (cluster_access_is_chosen(&o->common))
+        return options_usage_error(
+            command,
+            "this command lists only the machines of this host: use `ferry vm ls --cluster %s`",
+            o->common.cluster);
+    if (o->quiet && o->common.format == OUTPUT_JSON)
+        return options_usage_error(command, "--quiet has no effect with --format json");
     int r = runtime_dir_open(&dir, o->common.runtime_dir, err);
     if (r)
         return r;
@@ -235,7 +247,7 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         r = saved_machine_list(o->common.runtime_dir, visit_saved, o, err);
     if (!r)
         agent_access_add_addresses(&dir, o->list);
-    if (!r && o->quiet && o->common.format != OUTPUT_JSON)
+    if (!r && o->quiet)
         ps_print_names(o->list);
     else if (!r)
         output_list(o->list, &o->common, columns, ps_add_row);
@@ -260,6 +272,8 @@ const struct subcommand command_ps = {
     .name = "ps",
     .arguments = "",
     .summary = "lists the machines of this host",
+    .examples = "ferry ps --all\n"
+                "ferry ps --format json\n",
     .options = options,
     .hints = hints,
     OPTION_VALUES(struct ps_options),

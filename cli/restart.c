@@ -65,6 +65,7 @@ const struct subcommand command_restart = {
     .arguments = "NAME...",
     .summary = "shuts machines down and starts them again, as `ferry set` has changed them",
     .details = "If you interrupt it in between, the machine stays stopped: use `ferry start`.",
+    .examples = "ferry restart web\n",
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),
     .act = restart_run,

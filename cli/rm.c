@@ -32,7 +32,7 @@ static const struct option_spec options[] = {
                 "keep the disks that ferry has made, too", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("all-disks", struct vm_options, all_disks,
                 "also delete its detached disks and diverged copies, if ferry has made them",
-                .scope = OPTION_IN_CLUSTER),
+                .scope = OPTION_IN_CLUSTER, .excludes = "keep-disks"),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
@@ -242,6 +242,11 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
     o->vm.wait |= !command->cluster_only;
     if (o->all == (*common->arguments != NULL))
         return options_usage_error(command, "give names, or --all");
+    // `ferry rm --all --cluster DIR` must not remove the machines of this host.
+    if (o->all && options_check_form(command, common->given,
+                                     "with --all, which removes machines of this host",
+                                     "all yes wait format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
     return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
 }
 
@@ -259,6 +264,8 @@ const struct subcommand command_rm = {
     .summary = "removes ended machines, with their logs and their own disks",
     .details = "Lists the disks and snapshots that it deletes. Files that you have named with "
                "--disk stay.",
+    .examples = "ferry rm web\n"
+                "ferry rm --all\n",
     .options = options,
     .hints = hints,
     OPTION_VALUES(struct rm_options),

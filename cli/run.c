@@ -40,10 +40,34 @@ struct run_options {
 
 // ---- options ----
 
+// Options before --config have made the description `before`. Fails if the file has undone one.
+static int run_check_overridden(json_t *before, const struct machine_config *config,
+                                struct error *err)
+{
+    auto_config struct machine_config initial;
+    if (machine_config_init(&initial) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    initial.memory = initial.cpus = 0;
+    json_auto_t *defaults = machine_config_to_json(&initial),
+                *after = machine_config_to_json(config);
+    const char *key;
+    json_t *value;
+    json_object_foreach (before, key, value) {
+        if (!json_equal(value, json_object_get(defaults, key)) &&
+            !json_equal(value, json_object_get(after, key)))
+            return error_set(
+                err, EINVAL,
+                "the file's \"%s\" would override an earlier option: put --config first", key);
+    }
+    return 0;
+}
+
 static int read_config(void *values, const char *path, struct error *err)
 {
     struct run_options *o = values;
-    int r = machine_config_from_file(&o->config, path, err);
+    json_auto_t *before = machine_config_to_json(&o->config);
+    int r = machine_config_from_file(&o->config, path, err)
+                ?: run_check_overridden(before, &o->config, err);
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;
 }
@@ -63,7 +87,7 @@ static const struct option_spec run_options[] = {
         "balloon", struct run_options, config.balloon,
         "add a balloon: `ferry balloon` can take memory back, and the host gets free pages"),
     FLAG_OPTION("no-screen", struct run_options, new_machine.options.no_screen,
-                "leave out the screen that a machine gets for an ISO image"),
+                "leave out the screen that a machine gets for an ISO image", .excludes = "screen"),
     MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", machine_config_set_vsock, struct run_options,
                        config,
                        "connections between guest and host: clients on the host connect to PATH "
@@ -158,6 +182,11 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
         (struct image_pull_options){.progress = image_progress_show, .opaque = &display};
     int r = what ? new_machine_prepare(&o->new_machine, &o->config, what, err) : 0;
     image_progress_end(&display);
+    if (!r)
+        r = new_machine_check_options(&o->new_machine, err);
+    if (!r && o->no_wait && !o->detach && !o->new_machine.from_image)
+        r = error_set(err, EINVAL,
+                      "--no-wait is for images: --detach runs other machines in the background");
     if (r)
         return r == -EINVAL ? STATUS_USAGE : failure;
     return OPTIONS_GO;
@@ -364,6 +393,10 @@ const struct subcommand command_run = {
                "4: the guest crashed. With --debug-exit, odd values are the guest's, (value << 1) "
                "| 1, and all errors\n"
                "of ferry are 2.",
+    .examples = "ferry run debian\n"
+                "ferry run ubuntu:24.04 --name web -p 8080:80 --memory 2G -d\n"
+                "ferry run installer.iso --name new --disk new.img,size=20G -d\n"
+                "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
     .options = run_options,
     .hints = other_machine_options,
     .run = run_main,

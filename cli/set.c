@@ -416,6 +416,8 @@ const struct subcommand command_set = {
         "a machine's host are\n"
         "valid at once, and replace those of the same option. A machine that runs stays where "
         "it is.",
+    .examples = "ferry set web --memory 4G --cpus 2\n"
+                "ferry set web --restart always\n",
     .options = options,
     .run = set_run,
 };

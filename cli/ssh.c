@@ -157,6 +157,9 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
     char **words = o->common.arguments, host[NAME_LIMIT + 8];
     const char *name = take_user(o, *words++);
     o->common.in_cluster = o->stdio;
+    if (o->stdio && (o->user || o->terminal || *words))
+        return options_usage_error(command, "--stdio only forwards a connection: give the user, "
+                                            "--tty and the command to ssh itself");
     if (o->stdio)
         return vm_ssh_join(&o->common, name, err);
     int r = find_way(command, o, name, &way, err);
@@ -212,6 +215,9 @@ const struct subcommand command_ssh = {
                "address that can be reached from here. ssh uses your own keys, and remembers the "
                "machine's key at\n"
                "the first login.",
+    .examples = "ferry ssh web\n"
+                "ferry ssh web -- sudo apt-get install -y nginx\n"
+                "ferry ssh --tty web top\n",
     .options = ssh_options,
     .options_first = true,
     OPTION_VALUES(struct ssh_options),
@@ -273,6 +279,8 @@ const struct subcommand command_cp = {
     .details = "Files of a machine are written [USER@]NAME:PATH. A PATH without a slash at its "
                "beginning is in the home\n"
                "directory.",
+    .examples = "ferry cp site/ web:\n"
+                "ferry cp web:/etc/hosts .\n",
     .options = cp_options,
     OPTION_VALUES(struct ssh_options),
     .act = cp,

@@ -27,7 +27,7 @@ static const struct option_spec options[] = {
         "at-boot", struct start_options, at_boot,
         "start all machines whose --restart policy says so: for a service that runs at boot",
         .scope = OPTION_HERE),
-    OPTION_SANDBOX(struct start_options, sandbox),
+    OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
@@ -140,6 +140,9 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     o->vm.any_disks = o->force;
     if (o->at_boot ? *names || o->attach || o->force : !*names)
         return options_usage_error(command, "give names, or only --at-boot");
+    if (o->at_boot && options_check_form(command, o->vm.common.given, "with --at-boot",
+                                         "at-boot sandbox wait format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
     if (o->at_boot)
         return start_all_at_boot(o, err);
     if (o->attach && names[1])
@@ -167,6 +170,8 @@ const struct subcommand command_start = {
     .arguments = "NAME... | --at-boot",
     .summary = "starts machines that have ended",
     .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`.",
+    .examples = "ferry start web db\n"
+                "ferry start web --attach\n",
     .options = options,
     OPTION_VALUES(struct start_options),
     .act = cli_start,

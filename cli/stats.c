@@ -150,6 +150,7 @@ const struct subcommand command_stats = {
     .name = "stats",
     .arguments = "NAME",
     .summary = "prints counters of a machine's CPUs, memory and devices",
+    .examples = "ferry stats web --watch\n",
     .options = options,
     OPTION_VALUES(struct stats_options),
     .machines = &(const struct machine_command){.on_link = stats_one},

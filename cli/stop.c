@@ -147,9 +147,13 @@ static int stop_at_shutdown(const struct stop_options *o, struct error *err)
 static int stop_run(const struct subcommand *command, void *values, struct error *err)
 {
     struct stop_options *o = values;
-    o->vm.wait |= !command->cluster_only;
+    o->vm.wait |= !command->cluster_only || o->vm.timeout != VM_TIMEOUT_UNSET;
     if (o->at_shutdown == (*o->vm.common.arguments != NULL))
         return options_usage_error(command, "give names, or only --at-shutdown");
+    if (o->at_shutdown &&
+        options_check_form(command, o->vm.common.given, "with --at-shutdown",
+                           "at-shutdown wait timeout format runtime-dir") != OPTIONS_GO)
+        return STATUS_USAGE;
     return o->at_shutdown ? stop_at_shutdown(o, err)
                           : command_run_on_machines(command, &o->vm.common);
 }
@@ -165,6 +169,8 @@ const struct subcommand command_stop = {
     .name = "stop",
     .arguments = "NAME... | --at-shutdown",
     .summary = "shuts machines down: presses the power button, and kills them after a timeout",
+    .examples = "ferry stop web db\n"
+                "ferry stop web --timeout 2m\n",
     .options = options,
     .hints = hints,
     OPTION_VALUES(struct stop_options, .vm.timeout = VM_TIMEOUT_UNSET),

@@ -343,6 +343,7 @@ const struct subcommand command_top = {
     .arguments = "",
     .summary = "shows the CPU time that machines and vCPUs use, live",
     .details = "Keys: q ends; c, n, s, e sort by CPU, name, steal time, exits; v hides vCPUs.",
+    .examples = "ferry top --once\n",
     .options = options,
     OPTION_VALUES(struct top_options, .interval_ns = NSEC_PER_SEC),
     .act = top,

@@ -61,7 +61,10 @@ static int wait_in_cluster(const char *name, void *opaque, struct error *err)
 {
     struct wait_options *o = opaque;
     json_auto_t *end = NULL;
-    int r = daemon_await(&o->common, DAEMON_WAIT_FOR_EVER, "vm.show",
+    // The wait outlasts outages of the cluster, so a wrong address or name must fail before it.
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), NULL, err);
+    if (!r)
+        r = daemon_await(&o->common, DAEMON_WAIT_FOR_EVER, "vm.show",
                          json_pack("{s:s}", "name", name), wait_check_end, &end, err);
     if (r)
         return r;
@@ -88,6 +91,7 @@ const struct subcommand command_wait = {
     .details =
         "Exit status: that of the (last) machine's run, or 1 when it isn't known. For a machine "
         "of a cluster:\n1 if its start has failed.",
+    .examples = "ferry wait job\n",
     .options = options_common,
     OPTION_VALUES(struct wait_options),
     .machines = &(const struct machine_command){.here = wait_one, .in_cluster = wait_in_cluster},

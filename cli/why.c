@@ -93,6 +93,7 @@ const struct subcommand command_why = {
     .details =
         "It compares the machine with the others on its host. The most important reason comes "
         "first.",
+    .examples = "ferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),
     .machines = &(const struct machine_command){.here = why_here, .in_cluster = why_in_cluster},

@@ -267,7 +267,8 @@ static const struct subcommand cluster_hosts = {
 static const struct option_spec drain_options[] = {
     FLAG_OPTION("wait", struct drain_options, wait,
                 "return when no machine is left, or none that can migrate", .letter = 'w'),
-    TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout, "how long to wait (no limit)"),
+    TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout, "how long to wait (no limit)",
+                   .implies = "wait"),
     OPTIONS_COMMON,
     {0},
 };
@@ -455,5 +456,8 @@ const struct subcommand command_cluster = {
     .name = "cluster",
     .arguments = "COMMAND ...",
     .summary = "creates and manages a cluster of hosts",
+    .examples = "ferry cluster init\n"
+                "ferry cluster status\n"
+                "ferry cluster drain host2 --wait\n",
     .group = subcommands,
 };

@@ -76,6 +76,11 @@ static int cluster_access_find(struct cluster_access *access, const struct commo
             "cluster '%s': neither a directory (`ferry cluster client-certificate` on a "
             "host makes one) nor tls://HOST:PORT",
             cluster);
+    if (common->certificates && common->certificates != getenv("FERRY_CERTIFICATES"))
+        return error_set(err, EINVAL,
+                         "--certificates needs --cluster tls://HOST:PORT: the directory '%s' has "
+                         "its own certificates",
+                         cluster);
     return cluster_access_choose_directory(access, cluster, err);
 }
 

@@ -161,7 +161,7 @@ static const struct option_spec spread_options[] = {
                        "only to hosts with this label", .repeats = true),
     FLAG_OPTION("no-wait", struct spread_options, no_wait, "return when the hosts have the order"),
     DURATION_OPTION("timeout", "TIME", struct spread_options, timeout,
-                    "how long to wait (1h). The hosts continue afterwards"),
+                    "how long to wait (1h). The hosts continue afterwards", .excludes = "no-wait"),
     FLAG_OPTION("quiet", struct spread_options, quiet, "show no progress", .letter = 'q'),
     OPTIONS_COMMON,
     {0},

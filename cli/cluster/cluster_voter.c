@@ -16,7 +16,7 @@ struct voter_options {
 
 static const struct option_spec options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct voter_options, timeout,
-                   "how long to wait (60s); the change continues afterwards"),
+                   "how long to wait (60s); the change continues afterwards", .excludes = "detach"),
     FLAG_OPTION("detach", struct voter_options, detach, "don't wait"),
     OPTIONS_COMMON,
     {0},

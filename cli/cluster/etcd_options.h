@@ -13,12 +13,14 @@ struct etcd_place {
 #define ETCD_OPTIONS(type, base)                                                                   \
     TEXT_OPTION("store", "etcd://HOST:PORT,.../PREFIX", type, base.url,                            \
                 "keep the cluster's data in this etcd, instead of on the hosts"),                  \
-        TEXT_OPTION("store-ca", "FILE", type, base.ca, "CA of etcd's certificates"),               \
-        TEXT_OPTION("store-cert", "FILE", type, base.certificate, "certificate for etcd"),         \
-        TEXT_OPTION("store-key", "FILE", type, base.key, "its key"),                               \
-        TEXT_OPTION("store-user", "NAME", type, base.user, "user of etcd"),                        \
+        TEXT_OPTION("store-ca", "FILE", type, base.ca, "CA of etcd's certificates",                \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-cert", "FILE", type, base.certificate, "certificate for etcd",          \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-key", "FILE", type, base.key, "its key", .needs = "store"),             \
+        TEXT_OPTION("store-user", "NAME", type, base.user, "user of etcd", .needs = "store"),      \
         TEXT_OPTION("store-password", "FILE", type, base.password,                                 \
-                    "file with the user's password")
+                    "file with the user's password", .needs = "store")
 
 // Sets `place` to the parameter `etcd` of `cluster.init`, or to NULL without --store. Reads the
 // files that the options name.

@@ -407,6 +407,8 @@ const struct subcommand command_vm = {
     .name = "vm",
     .arguments = "COMMAND ...",
     .summary = "machines that the cluster places on its hosts",
+    .examples = "ferry vm create web --image debian --wait\n"
+                "ferry vm ls\n",
     .group = subcommands,
     .cluster_only = true,
 };

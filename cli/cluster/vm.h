@@ -28,7 +28,8 @@ struct vm_options {
 #define VM_OPTIONS_WAIT(until)                                                                     \
     FLAG_OPTION("wait", struct vm_options, wait, until, .letter = 'w'), VM_OPTION_TIMEOUT
 #define VM_OPTION_TIMEOUT                                                                          \
-    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)")
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",        \
+                   .implies = "wait", .scope = OPTION_IN_CLUSTER)
 
 // Waits until the machine has that state, or, with `gone`, until it is deleted.
 int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,

@@ -161,7 +161,7 @@ static const struct option_spec create_options[] = {
                 "the tenant that it belongs to; for others its name is TENANT/NAME"),
     FLAG_OPTION("stopped", struct create_options, stopped, "don't start it"),
     FLAG_OPTION("dry-run", struct create_options, dry_run,
-                "only print the request to the cluster, as JSON"),
+                "only print the request to the cluster, as JSON", .excludes = "wait"),
     OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
     VM_OPTIONS_WAIT("return when it runs"),
     OPTIONS_COMMON,
@@ -189,6 +189,8 @@ const struct subcommand vm_create = {
                "POOL:FILE.\n"
                "Options override the file's settings, and replace its disks and networks.\n"
                "With an image, --wait waits up to 15 minutes.",
+    .examples = "ferry vm create web --image debian --memory 2G --wait\n"
+                "ferry vm create db --image debian --pool /srv --host host2\n",
     .options = create_options,
     .hints = hints,
     .more_hints = other_machine_options,

@@ -22,8 +22,10 @@ struct disk_options {
 // elsewhere.
 #define DISK_OPTIONS                                                                               \
     FLAG_OPTION("cluster", struct disk_options, in_cluster,                                        \
-                "the disks of the cluster's machines, on all hosts (see FERRY_CLUSTER)"),          \
-        TEXT_OPTION("host", "HOST", struct disk_options, host, "the same, only on this host"),     \
+                "the disks of the cluster's machines, on all hosts (see FERRY_CLUSTER)",           \
+                .scope = OPTION_CHOOSES_CLUSTER),                                                  \
+        TEXT_OPTION("host", "HOST", struct disk_options, host, "the same, only on this host",      \
+                    .scope = OPTION_CHOOSES_CLUSTER),                                              \
         OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
 
 static const struct option_spec disk_plain_options[] = {DISK_OPTIONS, {0}};
@@ -324,5 +326,7 @@ const struct subcommand command_disk = {
     .name = "disk",
     .arguments = "COMMAND ...",
     .summary = "the disks of machines, and their old copies",
+    .examples = "ferry disk ls\n"
+                "ferry disk export web/disk0 web.qcow2\n",
     .group = subcommands,
 };

@@ -173,6 +173,7 @@ const struct subcommand command_doctor = {
     .arguments = "",
     .summary = "checks whether this host can run machines, and what is missing",
     .details = "Exit status: 1 when no machine can run here, or the self-test fails.",
+    .examples = "ferry doctor --self-test\n",
     .options = options,
     OPTION_VALUES(struct doctor_options),
     .act = doctor,

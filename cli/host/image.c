@@ -56,14 +56,14 @@ void image_print(const struct image *image, const char *state, int format)
 }
 
 // Here --cluster has no value, so only the environment can name a cluster elsewhere.
-#define IMAGE_OPTION_CLUSTER(text) FLAG_OPTION("cluster", struct image_options, in_cluster, text)
+#define IMAGE_OPTION_CLUSTER(text)                                                                 \
+    FLAG_OPTION("cluster", struct image_options, in_cluster, text,                                 \
+                .scope = OPTION_CHOOSES_CLUSTER, .excludes = "image-dir")
 
 // Runs `ls` or `rm`, here or with --cluster.
 static int image_run_anywhere(const struct subcommand *command, void *values, struct error *err)
 {
     struct image_options *o = values;
-    if (o->host && !o->in_cluster)
-        return options_usage_error(command, "--host needs --cluster");
     if (!o->in_cluster)
         return image_run(command, values, err);
     o->common.cluster = getenv("FERRY_CLUSTER");
@@ -226,7 +226,8 @@ static int image_remove_one(const struct image_options *o, struct image_store *s
 
 static const struct option_spec rm_options[] = {
     IMAGE_OPTION_CLUSTER("one image, from all hosts of the cluster (see FERRY_CLUSTER)"),
-    TEXT_OPTION("host", "HOST", struct image_options, host, "with --cluster: only from this host"),
+    TEXT_OPTION("host", "HOST", struct image_options, host, "only from this host",
+                .needs = "cluster", .scope = OPTION_IN_CLUSTER),
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -290,5 +291,8 @@ const struct subcommand command_image = {
     .name = "image",
     .arguments = "COMMAND ...",
     .summary = "disk images that machines start from",
+    .examples = "ferry image search ubuntu\n"
+                "ferry image pull debian:12\n"
+                "ferry image import appliance.ova --name appliance\n",
     .group = subcommands,
 };

@@ -79,6 +79,7 @@ const struct subcommand image_pull = {
     .summary = "downloads the present images of distributions",
     .details = "An interrupted download continues with the next pull. Proxies are taken from "
                "https_proxy, http_proxy and no_proxy.",
+    .examples = "ferry image pull debian:12 ubuntu:24.04\n",
     .options = pull_options,
     OPTION_VALUES(struct image_options, .each = image_transfer, .download = true),
     .act = image_run,
@@ -104,6 +105,7 @@ const struct subcommand image_import = {
         "FILE can also be a machine of another system: an OVA archive, or a description in "
         "OVF or of libvirt\n(virsh dumpxml). `ferry run NAME` then gives the new machine the "
         "same size, disks and network cards.",
+    .examples = "ferry image import server.qcow2 --name server\n",
     .options = import_options,
     OPTION_VALUES(struct image_options, .each = image_transfer),
     .act = image_run,

@@ -222,5 +222,7 @@ const struct subcommand command_net = {
     .name = "net",
     .arguments = "COMMAND ...",
     .summary = "networks on which machines reach each other by name",
+    .examples = "ferry net create lan --nat\n"
+                "ferry run debian --net lan -d\n",
     .group = subcommands,
 };

@@ -1,12 +1,10 @@
 // ferry restore and ferry vm restore
 #include <stdio.h>
-#include <string.h>
-#include <unistd.h>
 
-#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster_access.h"
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
@@ -22,11 +20,13 @@ struct restore_options {
     struct grant_options granted; // must be the first member
     struct machine_lease_params lease;
     bool detach, preload, force, keep_clock, yes, disks_only;
-    const char *name;
+    const char *name, *file;
     int sandbox;
 };
 
 static const struct option_spec options[] = {
+    TEXT_OPTION("file", "FILE", struct restore_options, file,
+                "start a machine from a file that `ferry snapshot --file` has written"),
     FLAG_OPTION("detach", struct restore_options, detach,
                 "run in the background: return when the machine runs", .letter = 'd'),
     FLAG_OPTION(
@@ -41,8 +41,7 @@ static const struct option_spec options[] = {
                 "with MACHINE SNAPSHOT: leave the memory out: the machine is then stopped"),
     TEXT_OPTION(
         "name", "NAME", struct restore_options, name,
-        "with MACHINE SNAPSHOT: make a second machine with this name, which boots from copies "
-        "of the disks"),
+        "make a second machine with this name. From SNAPSHOT, it boots from copies of the disks"),
     FLAG_OPTION(
         "force", struct restore_options, force,
         "restore even if a disk has changed since the snapshot, or if the machine or a disk "
@@ -58,9 +57,8 @@ static const struct option_spec options[] = {
 
 // A file has only memory. A snapshot's disks replace those of the machine, which ends first.
 static int restore_request(const struct vm_options *o, const char *machine, const char *from,
-                           struct error *err)
+                           bool is_named, struct error *err)
 {
-    bool is_named = snapshot_name_is_valid(from);
     int r = is_named ? vm_snapshots_check(&o->common, machine, from, err) : 0;
     if (!r && is_named)
         r = snapshots_make_sure(machine, from, o->yes, err);
@@ -76,12 +74,14 @@ static int restore_request(const struct vm_options *o, const char *machine, cons
 }
 
 static int restore_in_cluster(const struct subcommand *command, const struct vm_options *o,
-                              char **arguments)
+                              char **arguments, const char *file)
 {
+    if (o->force && !file)
+        return options_usage_error(command, "--force needs --file");
     struct error err = {0};
     struct vm_options waiting = *o;
     waiting.or_paused = true; // as it was at the snapshot
-    int r = restore_request(o, arguments[0], arguments[1], &err);
+    int r = restore_request(o, arguments[0], file ? file : arguments[1], !file, &err);
     if (!r && o->wait)
         r = vm_await_state(&waiting, arguments[0], "running", false, &err);
     if (r)
@@ -92,37 +92,35 @@ static int restore_in_cluster(const struct subcommand *command, const struct vm_
 
 // ---- ferry restore ----
 
-// Whether the argument has the form TENANT/NAME, and is no path in an existing directory.
-static bool restore_names_tenant(const char *argument)
-{
-    const char *slash = strchr(argument, '/');
-    auto_free char *tenant = slash ? strndup(argument, (size_t)(slash - argument)) : NULL;
-    return tenant && name_is_valid(tenant) && name_is_valid(slash + 1) && access(tenant, F_OK) != 0;
-}
+#define RESTORE_MACHINE_OPTIONS "yes detach format runtime-dir cluster certificates"
 
-// Returns OPTIONS_GO if the first argument is no machine.
 static int restore_machine(const struct subcommand *command, struct restore_options *o,
                            char **arguments)
 {
     struct common_options *common = &o->granted.common;
     struct error err = {0};
-    if (access(arguments[0], F_OK) == 0 ||
-        !(name_is_valid(arguments[0]) || (arguments[1] && restore_names_tenant(arguments[0]))))
-        return OPTIONS_GO;
     if (machine_access_find(command, common, arguments[0], &err))
         return command_fail(command, &err);
     if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0])) {
         error_set(&err, ENOENT,
-                  "there is no machine or file '%s': say `ferry restore MACHINE SNAPSHOT`",
+                  "there is no machine named '%s': use `ferry restore MACHINE SNAPSHOT`, or `ferry "
+                  "restore --file FILE`",
                   arguments[0]);
         return command_fail(command, &err);
     }
-    if (!arguments[1])
-        return options_usage_error(command, "name a snapshot of '%s' (ferry snapshot ls %s)",
-                                   arguments[0], arguments[0]);
-    if (common->in_cluster && (o->name || o->disks_only))
-        return options_usage_error(command, "%s is only for machines of this host",
-                                   o->name ? "--name" : "--disks-only");
+    if (snapshots_read_name_or_file(command, arguments[1], &o->file) != OPTIONS_GO)
+        return STATUS_USAGE;
+    if (o->file && !common->in_cluster)
+        return options_usage_error(
+            command, "a file makes a new machine: use `ferry restore --file %s [--name NAME]`",
+            o->file);
+    int status = common->in_cluster
+                     ? options_check_form(command, common->given, "on a machine of a cluster",
+                                          "file force " RESTORE_MACHINE_OPTIONS)
+                     : options_check_form(command, common->given, "without --file",
+                                          "name disks-only " RESTORE_MACHINE_OPTIONS);
+    if (status != OPTIONS_GO)
+        return status;
     if (common->in_cluster) {
         const struct vm_options cluster = {.common = *common,
                                            .wait = true,
@@ -130,7 +128,7 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                                            .force = o->force,
                                            .yes = o->yes,
                                            .timeout = 24 * 3600 * NSEC_PER_SEC}; // for the disks
-        return restore_in_cluster(command, &cluster, arguments);
+        return restore_in_cluster(command, &cluster, arguments, o->file);
     }
     return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name,
                                      o->disks_only)
@@ -138,80 +136,106 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                                        o->disks_only);
 }
 
+static int restore_file(const struct subcommand *command, struct restore_options *o)
+{
+    struct common_options *common = &o->granted.common;
+    struct error err = {0};
+    if (o->disks_only)
+        return options_usage_error(command,
+                                   "--disks-only needs a named snapshot: a file has no disks");
+    if (cluster_access_is_chosen(common))
+        return options_usage_error(
+            command, "name the cluster's machine: `ferry restore MACHINE --file FILE`");
+    if (o->name && !(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
+        return options_usage_error(command, "'%s' is not a name for a machine", o->name);
+    struct start_request request = {.runtime_dir = common->runtime_dir,
+                                    .command = o->detach ? NULL : command->name,
+                                    .foreground = !o->detach,
+                                    .started = o->detach ? output_running : NULL,
+                                    .opaque = &common->format,
+                                    .name = o->name,
+                                    .grants = &o->granted.grants,
+                                    .load_whole = o->preload,
+                                    .keep_clock = o->keep_clock,
+                                    .force = o->force,
+                                    .lease = lease_option_params(&o->lease),
+                                    .sandbox_off = o->sandbox == SANDBOX_OFF};
+    int status = machine_spawn_snapshot(o->file, &request, &err);
+    if (err.code)
+        command_fail(command, &err);
+    return status;
+}
+
+static int restore_choose_form(const struct subcommand *command, struct restore_options *o,
+                               char **arguments)
+{
+    if (!arguments[0])
+        return o->file ? restore_file(command, o)
+                       : options_usage_error(command, "give MACHINE SNAPSHOT, or --file FILE");
+    if (!snapshots_is_path(arguments[0]))
+        return restore_machine(command, o, arguments);
+    if (o->file || (o->name && arguments[1]))
+        return options_usage_error(command, "give only one file and one name");
+    o->file = arguments[0];
+    o->name = o->name ? o->name : arguments[1];
+    return restore_file(command, o);
+}
+
 static int cli_restore(const struct subcommand *command, int argc, char **argv)
 {
     struct restore_options o = {0};
-    struct error err = {0};
     char **arguments;
     if (grants_init(&o.granted.grants) < 0) {
         fprintf(stderr, "ferry: restore: out of memory\n");
         return STATUS_FAILED;
     }
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    if (status != OPTIONS_GO)
-        return status;
-    status = restore_machine(command, &o, arguments);
-    if (status != OPTIONS_GO) {
-        grants_free(&o.granted.grants);
-        return status;
-    }
-    if (o.disks_only)
-        return options_usage_error(command,
-                                   "--disks-only needs a named snapshot: a file has no disks");
-    const char *name = o.name ? o.name : arguments[1];
-    if (name && !(o.lease.epoch ? name_is_valid : name_is_free)(name)) {
-        fprintf(stderr, "ferry: restore: '%s' is not a name for a machine\n", name);
-        return STATUS_USAGE;
-    }
-    struct start_request request = {.runtime_dir = o.granted.common.runtime_dir,
-                                    .command = o.detach ? NULL : command->name,
-                                    .foreground = !o.detach,
-                                    .started = o.detach ? output_running : NULL,
-                                    .opaque = &o.granted.common.format,
-                                    .name = name,
-                                    .grants = &o.granted.grants,
-                                    .load_whole = o.preload,
-                                    .keep_clock = o.keep_clock,
-                                    .force = o.force,
-                                    .lease = lease_option_params(&o.lease),
-                                    .sandbox_off = o.sandbox == SANDBOX_OFF};
-    status = machine_spawn_snapshot(arguments[0], &request, &err);
-    if (err.code)
-        command_fail(command, &err);
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.granted.common.given);
+    if (status == OPTIONS_GO)
+        status = restore_choose_form(command, &o, arguments);
     grants_free(&o.granted.grants);
     return status;
 }
 
 const struct subcommand command_restore = {
     .name = "restore",
-    .arguments = "MACHINE SNAPSHOT | FILE [NAME]",
+    .arguments = "MACHINE SNAPSHOT | --file=FILE",
     .summary = "brings a machine back to a snapshot",
-    .details =
-        "MACHINE gets the disks and the memory of its snapshot, and continues in the "
-        "background.\n"
-        "\n"
-        "A machine from FILE keeps its name, or gets NAME. If it was paused at the snapshot, "
-        "it is paused now.\n"
-        "It can use only the files and networks of this host that an option names or "
-        "allows, because a\n"
-        "snapshot can come from anywhere. If some are missing, the error message lists the "
-        "options to add.\n"
-        "Without --detach, the terminal is the machine's console, as with `ferry run`.",
+    .details = "MACHINE gets the disks and the memory of its snapshot, and continues in the "
+               "background.\n"
+               "\n"
+               "A machine from FILE keeps its name, unless you give --name. If it was paused at "
+               "the snapshot, "
+               "it is paused now.\n"
+               "It can use only the files and networks of this host that an option names or "
+               "allows, because a\n"
+               "snapshot can come from anywhere. If some are missing, the error message lists the "
+               "options to add.\n"
+               "Without --detach, the terminal is the machine's console, as with `ferry run`.",
+    .examples = "ferry restore web before-upgrade\n"
+                "ferry restore web before-upgrade --name web-copy\n"
+                "ferry restore --file web.snap --disk disk0=web.img -d\n",
     .options = options,
     .run = cli_restore,
 };
 
 // ---- ferry vm restore ----
 
-static int vm_restore_run(const struct subcommand *command, int argc, char **argv)
+struct vm_restore_options {
+    struct vm_options vm;
+    const char *file;
+};
+
+static int vm_restore_run(const struct subcommand *command, void *values, struct error *err)
 {
-    struct vm_options o = {0};
-    char **arguments;
-    int status = options_parse(command, argc, argv, &o, &arguments);
-    return status == OPTIONS_GO ? restore_in_cluster(command, &o, arguments) : status;
+    struct vm_restore_options *o = values;
+    char **arguments = o->vm.common.arguments;
+    int status = snapshots_read_name_or_file(command, arguments[1], &o->file);
+    return status == OPTIONS_GO ? restore_in_cluster(command, &o->vm, arguments, o->file) : status;
 }
 
 static const struct option_spec vm_restore_options[] = {
+    TEXT_OPTION("file", "FILE", struct vm_restore_options, file,
+                "continue from a file that `ferry snapshot --file` has written"),
     FLAG_OPTION("force", struct vm_options, force,
                 "with FILE: restore even if a disk has changed since the snapshot"),
     FLAG_OPTION("yes", struct vm_options, yes,
@@ -224,7 +248,7 @@ static const struct option_spec vm_restore_options[] = {
 };
 const struct subcommand vm_restore = {
     .name = "vm restore",
-    .arguments = "NAME SNAPSHOT|FILE",
+    .arguments = "NAME SNAPSHOT | NAME --file=FILE",
     .summary = "brings a machine back to a snapshot",
     .details =
         "The machine gets the disks of SNAPSHOT, and continues with its memory, or boots.\n"
@@ -234,5 +258,6 @@ const struct subcommand vm_restore = {
         "machine is stopped, and\n"
         "`ferry vm show` says why.",
     .options = vm_restore_options,
-    .run = vm_restore_run,
+    OPTION_VALUES(struct vm_restore_options),
+    .act = vm_restore_run,
 };

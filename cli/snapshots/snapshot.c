@@ -16,6 +16,7 @@ struct snapshot_options {
     struct common_options common;
     int freeze; // enum freeze_choice
     bool disks_only;
+    const char *file;
 };
 
 // The machine writes the file itself, or the relay on another host sends it.
@@ -58,28 +59,25 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     json_auto_t *result = NULL;
     char **arguments;
     int status = options_parse(command, argc, argv, &o, &arguments);
+    if (status == OPTIONS_GO)
+        status = snapshots_read_name_or_file(command, arguments[1], &o.file);
     if (status != OPTIONS_GO)
         return status;
-    if (!snapshot_name_is_valid(arguments[1]) && !strpbrk(arguments[1], "./"))
-        return options_usage_error(command,
-                                   "'%s' is not a name for a snapshot: use up to %d small letters, "
-                                   "digits, '-' and '_'. A file needs a dot or a slash",
-                                   arguments[1], NAME_LIMIT);
     int r = machine_access_find(command, &o.common, arguments[0], &err);
     struct guest_freeze freeze = {.common = &o.common, .machine = arguments[0], .choice = o.freeze};
-    if (r == 0 && snapshot_name_is_valid(arguments[1]))
+    if (r == 0 && !o.file)
         return snapshots_take(command, &freeze, arguments[1], o.disks_only);
     if (r == 0 && o.disks_only)
         return options_usage_error(command,
                                    "--disks-only needs a named snapshot: a file has no disks");
     if (r == 0)
-        r = whole_file_check_kind(arguments[1], "FERRYSNP", "snapshot", &err);
+        r = whole_file_check_kind(o.file, "FERRYSNP", "snapshot", &err);
     if (r == 0)
         r = machine_link_open(&link, &o.common, arguments[0], &err);
     if (r == 0) {
         r = guest_freeze_begin(&freeze, &err);
         if (r == 0)
-            r = snapshot_to(&link, arguments[1], &result, &err);
+            r = snapshot_to(&link, o.file, &result, &err);
         guest_freeze_end(&freeze);
         machine_link_close(&link);
     }
@@ -90,7 +88,7 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     if (o.common.format == OUTPUT_JSON)
         output_json_line(result);
     else
-        printf("%s: a file without the disks, %s written\n", arguments[1],
+        printf("%s: a file without the disks, %s written\n", o.file,
                units_format_size(bytes, size, sizeof(size)));
     return STATUS_OK;
 }
@@ -98,6 +96,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
 static const struct option_spec options[] = {
     FLAG_OPTION("disks-only", struct snapshot_options, disks_only,
                 "leave the memory out: the machine then starts from its disks"),
+    TEXT_OPTION("file", "FILE", struct snapshot_options, file,
+                "write the memory and the devices to this file, without the disks"),
     CHOICE_OPTION(
         "freeze", "auto|on|off", freeze_choice_names, struct snapshot_options, freeze,
         "freeze the guest's file systems for the moment, through its agent, so that they are "
@@ -109,7 +109,7 @@ static const struct option_spec options[] = {
 };
 const struct subcommand command_snapshot = {
     .name = "snapshot",
-    .arguments = "MACHINE SNAPSHOT|FILE",
+    .arguments = "MACHINE SNAPSHOT | MACHINE --file=FILE",
     .summary = "saves a machine's state, to which `ferry restore` brings it back",
     .details =
         "A snapshot has the memory, the devices and the disks. Of the disks it stores what has "
@@ -121,13 +121,15 @@ const struct subcommand command_snapshot = {
         "MACHINE SNAPSHOT`\n"
         "removes one. `ferry snapshot export` and `import` take its disks to another host.\n"
         "`ferry snapshot verify MACHINE` compares the snapshots with their checksums.\n"
-        "A name with a dot or a slash is a file here. It gets the memory and the devices, "
-        "but not the disks:\n"
+        "\nA file gets the memory and the devices of the machine, but not its disks, so\n"
         "copy them while the machine is paused, or `ferry restore` refuses them once they "
         "have changed.\n"
         "If the machine is on another host, a file needs as much free space in /var/tmp there (or "
         "TMPDIR of\n"
         "ferryd) as the machine uses memory.",
+    .examples = "ferry snapshot web before-upgrade\n"
+                "ferry snapshot ls web\n"
+                "ferry snapshot web --file web.snap\n",
     .options = options,
     .run = cli_snapshot,
 };

@@ -480,3 +480,23 @@ const struct subcommand *snapshots_command(const char *word)
             return commands[i].command;
     return NULL;
 }
+
+bool snapshots_is_path(const char *argument)
+{
+    return argument[strspn(argument, ".")] == '/';
+}
+
+int snapshots_read_name_or_file(const struct subcommand *command, const char *snapshot,
+                                const char **file)
+{
+    if (!snapshot == !*file)
+        return options_usage_error(command, "give either the name of a snapshot or --file FILE");
+    if (snapshot && snapshots_is_path(snapshot))
+        *file = snapshot;
+    if (*file || snapshot_name_is_valid(snapshot))
+        return OPTIONS_GO;
+    return options_usage_error(command,
+                               "'%s' is not a name for a snapshot: use up to %d lowercase letters, "
+                               "digits, '-' and '_'. For a file without the disks, use --file",
+                               snapshot, NAME_LIMIT);
+}

@@ -20,3 +20,10 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
 // came later.
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,
                       const char *machine, const char *name, bool yes, bool disks_only);
+// Whether an argument begins with "/", "./" or "../". No name does, so such a path needs no --file.
+bool snapshots_is_path(const char *argument);
+// For commands with the arguments MACHINE [SNAPSHOT] and the option --file, whose value is *file.
+// Returns OPTIONS_GO if either *file is set afterwards or `snapshot` is a valid name, and otherwise
+// prints an error and returns STATUS_USAGE.
+int snapshots_read_name_or_file(const struct subcommand *command, const char *snapshot,
+                                const char **file);

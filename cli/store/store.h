@@ -32,7 +32,8 @@ struct store_options {
         TEXT_OPTION("tls-key", "FILE", struct store_options, key, "its key"),                      \
         TEXT_OPTION("tls-ca", "FILE", struct store_options, ca, "who must have signed"),           \
         TEXT_OPTION("tls-name", "NAME", struct store_options, tls_name,                            \
-                    "what the member's certificate must be for (else any of the CA will do)"),     \
+                    "what the member's certificate must be for (else any of the CA will do)",      \
+                    .needs = "tls-ca"),                                                            \
         OPTIONS_FORMAT,                                                                            \
     {                                                                                              \
         0                                                                                          \
@@ -40,7 +41,7 @@ struct store_options {
 
 #define STORE_OPTION_PREFIX                                                                        \
     FLAG_OPTION("prefix", struct store_options, prefix, "all keys that begin with KEY",            \
-                .letter = 'p')
+                .letter = 'p', .excludes = "end")
 #define STORE_OPTION_END                                                                           \
     TEXT_OPTION("end", "KEY", struct store_options, end, "all keys from KEY to before this one")
 

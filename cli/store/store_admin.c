@@ -70,7 +70,10 @@ static int make_token(const struct store_options *o, struct store_client *client
     enum store_status status = store_admin_token(client, store_seconds(o->ttl), o->ca, token, err);
     if (status != STORE_OK)
         return store_admin_error(status, err);
-    printf("%s\n", token);
+    if (o->common.format == OUTPUT_JSON)
+        output_answer(json_pack("{s:s}", "token", token), OUTPUT_JSON, NULL);
+    else
+        printf("%s\n", token);
     return STATUS_OK;
 }
 
@@ -126,6 +129,9 @@ static int members_main(const struct subcommand *command, struct store_options *
                         struct store_client *client, struct error *err)
 {
     char **arguments = o->common.arguments;
+    if (options_is_given(command, o->common.given, "ttl") &&
+        (!arguments[0] || strcmp(arguments[0], "token") != 0))
+        return options_usage_error(command, "--ttl has an effect only with 'token'");
     if (!arguments[0] || strcmp(arguments[0], "list") == 0)
         return list_members(o, client, err);
     if (strcmp(arguments[0], "token") == 0)

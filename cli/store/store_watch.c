@@ -172,6 +172,8 @@ static int store_watch_lease_main(const struct subcommand *command, struct store
     uint64_t id = 0;
     if (number && units_parse_number(number, UINT64_MAX, &id) != 0)
         return options_usage_error(command, "'%s' is not the number of a lease", number);
+    if (options_is_given(command, o->common.given, "ttl") && strcmp(verb, "grant") != 0)
+        return options_usage_error(command, "--ttl has an effect only with 'grant'");
     if (strcmp(verb, "list") == 0)
         return lease_list(o, client, err);
     for (size_t i = 0; i < sizeof(verbs) / sizeof(verbs[0]); i++)

@@ -61,6 +61,8 @@ struct image_store {
 // another user, or to which other users may write. Returns 0 or -errno with a message.
 int image_store_open(struct image_store *store, const char *path, struct error *err);
 void image_store_close(struct image_store *store);
+// Writes the path of the default store (PATH_MAX bytes), which need not exist.
+int image_store_default_path(char *out, struct error *err);
 
 struct image {
     char digest[IMAGE_DIGEST_SIZE];     // 64 hexadecimal digits

@@ -8,8 +8,6 @@
 #include "host/images/image_store.h"
 #include "host/images/report.h"
 
-// Writes the directory that image_store_open() uses by default. `out` has PATH_MAX bytes.
-int image_store_default_path(char *out, struct error *err);
 // Locks the list of images. Hold the lock only for moments. Returns a descriptor, and closing it
 // unlocks the list; or -errno with a message.
 int image_store_lock(const struct image_store *store, struct error *err);

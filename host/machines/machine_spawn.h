@@ -13,9 +13,9 @@
 // starts a machine.
 enum sandbox_choice { SANDBOX_ON, SANDBOX_OFF };
 extern const char *const sandbox_choice_names[];
-#define OPTION_SANDBOX(type, member)                                                               \
+#define OPTION_SANDBOX(type, member, ...)                                                          \
     CHOICE_OPTION("sandbox", "on|off", sandbox_choice_names, type, member,                         \
-                  "off: no sandbox for the process, for debugging (on)")
+                  "off: no sandbox for the process, for debugging (on)", __VA_ARGS__)
 
 // Starts a new machine from a complete description, which the caller has checked.
 int machine_spawn(const struct machine_config *config, const struct start_request *request,

@@ -185,19 +185,46 @@ static int new_machine_prepare_image(struct new_machine *machine, struct machine
     return 0;
 }
 
+// The name of a known image means that image, whatever files the current directory has.
+static bool new_machine_names_image(const char *what)
+{
+    struct error ignored = {0};
+    struct image_store store;
+    struct image image;
+    char path[PATH_MAX];
+    if (strchr(what, '/'))
+        return false;
+    if (check_catalogue(what, &ignored) == 0)
+        return true;
+    // Opening a store would create its directory.
+    if (image_store_default_path(path, &ignored) != 0 || access(path, F_OK) != 0 ||
+        image_store_open(&store, path, &ignored) != 0)
+        return false;
+    bool is_stored = image_store_find(&store, what, &image, &ignored) == 0;
+    if (is_stored)
+        image_release(&image);
+    image_store_close(&store);
+    return is_stored;
+}
+
+int new_machine_check_options(const struct new_machine *machine, struct error *err)
+{
+    if (!machine->from_image && login_is_wanted(&machine->options.login))
+        return error_set(err, EINVAL,
+                         "--user, --ssh-key and --user-data are for images: `ferry image import` "
+                         "makes an image from a disk");
+    if (!machine->from_image && machine->options.disk_size)
+        return error_set(err, EINVAL, "--disk-size is for images: use --disk FILE,size=SIZE");
+    return 0;
+}
+
 int new_machine_prepare(struct new_machine *machine, struct machine_config *config,
                         const char *what, struct error *err)
 {
-    enum boot_source source;
-    int r = boot_source_recognise(what, &source, err);
+    enum boot_source source = BOOT_SOURCE_IMAGE;
+    int r = new_machine_names_image(what) ? 0 : boot_source_recognise(what, &source, err);
     if (r)
         return r;
-    if (source != BOOT_SOURCE_FORMAT && source != BOOT_SOURCE_IMAGE &&
-        login_is_wanted(&machine->options.login))
-        return error_set(err, EINVAL,
-                         "--user, --ssh-key and --user-data are for images, and '%s' is none: "
-                         "`ferry image import` makes one of it",
-                         what);
     switch (source) {
     case BOOT_SOURCE_KERNEL:
         if (config->kernel)

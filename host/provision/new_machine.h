@@ -91,6 +91,8 @@ struct new_machine {
 // have it. Returns 0 or -errno with a message.
 int new_machine_prepare(struct new_machine *machine, struct machine_config *config,
                         const char *what, struct error *err);
+// Returns -EINVAL with a message if a machine without an image has options that only images use.
+int new_machine_check_options(const struct new_machine *machine, struct error *err);
 // Chooses the size of the disk of a machine from an image. `wanted` is the user's choice, or 0.
 // Returns 0 or -errno with a message.
 int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t *size,

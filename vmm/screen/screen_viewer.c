@@ -49,7 +49,7 @@ struct screen_viewer {
     size_t input_length; // also counts the bytes of `text`
     char *text;          // that follows `input`; NULL for other messages
     unsigned input_tries;
-    bool pressed[KEYS_LIMIT];
+    struct key_set held;
     uint16_t buttons;
 };
 
@@ -187,12 +187,12 @@ static int viewer_send_key(struct screen_viewer *v, uint16_t key, bool down)
 {
     if (key >= KEYS_LIMIT)
         return 0;
-    const struct key_event event = {key, !down             ? KEY_RELEASED
-                                         : v->pressed[key] ? KEY_REPEATED
-                                                           : KEY_PRESSED};
+    const struct key_event event = {key, !down              ? KEY_RELEASED
+                                         : v->held.has[key] ? KEY_REPEATED
+                                                            : KEY_PRESSED};
     int r = machine_screen_send_keys(v->machine, &event, 1);
     if (r == 0 || !down)
-        v->pressed[key] = down;
+        v->held.has[key] = down;
     return r;
 }
 
@@ -278,7 +278,7 @@ static bool viewer_read(struct screen_viewer *v)
 void screen_viewer_add_held(const struct screen_viewer *v, struct key_set *keys, bool *buttons)
 {
     for (unsigned key = 0; key < KEYS_LIMIT; key++)
-        keys->has[key] |= v->pressed[key];
+        keys->has[key] |= v->held.has[key];
     *buttons |= v->buttons != 0;
 }
 

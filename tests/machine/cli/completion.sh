@@ -23,7 +23,7 @@ offers "ferry frobnicate " ""
 for group in $(ferry help | sed -n 's/^  \([a-z-]*\) .*/\1/p'); do
     ferry help "$group" | grep -q "^Usage: ferry $group COMMAND" || continue
     check "all commands of $group" [ "$(ferry __complete ferry "$group" "" | wc -l)" = \
-        "$(ferry help "$group" | grep -c '^  [a-z]')" ]
+        "$(ferry help "$group" | sed '/^Examples:/,$d' | grep -c '^  [a-z]')" ]
 done
 offers "ferry run --mem" --memory
 offers "ferry ps --format " text json
@@ -42,7 +42,7 @@ offers "ferry cluster token create --role " viewer operator admin
 offers "ferry store lease g" grant
 offers "ferryd --host-m" --host-memory --host-memory-ratio
 offers "/usr/bin/ferryd --log-level w" warning
-offers "ferry device add --" "$(ferry device add --help | grep -o '^ .*--[a-z-]*' | grep -o -e '--.*')"
+offers "ferry device add --" "$(ferry device add --help | grep -oE '^ {2}.{4}--[a-z-]*' | grep -o -e '--.*')"
 
 mkdir -p "$FERRY_RUNTIME_DIR/web" "$FERRY_RUNTIME_DIR/db" && chmod 700 "$FERRY_RUNTIME_DIR"
 touch "$FERRY_RUNTIME_DIR"/{web,db}/lock

@@ -38,7 +38,7 @@ says "a file has no disks" 2 "*--disks-only needs a named snapshot*" ferry snaps
 echo precious >"$work/notes"
 says "a file doesn't replace another kind of file" 1 "*notes' exists, and is no snapshot*" ferry snapshot web "$work/notes"
 says "a wrong name doesn't become a file" 2 "*'a b' is not a name for a snapshot*" ferry snapshot web 'a b'
-says "the arguments in the wrong order" 1 "*there is no machine or file 'first'*" ferry restore first web
+says "the arguments in the wrong order" 1 "*there is no machine named 'first'*" ferry restore first web
 
 # ---- the way back ----
 says "later changes aren't lost without a word" 1 "*this throws away all that 'web' has done*" ferry restore web first </dev/null

@@ -79,7 +79,7 @@ says "a snapshot that is cut off" 1 "*snapshot '*cut': *" at b ferry restore --d
 cp "$snap" "$work/damaged"
 printf 'x' | dd of="$work/damaged" bs=1 seek=5000 conv=notrunc 2>/dev/null
 says "one with damaged metadata" 1 "*damaged*" at b ferry restore --detach "$work/damaged"
-says "a file that is none" 1 "*not a snapshot*" at b ferry restore --detach "$GUEST"
+says "a file that is none" 1 "*not a snapshot*" at b ferry restore --detach --file "$GUEST"
 at b ferry rm p >/dev/null
 
 # ---- a file that another command is writing ----
