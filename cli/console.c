@@ -1,5 +1,6 @@
 // ferry console: connects this terminal to the machine's console.
 #include <poll.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -124,6 +125,16 @@ static int console_one(const struct runtime_dir *dir, const char *name, void *op
     return fd < 0 ? fd : console_on(fd, err);
 }
 
+static int console_here(const struct runtime_dir *dir, const char *name, void *opaque,
+                        struct error *err)
+{
+    struct error note;
+    int r = console_one(dir, name, opaque, err);
+    if (!r && machine_client_has_migrated(dir, name, &note))
+        fprintf(stderr, "\nferry: console: note: %s\n", note.message);
+    return r;
+}
+
 static int console_elsewhere(int fd, void *opaque, struct error *err)
 {
     return console_on(fd, err);
@@ -145,5 +156,5 @@ const struct subcommand command_console = {
     .examples = "ferry console web\n",
     .options = options,
     .machines =
-        &(const struct machine_command){.here = console_one, .in_cluster = console_in_cluster},
+        &(const struct machine_command){.here = console_here, .in_cluster = console_in_cluster},
 };

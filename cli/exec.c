@@ -194,6 +194,17 @@ static int exec_status_of(const struct error *err)
     return STATUS_FERRY_FAILED;
 }
 
+static void exec_note_migration(const char *runtime_dir, const char *name)
+{
+    struct runtime_dir dir;
+    struct error note = {0};
+    if (runtime_dir_open(&dir, runtime_dir, &note) != 0)
+        return;
+    if (machine_client_has_migrated(&dir, name, &note))
+        fprintf(stderr, "ferry: exec: note: %s\n", note.message);
+    runtime_dir_close(&dir);
+}
+
 static int exec_fail(const struct subcommand *command, const struct common_options *common,
                      const struct error *err, const char *name)
 {
@@ -203,6 +214,9 @@ static int exec_fail(const struct subcommand *command, const struct common_optio
     if (status == STATUS_FERRY_FAILED && without_agent && !common->in_cluster)
         hint_at_ssh(common->runtime_dir, name);
     fprintf(stderr, "\n");
+    // With ESRCH, the message has said why the machine isn't running.
+    if (status == STATUS_FERRY_FAILED && !common->in_cluster && err->code != ESRCH)
+        exec_note_migration(common->runtime_dir, name);
     return status;
 }
 

@@ -40,8 +40,11 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     struct logs_options *o = opaque;
     const struct machine_log_request request = {
         .vmm = o->vmm, .follow = o->follow, .tail = o->tail, .print = logs_print, .opaque = o};
+    struct error note;
     int r = machine_log_read(dir, name, &request, err);
     guest_text_end(&o->text, stdout);
+    if (!r && o->follow && !o->common.in_cluster && machine_client_has_migrated(dir, name, &note))
+        fprintf(stderr, "ferry: logs: note: %s\n", note.message);
     return r;
 }
 

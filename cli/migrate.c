@@ -12,15 +12,15 @@
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/access/machine_access.h"
+#include "cli/access/migration_request.h"
 #include "cli/access/ssh_target.h"
 #include "cli/cluster/vm.h"
 #include "cli/commands.h"
+#include "cli/text/migration_plan.h"
 #include "cli/text/migration_progress.h"
 #include "cli/text/output.h"
 #include "cluster/records/records.h"
-#include "host/machines/login.h"
 #include "host/machines/machine_spawn.h"
-#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/channel.h"
@@ -38,6 +38,10 @@ struct migrate_options {
     int disks;      // enum migrate_disks
     const char *token, *tls_certificate, *tls_key, *tls_ca, *tls_name;
     bool detach, status, no_snapshots;
+    // For a target that SSH reaches.
+    struct grants changes;
+    const char *new_disks, *new_name, *ferry_path;
+    bool dry_run;
 };
 
 enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
@@ -46,24 +50,47 @@ static const char *const on_timeout_names[] = {"cancel", "force", NULL};
 static const struct option_spec options[] = {
     DURATION_OPTION(
         "downtime", "TIME", struct migrate_options, downtime_ns,
-        "longest pause of the guest at the switch (10ms; in a cluster up to 1s if necessary)"),
+        "longest pause of the guest at the switch (10ms; in a cluster up to 1s if necessary)",
+        .excludes = "offline"),
     SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
                 "bytes per second at most (no limit)"),
     NUMBER_OPTION("streams", "N", struct migrate_options, streams, "data connections, 1 to 16 (1)",
-                  .scope = OPTION_HERE),
+                  .min = 1, .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
-                   "how long it may take (no limit). In a cluster only the wait ends then (60s)"),
+                   "how long it may take (no limit). In a cluster only the wait ends then (60s)",
+                   .implies = "wait"),
     CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
                   on_timeout,
                   "after --timeout: cancel, or switch over with a pause of any length (cancel)",
-                  .scope = OPTION_HERE),
+                  .needs = "timeout", .scope = OPTION_HERE),
     CHOICE_OPTION("disks", "auto|shared|copy", migrate_disks_names, struct migrate_options, disks,
                   "copy the disks that the target doesn't reach, none, or all (auto)",
                   .scope = OPTION_HERE),
     NUMBER_OPTION("throttle", "PERCENT", struct migrate_options, throttle,
                   "slow the guest down by up to this much if it writes faster than the link "
                   "carries (0; in a cluster 99)",
-                  .max = THROTTLE_MOST),
+                  .max = THROTTLE_MOST, .excludes = "offline"),
+    FLAG_OPTION("dry-run", struct migrate_options, dry_run,
+                "by SSH: only check both hosts, and print the plan", .excludes = "detach",
+                .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("net", "ID=KIND[,...]", grants_add_net, struct migrate_options, changes,
+                       "by SSH: another network or other ports for a card, such as net0=lan or "
+                       "net0=user,tcp=8081:80; can be repeated",
+                       .letter = 'n', .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("disk", "ID=FILE", grants_add_disk, struct migrate_options, changes,
+                       "by SSH: the target's path of a disk that both hosts reach; can be repeated",
+                       .scope = OPTION_HERE),
+    MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", grants_set_vsock, struct migrate_options,
+                       changes, "by SSH: another socket for the vsock device",
+                       .scope = OPTION_HERE),
+    TEXT_OPTION("new-disks", "DIR", struct migrate_options, new_disks,
+                "by SSH: the target's directory for copied disks (the machine's data directory)",
+                .scope = OPTION_HERE),
+    TEXT_OPTION("name", "NAME", struct migrate_options, new_name,
+                "by SSH: another name for the machine on the target", .scope = OPTION_HERE),
+    TEXT_OPTION("ferry-path", "COMMAND", struct migrate_options, ferry_path,
+                "by SSH: how the target's shell starts ferry, such as /opt/bin/ferry (ferry)",
+                .scope = OPTION_HERE),
     TEXT_OPTION("token", "TEXT", struct migrate_options, token,
                 "the token that `ferry receive` printed", .scope = OPTION_HERE),
     TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
@@ -80,13 +107,14 @@ static const struct option_spec options[] = {
     FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
                 "leave the machine's snapshots on its present host"),
     FLAG_OPTION("detach", struct migrate_options, detach,
-                "return at once; --status shows the progress", .scope = OPTION_HERE),
+                "return at once; --status shows the progress", .excludes = "wait",
+                .scope = OPTION_HERE),
     FLAG_OPTION("cancel", struct vm_options, cancel,
                 "cancel the running migration, unless the machine has switched already"),
     FLAG_OPTION("force", struct vm_options, force,
-                "with --cancel: take back a machine that waits for the decision of another "
+                "take back a machine that waits for the decision of another "
                 "cluster. It must not run there",
-                .scope = OPTION_IN_CLUSTER),
+                .needs = "cancel", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("status", struct migrate_options, status,
                 "print the progress, or the result of the last migration"),
     TEXT_OPTION("to", "HOST", struct vm_options, host,
@@ -189,13 +217,13 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
     struct error ignored = {0};
     json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(o->vm.common.runtime_dir, name), &ignored);
     if (json_array_size(snapshots))
-        fprintf(stderr,
-                "ferry: migrate: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
-                "them%s\n",
-                name, name,
-                o->no_snapshots
-                    ? ""
-                    : ": the target takes no new disks, or one side runs an older ferry");
+        fprintf(
+            stderr,
+            "ferry: migrate: note: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
+            "them%s\n",
+            name, name,
+            o->no_snapshots ? ""
+                            : ": the target takes no new disks, or one side runs an older ferry");
 }
 
 // Where the target is, and how the machine gets there.
@@ -292,46 +320,67 @@ static int migrate_find_address(const struct migrate_options *o, struct migrate_
     return 0;
 }
 
-// Describes the machine from this host's records. `client` is NULL for a stopped machine. The name
-// in `config` stays empty if there is no record. The caller frees `config` in any case.
-static int migrate_describe(const struct migrate_options *o, const char *name,
-                            struct control_client *client, struct machine_config *config,
-                            struct error *err)
-{
-    const char *runtime_dir = o->vm.common.runtime_dir;
-    struct unknown_devices unknown;
-    struct error why = {0};
-    if (!client) {
-        int r = machine_config_init(config)
-                    ? error_set(err, ENOMEM, "out of memory")
-                    : snapshot_restore_recover(SNAPSHOTS_OF(runtime_dir, name), err);
-        return r ? r : saved_machine_read(runtime_dir, name, config, err);
-    }
-    int r = running_machine_describe(client, runtime_dir, name, config, &unknown, &why);
-    auto_config struct machine_config saved = {0};
-    // `ferry set --restart` waits for the next process, and the target's process is that one.
-    if (!r && !config->temporary && saved_machine_read_same(runtime_dir, config, &saved)) {
-        config->restart = saved.restart;
-        config->restart_limit = saved.restart_limit;
-    }
-    if (!r)
-        why = unknown.disk.code ? unknown.disk : unknown.card;
-    return why.code && r != -ENODATA ? error_set(err, why.code, "%s", why.message) : 0;
-}
-
 // Only a login on the target lets this host's settings go along.
 static void warn_of_settings(const struct migrate_options *o, const char *name,
                              struct control_client *client)
 {
-    auto_config struct machine_config config = {0};
+    auto_migration_request struct migration_request request = {
+        .runtime_dir = o->vm.common.runtime_dir, .name = name, .client = client};
     struct error ignored = {0};
     char settings[MACHINE_OFFER_DROPPED_SIZE];
-    migrate_describe(o, name, client, &config, &ignored);
-    if (machine_offer_list_dropped(&config, settings))
+    migration_request_describe(&request, &ignored);
+    if (machine_offer_list_dropped(&request.config, settings))
         fprintf(stderr,
-                "ferry: migrate: %s: the target chooses these settings itself (ferry receive "
+                "ferry: migrate: note: %s: the target chooses these settings itself (ferry receive "
                 "--config, ferry set): %s\n",
                 name, settings);
+    if (*request.pending)
+        fprintf(stderr,
+                "ferry: migrate: note: %s: without SSH, these changes for the next start stay "
+                "behind: %s\n",
+                name, request.pending);
+}
+
+// Starts a target by SSH, and reports what either host has against the migration.
+static int migrate_log_in(const struct migrate_options *o, const char *name,
+                          struct control_client *client, struct ssh_target *target,
+                          struct error *err)
+{
+    auto_migration_request struct migration_request request = {.runtime_dir =
+                                                                   o->vm.common.runtime_dir,
+                                                               .name = name,
+                                                               .client = client,
+                                                               .changes = &o->changes.devices,
+                                                               .new_disks = o->new_disks,
+                                                               .disks = o->disks,
+                                                               .no_snapshots = o->no_snapshots,
+                                                               .dry_run = o->dry_run};
+    const struct ssh_login login = {.host = o->to,
+                                    .program = o->ferry_path,
+                                    .name = o->new_name,
+                                    .offline = o->vm.offline,
+                                    .timeout_ns = o->vm.timeout,
+                                    .cancelled = &interrupted};
+    int r = migration_request_build(&request, err);
+    if (!r)
+        r = ssh_target_open(target, &login, request.details, err);
+    if (r)
+        return r;
+    json_auto_t *plan = migration_request_plan(&request, target);
+    if (!plan)
+        return error_set(err, ENOMEM, "out of memory");
+    *err = (struct error){0}; // the report has the obstacles
+    return migration_plan_report(plan, o->dry_run, o->vm.common.format) ? 0 : -ECANCELED;
+}
+
+static int migrate_dry_run(const struct migrate_options *o, const char *name,
+                           struct control_client *client, struct error *err)
+{
+    struct ssh_target target = {0};
+    sigaction(SIGINT, &(const struct sigaction){.sa_handler = migrate_on_interrupt}, NULL);
+    int r = migrate_log_in(o, name, client, &target, err);
+    ssh_target_close(&target);
+    return r;
 }
 
 // To a host where ssh starts a target.
@@ -339,21 +388,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
                              struct control_client *client, struct ssh_target *target,
                              struct migrate_way *way, struct error *err)
 {
-    if (o->token || o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name)
-        return error_set(err, EINVAL,
-                         "'%s' is reached by SSH, which needs no token and no certificates", o->to);
-    char directory[PATH_MAX];
-    auto_config struct machine_config config = {0};
-    int r = saved_machine_path(o->vm.common.runtime_dir, name, NULL, directory, err);
-    if (!r)
-        r = migrate_describe(o, name, client, &config, err);
-    if (r)
-        return r;
-    json_t *removed = snapshot_transfer_list_removed(SNAPSHOTS_OF(o->vm.common.runtime_dir, name));
-    json_t *details =
-        json_pack("{s:o*, s:o*, s:o*}", "login", login_export(directory), "removed_snapshots",
-                  removed, "description", *config.name ? machine_config_to_json(&config) : NULL);
-    r = ssh_target_open(target, o->to, details, o->vm.offline, err);
+    int r = migrate_log_in(o, name, client, target, err);
     if (r)
         return r;
     snprintf(way->to, sizeof(way->to), "%s", target->address);
@@ -363,7 +398,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     way->files = ssh_target_files(target);
     if (target->socket[0])
         fprintf(stderr,
-                "ferry: migrate: this host doesn't reach %s directly, so the data goes "
+                "ferry: migrate: note: this host doesn't reach %s directly, so the data goes "
                 "through SSH\n",
                 way->to);
     return 0;
@@ -387,24 +422,30 @@ static int migrate_finish(struct control_client *client, const char *name, int p
     return status == STATUS_OK ? 0 : -ECANCELED;
 }
 
-// The target ends if ssh does so before the machine has connected to it.
+// The target ends if ssh does so before the machine has connected to it. Returns 0, or -errno with
+// a message, also if the migration has failed already.
 static int migrate_await_connection(struct control_client *client, struct error *err)
 {
-    for (bool connects = true; connects;) {
-        json_t *event = NULL, *status = NULL;
+    for (;;) {
+        json_auto_t *event = NULL, *status = NULL;
         int r = control_client_next_event(client, PROGRESS_MS, &event, err);
-        json_decref(event);
         if (r < 0 && r != -ETIMEDOUT && r != -EINTR)
             return r;
-        r = control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
-                                err);
+        if (strcmp(output_text_of(event, "event"), "migration") == 0)
+            status = json_incref(json_object_get(event, "data"));
+        r = status ? 0
+                   : control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
+                                         &status, err);
+        if (r == -ECONNRESET || r == -EPIPE)
+            continue; // the process has ended, and its last event has the result
         if (r < 0)
             return r;
-        connects = has_phase(status, "connecting") ||
-                   (has_phase(status, "preparing") && !output_number_of(status, "snapshot_bytes"));
-        json_decref(status);
+        if (json_object_get(status, "error"))
+            return error_set(err, EIO, "%s", output_text_of(status, "error"));
+        if (!has_phase(status, "connecting") &&
+            (!has_phase(status, "preparing") || output_number_of(status, "snapshot_bytes")))
+            return 0;
     }
-    return 0;
 }
 
 // Starts a stopped machine whose guest doesn't run. Its process ends with the migration.
@@ -453,8 +494,7 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
         ssh_target_await_end(&target);
     if (pid_fd >= 0)
         close(pid_fd);
-    if (by_ssh)
-        ssh_target_close(&target);
+    ssh_target_close(&target);
     return r;
 }
 
@@ -536,8 +576,12 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
                       "'%s' means another cluster, but '%s' is a machine of this host: name a host "
                       "that SSH reaches, without the colon",
                       o->to, name);
+    else if (o->dry_run)
+        r = migrate_dry_run(o, name, client, err);
     else
         r = migrate_start(dir, name, o, &client, err);
+    if (!r && (o->vm.cancel || o->detach) && o->vm.common.format == OUTPUT_JSON)
+        output_name(name, o->detach ? "migrating" : "cancelling", OUTPUT_JSON);
     control_client_close(client);
     return r;
 }
@@ -566,6 +610,54 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     return r;
 }
 
+#define ANY_FORM "format runtime-dir cluster certificates "
+#define ANY_TARGET                                                                                 \
+    ANY_FORM                                                                                       \
+    "downtime bandwidth streams timeout on-timeout disks throttle no-snapshots detach wait "
+
+static int migrate_check_options(const struct subcommand *command, const struct migrate_options *o)
+{
+    const bool *given = o->vm.common.given;
+    if (o->to && (o->vm.cancel || o->status))
+        return options_usage_error(command, "--cancel and --status take only the NAME");
+    if (o->status)
+        return options_check_form(command, given, "with --status", ANY_FORM "status");
+    if (o->vm.cancel)
+        return options_check_form(command, given, "with --cancel", ANY_FORM "cancel force");
+    if (o->to && o->vm.host)
+        return options_usage_error(command, "give HOST or --to, not both");
+    if (o->new_disks && o->disks == MIGRATE_DISKS_SHARED)
+        return options_usage_error(command, "--new-disks has no effect with --disks shared");
+    if (o->new_name && !(name_is_valid(o->new_name) && name_is_free(o->new_name)))
+        return options_usage_error(command, "'%s' is not a name for a machine", o->new_name);
+    if (o->to && !ssh_target_is_meant(o->to))
+        return options_check_form(command, given,
+                                  "with an address: it needs a HOST that SSH reaches",
+                                  ANY_TARGET "token tls-cert tls-key tls-ca tls-name");
+    return options_check_form(command, given, "without a target at tcp:// or tls://",
+                              ANY_TARGET
+                              "to offline dry-run net disk vsock new-disks name ferry-path");
+}
+
+static int migrate_with_options(const struct subcommand *command, struct migrate_options *o,
+                                char **arguments)
+{
+    struct error err = {0};
+    o->to = arguments[1];
+    int status = migrate_check_options(command, o);
+    if (status != OPTIONS_GO)
+        return status;
+    if (!o->to && !o->vm.cancel && !o->status) { // only a cluster chooses a host by itself
+        if (machine_access_find(command, &o->vm.common, arguments[0], &err))
+            return command_fail(command, &err);
+        if (!o->vm.common.in_cluster)
+            return options_usage_error(command, "say where to: ferry migrate %s HOST",
+                                       arguments[0]);
+    }
+    return machine_access_each(command, &o->vm.common, (char *[]){arguments[0], NULL}, migrate_here,
+                               migrate_in_cluster, o);
+}
+
 static int migrate(const struct subcommand *command, int argc, char **argv)
 {
     struct migrate_options o = {.vm.wait = !command->cluster_only,
@@ -573,26 +665,13 @@ static int migrate(const struct subcommand *command, int argc, char **argv)
                                 .throttle = NOT_GIVEN,
                                 .streams = 1};
     char **arguments;
+    if (grants_init(&o.changes) != 0)
+        return STATUS_FAILED;
     int status = options_parse_given(command, argc, argv, &o, &arguments, o.vm.common.given);
-    if (status != OPTIONS_GO)
-        return status;
-    o.to = arguments[1];
-    if (o.to && (o.vm.cancel || o.status))
-        return options_usage_error(command, "--cancel and --status take only the NAME");
-    if (o.vm.force && !o.vm.cancel)
-        return options_usage_error(command, "--force is for --cancel");
-    if (o.vm.offline && (o.to ? !ssh_target_is_meant(o.to) : o.vm.cancel || o.status))
-        return options_usage_error(command, "--offline needs a HOST that SSH reaches");
-    struct error err = {0};
-    if (!o.to && !o.vm.cancel && !o.status) { // only a cluster chooses a host by itself
-        if (machine_access_find(command, &o.vm.common, arguments[0], &err))
-            return command_fail(command, &err);
-        if (!o.vm.common.in_cluster)
-            return options_usage_error(command, "say where to: ferry migrate %s HOST",
-                                       arguments[0]);
-    }
-    return machine_access_each(command, &o.vm.common, (char *[]){arguments[0], NULL}, migrate_here,
-                               migrate_in_cluster, &o);
+    if (status == OPTIONS_GO)
+        status = migrate_with_options(command, &o, arguments);
+    grants_free(&o.changes);
+    return status;
 }
 
 const struct subcommand command_migrate = {

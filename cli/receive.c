@@ -27,7 +27,7 @@ static int receive_set_new_disks(void *values, const char *text, struct error *e
         return 0;
     if (strncmp(comma, ",size=", 6) != 0 ||
         units_parse_size(comma + 6, &receiver->new_disks_size) || !receiver->new_disks_size ||
-        comma == text)
+        comma == text || strncmp(text, "off,", 4) == 0)
         return error_set(err, EINVAL, "'%s' is not DIR,size=SIZE, such as /srv/machines,size=100G",
                          text);
     receiver->new_disks = strndup(text, (size_t)(comma - text)); // needed until the process ends
@@ -48,16 +48,20 @@ static const struct option_spec options[] = {
                 "for tls://: accept only this certificate, or this host of a cluster"),
     TEXT_OPTION(
         "token", "TEXT|auto", struct receive_options, receiver.token,
-        "a secret that the source must give; it admits one machine. auto makes one and prints it"),
+        "a secret that the source must give; it admits one machine. auto makes one and prints it",
+        .excludes = "insecure"),
     FLAG_OPTION("insecure", struct receive_options, receiver.insecure,
-                "listen without token or TLS: everyone who reaches the address can send a machine"),
+                "listen without token or TLS: everyone who reaches the address can send a machine",
+                .excludes = "tls-cert"),
     CALL_OPTION(
         "new-disks", "DIR[,size=SIZE]|off", receive_set_new_disks,
         "where to make the disks that only the source has, and how large all of a machine's may be "
-        "together (the machine's data directory, no limit; off with --insecure)"),
+        "together (the machine's data directory, no limit; off with --insecure)",
+        .excludes = "config"),
     FLAG_OPTION("allow-images", struct receive_options, receiver.allow_images,
                 "make new disks from this host's images and from old copies of the machine's "
-                "disks, so that less is sent. The source can then read both"),
+                "disks, so that less is sent. The source can then read both",
+                .excludes = "config"),
     FLAG_OPTION("keep", struct receive_options, receiver.keep,
                 "receive any number of machines; each runs in the background"),
     FLAG_OPTION("detach", struct receive_options, receiver.detach,
@@ -66,13 +70,27 @@ static const struct option_spec options[] = {
                 "for `ferry migrate NAME HOST`, which starts this by SSH: read certificates from "
                 "standard input, and print the address"),
     FLAG_OPTION("offline", struct receive_options, offline,
-                "with --stdio, for `ferry migrate --offline`: the machine doesn't run here"),
+                "for `ferry migrate --offline`: the machine doesn't run here", .needs = "stdio"),
     OPTION_LEASE(struct receive_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct receive_options, sandbox),
     OPTIONS_RUNTIME_DIR,
     {0},
 };
+
+static int receive_check_options(const struct subcommand *command, const struct receive_options *o)
+{
+    const struct receiver *receiver = &o->receiver;
+    const bool takes_no_disks =
+        receiver->new_disks ? strcmp(receiver->new_disks, "off") == 0 : receiver->insecure;
+    if (receiver->stdio)
+        return options_check_form(command, o->granted.common.given, "with --stdio",
+                                  "stdio offline new-disks allow-images sandbox runtime-dir");
+    if (receiver->allow_images && takes_no_disks)
+        return options_usage_error(
+            command, "--allow-images has no effect without new disks: add --new-disks DIR");
+    return OPTIONS_GO;
+}
 
 static int cli_receive(const struct subcommand *command, int argc, char **argv)
 {
@@ -84,7 +102,9 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
         fprintf(stderr, "ferry: receive: out of memory\n");
         return STATUS_FAILED;
     }
-    int status = options_parse(command, argc, argv, &o, &arguments);
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.granted.common.given);
+    if (status == OPTIONS_GO)
+        status = receive_check_options(command, &o);
     if (status != OPTIONS_GO)
         return status;
     const char *name = arguments[0];
@@ -102,8 +122,6 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
         error_set(&err, EINVAL, "'%s' is not a name for a machine", name);
     else if (o.lease.epoch && receiver->keep)
         error_set(&err, EINVAL, "--keep is for many machines, a lease is of one");
-    else if (o.offline && !receiver->stdio)
-        error_set(&err, EINVAL, "--offline is only for `ferry migrate --offline`");
     else if (name && receiver->keep)
         error_set(&err, EINVAL, "--keep is for many machines, each with its own name");
     else if (receiver->token && receiver->keep)

@@ -291,6 +291,10 @@ static int set_check(struct change *change, struct error *err)
     if (!r && runtime_dir_is_alive(change->dir, change->name) == 1)
         r = machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
                                    err);
+    if (!r && change->client && machine_client_is_migrating(change->client))
+        r = error_set(
+            err, EBUSY,
+            "the machine is migrating, and the change would stay behind: make it afterwards");
     return r ? error_prefix(err, "'%s'", change->name) : 0;
 }
 

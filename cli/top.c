@@ -13,6 +13,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/style.h"
+#include "vmm/machine_counters.h"
 
 enum sort_key { SORT_CPU, SORT_NAME, SORT_STEAL, SORT_EXITS };
 static const char *const sort_names[] = {"cpu", "name", "steal", "exits", NULL};
@@ -117,7 +118,8 @@ static int top_visit_machine(const char *name, bool alive, void *opaque)
     struct error err = {0};
     json_auto_t *stats = NULL;
     // A machine that starts, ends or hangs isn't part of this sample.
-    if (!alive || machine_client_call(visit->dir, name, "stats", &stats, &err) != 0)
+    if (!alive || machine_client_call(visit->dir, name, "stats", &stats, &err) != 0 ||
+        !machine_counters_are_valid(stats))
         return 0;
     return top_add_machine(visit->sample, name, stats);
 }

@@ -25,12 +25,13 @@ static int wait_report(const struct runtime_dir *dir, const char *name, struct w
     json_int_t value = json_integer_value(number);
     o->status = json_is_integer(number) && value >= 0 && value <= 255 ? (int)value : STATUS_FAILED;
     const char *reason = output_text_of(status, "reason");
+    const bool has_migrated = machine_client_has_migrated(dir, name, err);
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);
-    else
+    else if (!has_migrated)
         printf("%s: %s\n", name, reason[0] ? reason : "?");
     fflush(stdout);
-    return 0;
+    return has_migrated ? -err->code : 0;
 }
 
 static int wait_one(const struct runtime_dir *dir, const char *name, void *opaque,
@@ -88,9 +89,8 @@ const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
     .summary = "waits until machines end, and prints how they ended",
-    .details =
-        "Exit status: that of the (last) machine's run, or 1 when it isn't known. For a machine "
-        "of a cluster:\n1 if its start has failed.",
+    .details = "Exit status: that of the (last) machine's run, or 1 when it isn't known, as after "
+               "a migration.\nFor a machine of a cluster: 1 if its start has failed.",
     .examples = "ferry wait job\n",
     .options = options_common,
     OPTION_VALUES(struct wait_options),

@@ -19,6 +19,7 @@
 #include "host/disks/disk_guard.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
+#include "host/machines/incoming_check.h"
 #include "host/machines/keeper.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_files.h"
@@ -246,7 +247,10 @@ static int create_incoming(struct process *p, struct error *err)
     struct migration_target *target = p->request->incoming;
     struct arrival *arrival = &p->arrival;
     *arrival = p->request->arrival;
-    int r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
+    // A source on this host holds the machine's ports until the migration has ended.
+    int r = migration_target_has_local_peer(target) ? 0 : incoming_check_ports(p->config, err);
+    if (!r)
+        r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
     if (r)
         return r;
     if (arrival->new_disks || p->saving.is_next || !p->config->temporary)

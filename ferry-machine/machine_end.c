@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/options.h"
 #include "base/text/utc.h"
@@ -81,8 +82,12 @@ void machine_end_report(const struct machine_end *end)
         log_report(crash);
     if (!end->foreground)
         return;
+    json_auto_t *migration = migrate_control_status(end->migrate);
     if (crash)
         fprintf(stderr, "ferry: run: the guest crashed:\n%s", crash);
+    else if (reason == MACHINE_STOP_MIGRATED)
+        fprintf(stderr, "ferry: run: note: '%s' has migrated to %s\n", end->config->name,
+                json_field_text(migration, "target"));
     else if (reason == MACHINE_STOP_KILLED)
         fprintf(stderr, "ferry: run: '%s' was killed\n", end->config->name);
     else if (reason == MACHINE_STOP_LEASE_LOST)

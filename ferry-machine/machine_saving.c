@@ -6,8 +6,10 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/next_start.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/machine_migration.h"
 
@@ -77,6 +79,18 @@ static int take_images(const struct machine_saving *saving, const struct machine
     return r || !config->initrd ? r : keep_image(saving, 1, "initrd", &config->initrd, err);
 }
 
+// Saves the description of an incoming machine, with what its user has set for the next start.
+static int machine_saving_write_incoming(const struct machine_saving *saving, struct error *err)
+{
+    const struct start_request *request = saving->request;
+    auto_config struct machine_config next = {0};
+    int r = next_start_merge(&next, saving->config, request->requested, request->next_start, err);
+    if (r)
+        return r;
+    return saving->is_next ? saved_machine_write_next(request->runtime_dir, &next, err)
+                           : saved_machine_write(request->runtime_dir, &next, err);
+}
+
 // For a machine that was here before. If it comes back with its disks, its old copy stays as it is
 // until the machine runs.
 static int save_return(struct machine_saving *saving, const struct machine_config *old,
@@ -86,23 +100,19 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     const struct arrival *arrival = &saving->request->arrival;
     int migration = saved_migration_read(runtime_dir, name);
     saving->is_arriving = migration == SAVED_ARRIVING;
-    if (migration != SAVED_MIGRATED && !saving->is_arriving)
-        return error_set(err, EEXIST,
-                         "'%s' is here, too, and may be newer than the machine that arrives, or "
-                         "have diverged: remove "
-                         "it first (ferry rm %s)",
-                         name, name);
-    int r = take_images(saving, old, err);
+    int r = incoming_check_return(name, migration, err);
+    if (!r)
+        r = take_images(saving, old, err);
     if (!r)
         r = take_login(saving, err);
     bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
     saving->is_next = !r && (arrival->new_disks || !has_same_disks);
     if (saving->is_next)
-        return saved_machine_write_next(runtime_dir, saving->config, err);
+        return machine_saving_write_incoming(saving, err);
     // A user who has logged in brings what was changed on the other host.
     bool is_same =
         !json_is_object(saving->request->requested) && !arrival->login && !saving->request->offline;
-    return r || is_same ? r : saved_machine_write(runtime_dir, saving->config, err);
+    return r || is_same ? r : machine_saving_write_incoming(saving, err);
 }
 
 // Gives a UUID to each disk that has none. Returns one bit for each of these, or -errno.
@@ -190,7 +200,7 @@ static int save_arrival(struct machine_saving *saving, struct error *err)
         r = take_images(saving, NULL, err);
     if (!r)
         r = take_login(saving, err);
-    return r ? r : saved_machine_write(runtime_dir, saving->config, err);
+    return r ? r : machine_saving_write_incoming(saving, err);
 }
 
 // The source chooses the name, but must not replace or change another machine with it.
@@ -211,7 +221,8 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
                          "there is already a machine named '%s': remove it (ferry rm %s), or "
                          "receive this one under another name (ferry receive NAME)",
                          name, name);
-    if (request->arrival.new_disks || request->arrival.login || request->offline)
+    if (request->arrival.new_disks || request->arrival.login || request->offline ||
+        request->next_start)
         return save_arrival(saving, err);
     if (!request->foreground && !saving->config->temporary && save_arrival(saving, &why))
         log_warning("the machine can't start again on this host: %s", why.message);

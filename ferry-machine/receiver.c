@@ -141,9 +141,10 @@ static int receiver_become(struct receiver *receiver, struct migration_target *t
                            struct error *err)
 {
     struct machine_config *config = migration_target_config(target);
+    const char *command = receiver->has_migrate_options ? "migrate" : "receive";
     int status = STATUS_FAILED;
     receiver->request.incoming = target;
-    if (machine_launch_admit(config, &receiver->request, "the source", "receive", err))
+    if (machine_launch_admit(config, &receiver->request, "the source", command, err))
         migration_target_refuse(target, err);
     else
         status = machine_process_run(config, &receiver->request, err);

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <jansson.h>
 #include <malloc.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,11 +11,17 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "base/net/stream_tunnel.h"
 #include "base/options.h"
 #include "base/process/run_program.h"
+#include "host/machines/incoming_check.h"
+#include "host/machines/machine_options.h"
 #include "migrate/channel.h"
 
-enum { REQUEST_LIMIT = 1 << 20 };
+enum { REQUEST_LIMIT = 1 << 20, ANSWER_VERSION = 1 };
 
 static void ssh_receiver_wipe(void *memory)
 {
@@ -52,6 +59,8 @@ static json_t *ssh_receiver_read_request(struct error *err)
 struct ssh_receiver_options {
     char place[96], paths[3][32];
     int fds[3];
+    char new_disks[PATH_MAX];
+    bool direct; // other hosts may reach the address
 };
 
 // Makes a file of a text in the request.
@@ -84,19 +93,34 @@ static bool ssh_receiver_find_address(char *place, size_t size)
     return false;
 }
 
+// The user has logged in, so the machine may use all that the request names.
+static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_receiver_options *o,
+                                      const json_t *request, struct error *err)
+{
+    const json_t *description = json_object_get(request, "description");
+    const json_t *devices = json_object_get(request, "devices");
+    const char *directory = json_field_text(request, "new_disks");
+    struct machine_config *granted = &receiver->request.grants->devices;
+    receiver->login = json_object_get(request, "login");
+    receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
+    receiver->request.requested = description ? description : json_null();
+    receiver->request.next_start = json_object_get(request, "next_start");
+    receiver->has_migrate_options = devices != NULL;
+    if (*directory) // the plan reports a directory that is missing
+        receiver->new_disks = realpath(directory, o->new_disks) ? o->new_disks : directory;
+    if (devices && machine_config_from_json(granted, devices, err) != 0)
+        return error_prefix(err, "the devices that `ferry migrate` has sent");
+    return machine_options_make_absolute(granted, err);
+}
+
 static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_options *o,
                                json_t *request, struct error *err)
 {
     static const char *const names[] = {"certificate", "key", "ca"};
-    char bound[sizeof(o->place)];
-    bool direct = ssh_receiver_find_address(o->place, sizeof(o->place));
-    int r = 0;
+    o->direct = ssh_receiver_find_address(o->place, sizeof(o->place));
+    int r = ssh_receiver_apply_request(receiver, o, request, err);
     for (unsigned i = 0; i < 3 && !r; i++)
         r = ssh_receiver_take_file(o, i, request, names[i], err);
-    receiver->login = json_object_get(request, "login");
-    receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
-    const json_t *description = json_object_get(request, "description");
-    receiver->request.requested = description ? description : json_null();
     receiver->listen = o->place;
     receiver->tls_certificate = o->paths[0];
     receiver->tls_key = o->paths[1];
@@ -108,19 +132,40 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     for (int i = 0; i < 3; i++)
         if (o->fds[i] >= 0)
             close(o->fds[i]);
-    if (status != STATUS_OK)
-        return status;
-    channel_address_format(&receiver->params.listen, bound, sizeof(bound));
-    printf("{\"to\": \"%s\", \"direct\": %s}\n", bound, direct ? "true" : "false");
-    fflush(stdout);
-    return STATUS_OK;
+    return status;
+}
+
+// The answer begins a new line, because the login may have printed something without a line feed.
+static int ssh_receiver_answer(struct receiver *receiver, const json_t *preview, bool direct)
+{
+    char address[sizeof(receiver->params.listen.text)];
+    channel_address_format(&receiver->params.listen, address, sizeof(address));
+    json_auto_t *answer = json_pack(
+        "{s:s, s:b, s:i, s:o*}", "to", address, "direct", direct, "version", ANSWER_VERSION, "plan",
+        preview ? incoming_check_preview(&receiver->request, preview) : NULL);
+    auto_free char *text = json_dumps(answer, 0);
+    json_auto_t *line = text ? json_sprintf("\n%s\n", text) : NULL;
+    return line
+               ? file_stream_write(STDOUT_FILENO, json_string_value(line), json_string_length(line))
+               : -ENOMEM;
+}
+
+static int ssh_receiver_serve_login(struct receiver *receiver, const json_t *request, bool direct,
+                                    struct error *err)
+{
+    const struct channel_address *own = &receiver->params.listen;
+    signal(SIGPIPE, SIG_IGN);
+    int r = ssh_receiver_answer(receiver, json_object_get(request, "preview"), direct);
+    if (!r)
+        r = stream_tunnel_connect(STDIN_FILENO, STDOUT_FILENO,
+                                  (const struct sockaddr *)&own->address, own->length);
+    return r ? error_set_errno(err, -r, "communicating with `ferry migrate`") : 0;
 }
 
 int receive_by_ssh(struct receiver *receiver, struct error *err)
 {
     struct ssh_receiver_options options = {.fds = {-1, -1, -1}};
     int waits[2];
-    char unused[64];
     json_t *request = ssh_receiver_read_request(err);
     int status = request ? ssh_receiver_listen(receiver, &options, request, err) : STATUS_FAILED;
     if (status != STATUS_OK)
@@ -134,14 +179,14 @@ int receive_by_ssh(struct receiver *receiver, struct error *err)
         return STATUS_FAILED;
     if (child == 0) {
         close(waits[1]);
+        json_object_del(request, "preview");
         receiver->params.stop_fd = waits[0];
         return receiver_run(receiver, err);
     }
     close(receiver->listen_fd);
-    while (read(STDIN_FILENO, unused, sizeof(unused)) > 0)
-        continue;
+    int r = ssh_receiver_serve_login(receiver, request, options.direct, err);
     close(waits[1]);
     if (receiver->request.offline)
         waitpid(child, NULL, 0); // the source waits for this
-    return STATUS_OK;
+    return r ? STATUS_FAILED : STATUS_OK;
 }

@@ -3,7 +3,7 @@
 
 #include "ferry-machine/receiver.h"
 
-// Reads the request from standard input, listens, and prints the address. Then a process of its own
-// receives the machine. This one returns when standard input ends; if no source has connected by
-// then, the other one ends, too. Returns the exit status.
+// Reads the request from standard input, and listens. A new process receives the machine. The
+// calling process prints the address and the plan, and serves the tunnel until standard input ends.
+// If no source has connected by then, the new process ends, too. Returns the exit status.
 int receive_by_ssh(struct receiver *receiver, struct error *err);

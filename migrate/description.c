@@ -83,16 +83,26 @@ static int processor_from_json(struct cpuid_table *table, json_t *object, struct
     return 0;
 }
 
+json_t *migrate_processor_to_json(const struct cpuid_table *table)
+{
+    return json_pack("{s:o, s:o}", "cpuid", cpuid_to_json(table), "processor",
+                     processor_to_json(table));
+}
+
+json_t *migrate_disk_to_json(const struct migrate_disk *disk, const struct disk_identity *identity)
+{
+    json_t *object = json_pack("{s:I, s:I, s:I}", "size", (json_int_t)disk->size, "data",
+                               (json_int_t)disk->data, "mark", (json_int_t)disk->mark);
+    disk_identity_to_json(identity, object);
+    return object;
+}
+
 static json_t *disks_to_json(const struct migrate_description *d)
 {
     json_t *list = json_array();
-    for (unsigned i = 0; i < d->config.disk_count; i++) {
-        json_t *disk =
-            json_pack("{s:I, s:I, s:I}", "size", (json_int_t)d->disks[i].size, "data",
-                      (json_int_t)d->disks[i].data, "mark", (json_int_t)d->disks[i].mark);
-        disk_identity_to_json(&d->config.disks[i].identity, disk);
-        json_array_append_new(list, disk);
-    }
+    for (unsigned i = 0; i < d->config.disk_count; i++)
+        json_array_append_new(list,
+                              migrate_disk_to_json(&d->disks[i], &d->config.disks[i].identity));
     return list;
 }
 
@@ -127,12 +137,11 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
 int migrate_description_encode(const struct migrate_description *d, struct byte_writer *w,
                                struct error *err)
 {
-    json_t *object =
-        json_pack("{s:s, s:i, s:[I, I], s:o, s:o, s:o}", "version", FERRY_VERSION, "streams",
-                  (int)d->streams, "images", (json_int_t)d->image_size[0],
-                  (json_int_t)d->image_size[1], "disks", disks_to_json(d), "cpuid",
-                  cpuid_to_json(&d->cpuid), "machine", description_machine_to_json(&d->config));
-    bool complete = json_object_set_new(object, "processor", processor_to_json(&d->cpuid)) == 0;
+    json_t *object = json_pack("{s:s, s:i, s:[I, I], s:o, s:o}", "version", FERRY_VERSION,
+                               "streams", (int)d->streams, "images", (json_int_t)d->image_size[0],
+                               (json_int_t)d->image_size[1], "disks", disks_to_json(d), "machine",
+                               description_machine_to_json(&d->config));
+    bool complete = json_object_update_new(object, migrate_processor_to_json(&d->cpuid)) == 0;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)
@@ -252,6 +261,22 @@ int migrate_description_decode(struct migrate_description *d, const void *data, 
         error_prefix(err, "the source's description of the machine");
     }
     return rc;
+}
+
+int migrate_description_preview(struct migrate_description *d, const json_t *machine,
+                                const json_t *preview, struct error *err)
+{
+    const json_t *cpuid = json_object_get(preview, "cpuid");
+    memset(d, 0, sizeof(*d));
+    int rc = machine_config_init(&d->config) ? error_set(err, ENOMEM, "out of memory")
+                                             : machine_offer_read(&d->offer, machine, err);
+    if (rc == 0)
+        rc = machine_offer_describe(&d->offer, &d->config, err);
+    if (rc == 0 && cpuid)
+        rc = cpuid_from_json(&d->cpuid, cpuid, err);
+    if (rc == 0)
+        rc = processor_from_json(&d->cpuid, json_object_get(preview, "processor"), err);
+    return rc ? rc : disks_from_json(d, json_object_get(preview, "disks"), err);
 }
 
 void migrate_description_free(struct migrate_description *d)

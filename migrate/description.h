@@ -41,3 +41,12 @@ int migrate_description_encode(const struct migrate_description *description, st
 int migrate_description_decode(struct migrate_description *description, const void *data,
                                size_t length, struct error *err);
 void migrate_description_free(struct migrate_description *description);
+
+// A preview lets a target check a machine before its migration begins. It has these parts of a
+// description, which the functions return as new objects: the members "cpuid" and "processor",
+// which may be missing, and the elements of "disks".
+json_t *migrate_processor_to_json(const struct cpuid_table *table);
+json_t *migrate_disk_to_json(const struct migrate_disk *disk, const struct disk_identity *identity);
+// Like migrate_description_decode(), without images. Free `description` also after a failure.
+int migrate_description_preview(struct migrate_description *description, const json_t *machine,
+                                const json_t *preview, struct error *err);

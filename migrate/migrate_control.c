@@ -322,6 +322,12 @@ static void status(void *opaque, struct control_request *request, json_t *params
         control_request_reply(request, migration_source_status(mc->source));
 }
 
+static void migrate_control_processor(void *opaque, struct control_request *request, json_t *params)
+{
+    struct migrate_control *mc = opaque;
+    control_request_reply(request, migrate_processor_to_json(machine_cpuid(mc->machine)));
+}
+
 static void cancel(void *opaque, struct control_request *request, json_t *params)
 {
     struct migrate_control *mc = opaque;
@@ -474,6 +480,7 @@ static const struct control_method methods[] = {
     {"migrate.start", migrate_control_start},
     {"migrate.status", status},
     {"migrate.cancel", cancel},
+    {"migrate.processor", migrate_control_processor},
     {"migration.decide", migrate_control_decide},
     {NULL, NULL},
 };

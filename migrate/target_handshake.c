@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/net/tcp.h"
 #include "migrate/acceptor.h"
 #include "migrate/target_internal.h"
 
@@ -188,4 +189,14 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
     }
     migration_target_free(t);
     return error_set(err, ETIMEDOUT, "no source has come in time");
+}
+
+struct migrate_description *migration_target_description(struct migration_target *t)
+{
+    return &t->description;
+}
+
+bool migration_target_has_local_peer(const struct migration_target *t)
+{
+    return tcp_has_local_peer(t->control.fd);
 }

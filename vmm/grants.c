@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/text/text_list.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/helpers/port_forward.h"
@@ -345,16 +346,10 @@ static bool reaches_the_usual(const struct net_config *net)
 static bool grants_cover(const char *given, struct claim claimed)
 {
     auto_free char *entries = strdup(claimed.unchecked ? claimed.unchecked : "");
-    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));) {
-        bool found = !*entry || port_is_for_login(port_forwards_find_ssh(entry));
-        for (const char *at = given; at && *at && !found;) {
-            size_t length = strcspn(at, ",");
-            found = length == strlen(entry) && memcmp(at, entry, length) == 0;
-            at += length + (at[length] == ',');
-        }
-        if (!found)
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
+        if (*entry && !port_is_for_login(port_forwards_find_ssh(entry)) &&
+            !text_list_has(given, ',', entry))
             return false;
-    }
     return entries != NULL;
 }
 

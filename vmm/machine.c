@@ -485,6 +485,7 @@ void machine_destroy(struct machine *m)
     machine_files_close(&m->files);
     machine_config_free(&m->config);
     free(m->crash_report);
+    json_decref(m->earlier_counters);
     free(m->cpuid);
     pthread_mutex_destroy(&m->slots_lock);
     free(m);
@@ -584,6 +585,7 @@ int machine_start_loaded(struct machine *m, bool running, struct error *err)
     if (rc < 0)
         return rc;
     m->state = running ? MACHINE_RUNNING : MACHINE_PAUSED;
+    m->started_ns = clock_monotonic_ns();
     machine_emit(m, running ? MACHINE_EVENT_RUNNING : MACHINE_EVENT_PAUSED);
     machine_hotplug_serve(m); // removes devices that the guest ejected during the migration
     if (running)
@@ -651,6 +653,7 @@ int machine_start(struct machine *m, struct error *err)
     if (rc < 0)
         return rc;
     m->state = MACHINE_RUNNING;
+    m->started_ns = clock_monotonic_ns();
     machine_emit(m, MACHINE_EVENT_RUNNING);
     vcpus_open_gate(&m->vcpus);
     return 0;

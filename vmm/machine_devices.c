@@ -26,6 +26,7 @@
 #include "devices/virtio/virtio_vsock.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
+#include "vmm/machine_counters.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
@@ -361,6 +362,7 @@ void machine_devices_remove(struct machine *m, struct device *device)
     while (*link != device)
         link = &(*link)->next;
     *link = device->next;
+    machine_counters_forget(m, device->id);
     device->ops->destroy(device);
     bus_reclaim(&m->mmio);
     if (thread != m->io_threads[0])

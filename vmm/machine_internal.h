@@ -132,6 +132,9 @@ struct machine {
     struct lease lease;            // without a deadline unless a cluster manages the machine
     struct machine_lease *managed; // NULL for an unmanaged machine
 
+    uint64_t started_ns;      // CLOCK_MONOTONIC; 0 before the start
+    json_t *earlier_counters; // from before its last migration (machine_counters.h), or NULL
+
     int stats_fd; // KVM's statistics of the VM, -1 if there are none
     int statm_fd; // /proc/self/statm
 };

@@ -1,10 +1,10 @@
 #include "vmm/machine_processor.h"
 
 #include <stdlib.h>
-#include <string.h>
 
 #include "base/cleanup.h"
 #include "base/log.h"
+#include "vmm/cpu/cpu_host.h"
 #include "vmm/machine_clock.h"
 
 // Returns a table that the caller frees, or NULL with a message.
@@ -24,28 +24,11 @@ static struct cpuid_table *machine_processor_of_host(const struct machine *m, st
 
 static int machine_processor_check(const struct machine *m, struct error *err)
 {
-    enum { SHOWN_LIMIT = 280 }; // the message must have room for the model
     auto_free struct cpuid_table *supported = machine_processor_of_host(m, err);
     if (!supported)
         return -err->code;
-    bool deadline = m->kvm.abilities.tsc_deadline;
-    struct error why = {0};
-    if (cpuid_check(m->cpuid, supported, deadline, &why) == 0)
-        return 0;
-    struct cpu_model model;
-    char text[CPU_MODEL_TEXT_SIZE];
-    if (cpu_model_parse(m->config.cpu_model, &model, NULL) ||
-        !cpuid_reduce_model(m->cpuid, supported, deadline, &model))
-        return error_set(err, why.code, "%s: the machine can only boot anew here", why.message);
-    if (strlen(cpu_model_format(&model, text)) > SHOWN_LIMIT)
-        return error_set(err, why.code,
-                         "%s: start the machine with the model that "
-                         "`ferry cpu-model OTHER-HOST` prints",
-                         why.message);
-    return error_set(err, why.code,
-                     "%s: start the machine with `--cpu %s`, or with the model that "
-                     "`ferry cpu-model OTHER-HOST` prints",
-                     why.message, text);
+    return cpu_host_compare(m->cpuid, m->config.cpu_model, supported, m->kvm.abilities.tsc_deadline,
+                            err);
 }
 
 static uint64_t machine_processor_ram_end(const struct machine *m)

@@ -5,12 +5,13 @@
 #include <string.h>
 
 #include "vmm/machine_clock.h"
+#include "vmm/machine_counters.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_processor.h"
 
 enum { NAME_SIZE = 32, PART_LIMIT = 64 << 20, FLAG_OPTIONAL = 1 };
 
-static const char console_part[] = "console-log";
+static const char console_part[] = "console-log", counters_part[] = "counters";
 
 // ---- saving ----
 
@@ -78,6 +79,9 @@ int machine_state_save(struct machine *m, struct byte_writer *w, struct error *e
     start = begin_part(w, console_part, FLAG_OPTIONAL);
     console_hub_save(m->hub, w);
     end_part(w, start);
+    start = begin_part(w, counters_part, FLAG_OPTIONAL);
+    machine_counters_save(m, w);
+    end_part(w, start);
     byte_writer_string(w, "");
     return w->failed ? error_set_errno(err, ENOMEM, "saving the machine's state") : 0;
 }
@@ -93,6 +97,7 @@ struct progress {
     struct irqchip_state irqchip;
     struct vcpu_state *vcpus;
     bool have_clock, have_irqchip;
+    bool is_migration; // a restored machine counts from zero
     bool have_vcpu[MACHINE_CPUS_LIMIT];
     bool have_device[DEVICES_LIMIT]; // in the order of the machine's list
 };
@@ -151,6 +156,10 @@ static int load_part(struct progress *p, const char *name, bool optional,
             r = irqchip_state_load(&p->irqchip, reader, err);
     } else if (strcmp(name, console_part) == 0) {
         console_hub_load(p->machine->hub, reader);
+        return 0;
+    } else if (strcmp(name, counters_part) == 0) {
+        if (p->is_migration)
+            machine_counters_load(p->machine, reader);
         return 0;
     } else {
         r = load_vcpu(p, name, reader, err);
@@ -241,6 +250,7 @@ int machine_state_load(struct machine *m, struct byte_reader *reader, const stru
         return error_set_errno(err, ENOMEM, "loading the machine's state");
     }
     p->machine = m;
+    p->is_migration = gap->kind == MACHINE_GAP_MEASURED;
     int r = load_parts(p, reader, err);
     if (r == 0)
         r = check_complete(p, err);

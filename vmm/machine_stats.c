@@ -9,6 +9,7 @@
 #include "vmm/cpu/kvm_statistics.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/machine_balloon.h"
+#include "vmm/machine_counters.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 
@@ -144,5 +145,6 @@ json_t *machine_stats(struct machine *m)
     json_object_set_new(stats, "cpu", cpu_control_stats(&m->cpu));
     json_object_set_new(stats, "vcpus", vcpus);
     json_object_set_new(stats, "devices", devices);
+    machine_counters_add_earlier(m, stats);
     return stats;
 }

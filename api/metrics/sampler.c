@@ -19,6 +19,7 @@
 #include "base/log.h"
 #include "base/wait_ready.h"
 #include "cluster/records/host_directory.h"
+#include "vmm/machine_counters.h"
 
 enum {
     INTERVAL_MS = 2000,
@@ -112,7 +113,7 @@ static void sampler_disconnect(struct machine *machine)
 static void sample_machine(struct sampler *sampler, struct machine *machine)
 {
     struct measurement measurement = {0};
-    json_t *stats = NULL;
+    json_auto_t *stats = NULL;
     if (machine->silent && --machine->silent)
         return;
     int r = machine->client ? 0 : sampler_connect_machine(sampler, machine);
@@ -123,6 +124,8 @@ static void sample_machine(struct sampler *sampler, struct machine *machine)
         machine->silent = r == -ETIMEDOUT ? SILENT_ROUNDS : 0;
         return;
     }
+    if (!machine_counters_are_valid(stats))
+        return;
     measure_machine(stats, &measurement);
     pthread_mutex_lock(&sampler->lock);
     snprintf(machine->state, sizeof(machine->state), "%s", json_field_text(stats, "state"));
@@ -130,7 +133,6 @@ static void sample_machine(struct sampler *sampler, struct machine *machine)
     pthread_mutex_unlock(&sampler->lock);
     sampler_record(sampler, machine->uuid, measure_machine_columns, &machine->recorded,
                    &measurement);
-    json_decref(stats);
 }
 
 // ---- the list ----

@@ -107,6 +107,22 @@ int local_socket_clear(const char *path, struct error *err)
     return r == -EBUSY ? report_busy(path, err) : r;
 }
 
+int local_socket_check_path(const char *path, struct error *err)
+{
+    struct sockaddr_un address;
+    struct stat st;
+    char directory[LOCAL_SOCKET_PATH_LIMIT + 1];
+    int r = fill_address(&address, path, err);
+    if (r)
+        return r;
+    snprintf(directory, sizeof(directory), "%.*s.", (int)(basename(path) - path), path);
+    if (access(directory, W_OK | X_OK) != 0)
+        return error_set_errno(err, errno, "the directory of the socket '%s'", path);
+    if (lstat(path, &st) == 0 && (!S_ISSOCK(st.st_mode) || !is_abandoned(&address)))
+        return error_set(err, EADDRINUSE, "the socket's path '%s' is in use", path);
+    return 0;
+}
+
 int local_socket_bind(const char *path, struct error *err)
 {
     struct sockaddr_un address;

@@ -18,6 +18,9 @@ int local_socket_listen(const char *path, struct error *err);
 // Removes an abandoned socket from `path`, for sockets that a library creates. Returns 0 also if
 // there is none.
 int local_socket_clear(const char *path, struct error *err);
+// Checks that local_socket_listen() could use `path`, and changes nothing. Returns 0 or -errno with
+// a message.
+int local_socket_check_path(const char *path, struct error *err);
 // Like local_socket_listen(), but clients are refused until the caller calls listen(). For
 // processes that must create their sockets before they can serve.
 int local_socket_bind(const char *path, struct error *err);

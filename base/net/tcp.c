@@ -25,6 +25,22 @@ int tcp_connect(const struct sockaddr *address, socklen_t length, uint64_t deadl
     return r;
 }
 
+bool tcp_has_local_peer(int fd)
+{
+    union {
+        struct sockaddr_in6 v6;
+        struct sockaddr_in v4;
+        struct sockaddr any;
+    } own = {0}, peer = {0};
+    socklen_t length = sizeof(own);
+    if (getsockname(fd, &own.any, &length) != 0 || getpeername(fd, &peer.any, &length) != 0)
+        return false;
+    if (peer.any.sa_family == AF_INET6)
+        return IN6_ARE_ADDR_EQUAL(&own.v6.sin6_addr, &peer.v6.sin6_addr);
+    return own.v4.sin_addr.s_addr == peer.v4.sin_addr.s_addr ||
+           ntohl(peer.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+}
+
 void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause)
 {
     enum { PROBES = 3 };

@@ -11,6 +11,8 @@
 // Returns a new connection, whose socket doesn't block, or -errno. `deadline_ns` is on
 // CLOCK_MONOTONIC.
 int tcp_connect(const struct sockaddr *address, socklen_t length, uint64_t deadline_ns);
+// Whether the peer of a connection has the same address as this end, or a loopback address.
+bool tcp_has_local_peer(int fd);
 
 // From now on, the connection ends with ETIMEDOUT if the other side is silent for about `limit_ms`:
 // if it does not acknowledge sent data, or does not answer probes while no data is sent. With

@@ -65,11 +65,28 @@ destroy_actions:
     return -r;
 }
 
+// Removes what a program prints for terminals: carriage returns, colours and window titles.
+static void program_strip_formatting(char *text)
+{
+    const char *from = text;
+    while (*from) {
+        if (from[0] == '\033' && from[1] == '[')
+            from += 2 + strspn(from + 2, "0123456789;? ");
+        else if (from[0] == '\033' && from[1] == ']')
+            from += strcspn(from, "\a\\\n");
+        else
+            *text++ = (char)(*from == '\r' ? '\n' : *from == '\t' ? ' ' : *from);
+        from += *from != 0;
+    }
+    *text = 0;
+}
+
 void program_read_reason(int errors, char *line, size_t size)
 {
     static const char begin[] = "Error: ";
     ssize_t first = pread(errors, line, size - 1, 0);
     line[first > 0 ? first : 0] = 0;
+    program_strip_formatting(line);
     if (strncmp(line, begin, strlen(begin)) == 0) {
         line[strcspn(line, "\n")] = 0;
         memmove(line, line + strlen(begin), strlen(line + strlen(begin)) + 1);
@@ -78,6 +95,7 @@ void program_read_reason(int errors, char *line, size_t size)
     off_t end = lseek(errors, 0, SEEK_END);
     ssize_t n = pread(errors, line, size - 1, end > (off_t)size - 1 ? end - (off_t)size + 1 : 0);
     line[n > 0 ? n : 0] = 0;
+    program_strip_formatting(line);
     for (size_t length = strlen(line); length && line[length - 1] == '\n';)
         line[--length] = 0;
     const char *last = strrchr(line, '\n');

@@ -14,3 +14,14 @@ void text_list_add(char *list, size_t size, const char *separator, const char *f
     vsnprintf(list + used, size - used, format, args);
     va_end(args);
 }
+
+bool text_list_has(const char *list, char separator, const char *item)
+{
+    while (list && *list) {
+        size_t length = (size_t)(strchrnul(list, separator) - list);
+        if (length == strlen(item) && memcmp(list, item, length) == 0)
+            return true;
+        list += length + (list[length] != 0);
+    }
+    return false;
+}

@@ -2,23 +2,31 @@
 
 #include <fcntl.h>
 #include <jansson.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/un.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
-#include "base/files/json_file.h"
+#include "base/control/local_socket.h"
+#include "base/ids.h"
+#include "base/json_fields.h"
+#include "base/net/stream_tunnel.h"
 #include "base/net/tcp.h"
 #include "base/process/run_program.h"
-#include "base/text/printable.h"
+#include "base/sandbox/helper_process.h"
 #include "migrate/channel.h"
 #include "store/net/certificates.h"
 
-enum { CERTIFICATE_DAYS = 7, ANSWER_LIMIT = 4096, PROBE_SECONDS = 3, ERRORS_LIMIT = 64 << 10 };
+enum { CERTIFICATE_DAYS = 7, ANSWER_LIMIT = 1 << 20, ERRORS_LIMIT = 64 << 10 };
+// The time for a login is that of sshd, and includes typing a password.
+enum { LOGIN_SECONDS = 120, PROBE_SECONDS = 3, CANCEL_POLL_MS = 250, END_MS = 30000 };
 enum { STATUS_NO_LOGIN = 255, STATUS_NO_PROGRAM = 127 }; // of ssh, and of the shell there
 
 bool ssh_target_is_meant(const char *to)
@@ -103,180 +111,221 @@ static int ssh_target_collect_errors(struct ssh_target *t)
 // to pass through ssh. The target may use its images, because the user can read them by SSH anyway.
 static int ssh_target_start(struct ssh_target *t, struct error *err)
 {
-    char control[sizeof(t->directory) + 16];
-    int input[2] = {-1, -1}, output[2] = {-1, -1};
-    snprintf(control, sizeof(control), "%s/control", t->directory);
+    const struct ssh_login *login = &t->login;
+    json_auto_t *command =
+        json_sprintf("%s receive --stdio --allow-images%s %s", login->program,
+                     login->offline ? " --offline" : "", login->name ? login->name : "");
     const char *arguments[] = {"sh",
                                "-c",
                                "trap '' INT HUP; exec ssh \"$@\"",
                                "ssh",
-                               "-T",
-                               "-M",
-                               "-S",
-                               control,
-                               "-oControlPersist=no",
-                               "-oRemoteCommand=none",
+                               SSH_COMMAND_OPTIONS,
+                               "-oServerAliveInterval=15",
+                               "-oServerAliveCountMax=4",
                                "--",
-                               t->host,
-                               t->offline ? "ferry receive --stdio --allow-images --offline"
-                                          : "ferry receive --stdio --allow-images",
+                               login->host,
+                               json_string_value(command),
                                NULL};
-    int r = ssh_target_collect_errors(t);
-    if (!r && (pipe2(input, O_CLOEXEC) < 0 || pipe2(output, O_CLOEXEC) < 0))
-        r = -errno;
-    if (!r)
-        r = program_start(arguments, input[0], output[1], t->errors, &t->ssh);
-    if (input[0] >= 0)
-        close(input[0]);
-    if (output[1] >= 0)
-        close(output[1]);
-    t->input = input[1];
-    t->output = output[0];
+    int ends[2], r = command ? ssh_target_collect_errors(t) : -EILSEQ;
+    if (r || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, r ? -r : errno, "starting ssh");
+    t->stream = ends[0];
+    r = program_start(arguments, ends[1], ends[1], t->errors, &t->ssh);
+    close(ends[1]);
     return r ? error_set_errno(err, -r, "starting ssh") : 0;
+}
+
+static void ssh_target_close_fd(int *fd)
+{
+    if (*fd >= 0)
+        close(*fd);
+    *fd = -1;
+}
+
+// Returns the exit status of ssh, or -1.
+static int ssh_target_log_out(struct ssh_target *t)
+{
+    int status = 0;
+    ssh_target_close_fd(&t->stream);
+    ssh_target_close_fd(&t->tunnel);
+    int r = program_wait_within(t->ssh, END_MS, &status);
+    t->ssh = 0;
+    return !r && WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
 // Explains why ssh has ended without an answer of the target.
 static int ssh_target_explain(struct ssh_target *t, struct error *err)
 {
-    char reason[300] = "";
-    int status = 0;
-    close(t->input);
-    t->input = -1;
-    program_wait(t->ssh, &status);
-    t->ssh = 0;
+    static const char own[] = "ferry: receive: ";
+    const char *host = t->login.host;
+    char line[400] = "";
+    int status = ssh_target_log_out(t);
     // It shares the file's position with ssh: that is the end of what ssh has printed.
     if (ftruncate(t->errors, lseek(t->errors, 0, SEEK_CUR)) == 0)
-        program_read_reason(t->errors, reason, sizeof(reason));
-    printable_make(reason, strlen(reason), false);
-    status = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
+        program_read_reason(t->errors, line, sizeof(line));
+    if (*line && line[strlen(line) - 1] == '.')
+        line[strlen(line) - 1] = 0;
+    const char *prefix = strstr(line, own);
+    const char *reason = prefix ? prefix + strlen(own) : *line ? line : "no reason was given";
     if (status == STATUS_NO_PROGRAM)
-        return error_set(
-            err, ENOENT,
-            "'%s' has no ferry, or a command over SSH doesn't find it: install it there "
-            "(ssh %s ferry version)",
-            t->host, t->host);
+        return error_set(err, ENOENT,
+                         "'%s' has no ferry, or a command over SSH doesn't find it (ssh %s %s "
+                         "version): install ferry there, or give its path with --ferry-path",
+                         host, host, t->login.program);
     if (status == STATUS_NO_LOGIN)
         return error_set(err, ECONNREFUSED,
                          "logging in to '%s' by SSH: %s. Check it with `ssh %s true`. Without a "
                          "terminal, that must need no password",
-                         t->host, reason, t->host);
-    return error_set(err, EPROTO, "ferry on '%s' can't receive the machine: %s", t->host,
-                     reason[0] ? reason : "it gave no reason");
+                         host, reason, host);
+    return error_set(err, EPROTO, "ferry on '%s' can't receive the machine: %s", host, reason);
 }
 
-// Reads lines until one is the target's. The files of a login shell may print others.
-static int ssh_target_read_answer(struct ssh_target *t, json_t **answer, struct error *err)
+// Removes the complete lines from `text`, and returns the answer if one of them ends with it. The
+// start-up files of a shell may print anything before, also without a line feed.
+static json_t *ssh_target_find_answer(char *text, size_t *length)
 {
-    char line[ANSWER_LIMIT];
-    for (size_t length = 0;;) {
-        ssize_t n = read(t->output, line + length, 1);
-        if (n < 0 && errno == EINTR)
-            return error_set(err, ECANCELED, "cancelled");
-        if (n <= 0)
-            return ssh_target_explain(t, err);
-        if (line[length] != '\n') {
-            length += length + 1 < sizeof(line);
-            continue;
-        }
-        *answer = json_loadb(line, length, 0, NULL);
-        if (json_is_string(json_object_get(*answer, "to")))
-            return 0;
-        json_decref(*answer);
-        length = 0;
+    static const char begin[] = "{\"to\": \"tls:";
+    char *line = text;
+    for (char *end; (end = memchr(line, '\n', *length - (size_t)(line - text))); line = end + 1) {
+        const char *found = memmem(line, (size_t)(end - line), begin, strlen(begin));
+        json_t *answer = found ? json_loadb(found, (size_t)(end - found), 0, NULL) : NULL;
+        if (answer)
+            return answer;
     }
+    if (line == text && *length == ANSWER_LIMIT)
+        line += ANSWER_LIMIT / 2;
+    *length -= (size_t)(line - text);
+    memmove(text, line, *length);
+    return NULL;
+}
+
+static int ssh_target_report_timeout(const struct ssh_login *login, struct error *err)
+{
+    return error_set(
+        err, ETIMEDOUT,
+        "ferry on '%s' hasn't answered in time. Check it with `ssh %s %s version`: the start-up "
+        "files of the shell there must not read input or start another shell",
+        login->host, login->host, login->program);
+}
+
+// Sends and receives at the same time, because a login may print much before ferry reads.
+static int ssh_target_exchange(struct ssh_target *t, const json_t *request, struct error *err)
+{
+    const uint64_t deadline = clock_monotonic_ns() + t->login.timeout_ns;
+    auto_free char *line = json_dumps(request, JSON_COMPACT);
+    auto_free char *text = malloc(ANSWER_LIMIT);
+    if (!line || !text)
+        return error_set(err, ENOMEM, "out of memory");
+    size_t size = strlen(line) + 1, sent = 0, length = 0;
+    line[size - 1] = '\n';
+    while (!t->answer) {
+        struct pollfd ready = {.fd = t->stream, .events = sent < size ? POLLIN | POLLOUT : POLLIN};
+        if (*t->login.cancelled)
+            return error_set(err, ECANCELED, "cancelled");
+        if (clock_monotonic_ns() >= deadline)
+            return ssh_target_report_timeout(&t->login, err);
+        poll(&ready, 1, CANCEL_POLL_MS);
+        ssize_t n = send(t->stream, line + sent, size - sent, MSG_DONTWAIT | MSG_NOSIGNAL);
+        sent = n >= 0 ? sent + (size_t)n : errno == EAGAIN ? sent : size;
+        n = recv(t->stream, text + length, ANSWER_LIMIT - length, MSG_DONTWAIT);
+        if (n == 0 || (n < 0 && errno != EAGAIN))
+            return ssh_target_explain(t, err);
+        length += n > 0 ? (size_t)n : 0;
+        t->answer = ssh_target_find_answer(text, &length);
+    }
+    return 0;
 }
 
 // ---- the way to the target ----
 
-static int ssh_target_forward(struct ssh_target *t, struct error *err)
+static int ssh_tunnel_run(void *arguments, struct error *err)
 {
-    char control[sizeof(t->directory) + 16], forward[sizeof(t->socket) + sizeof(t->address)];
-    snprintf(t->socket, sizeof(t->socket), "%s/target", t->directory);
-    snprintf(control, sizeof(control), "%s/control", t->directory);
-    snprintf(forward, sizeof(forward), "%s:%s", t->socket, strstr(t->address, "://") + 3);
-    const char *arguments[] = {"ssh",     "-F", "none",  "-S", control, "-O",
-                               "forward", "-L", forward, "--", t->host, NULL};
-    int r = run_program(arguments, "openssh-client", err);
-    return r ? error_prefix(err, "'%s' doesn't answer at %s, and not through SSH", t->host,
-                            t->address)
-             : 0;
+    signal(SIGPIPE, SIG_IGN);
+    int r = stream_tunnel_accept(HELPER_FIRST_FD, HELPER_FIRST_FD + 1, HELPER_SOCKET);
+    return r ? error_set_errno(err, -r, "the tunnel through SSH") : 0;
 }
 
-static int ssh_target_find_way(struct ssh_target *t, const json_t *answer, struct error *err)
+// local_socket_accept() reads the map of user IDs.
+HELPER_KIND(tunnel_helper, .name = "ferry-tunnel", .calls = CALLS_READ_FILES,
+            .run = ssh_tunnel_run);
+
+// The tunnel is a process, because its connections may outlast the command. An abstract socket
+// leaves no file behind.
+static int ssh_target_start_tunnel(struct ssh_target *t, struct error *err)
+{
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    struct uuid id;
+    char text[UUID_TEXT_SIZE];
+    if (json_field_number(t->answer, "version") < 1)
+        return error_set(err, EPROTONOSUPPORT,
+                         "this host doesn't reach %s, and ferry on '%s' is too old to receive a "
+                         "machine through the SSH login: update ferry there",
+                         t->address, t->login.host);
+    if (uuid_generate_random(&id) != 0)
+        return error_set(err, EIO, "getrandom() failed");
+    snprintf(t->socket, sizeof(t->socket), "@ferry-tunnel-%s", uuid_format(&id, text));
+    strcpy(address.sun_path + 1, t->socket + 1);
+    auto_close int listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (listener < 0 || bind(listener, (struct sockaddr *)&address, sizeof(address)) < 0 ||
+        listen(listener, LOCAL_SOCKET_BACKLOG) < 0)
+        return error_set_errno(err, errno, "making a socket for the tunnel through SSH");
+    const struct helper_request request = {
+        .kind = &tunnel_helper, .fds = {t->stream, listener}, .fd_count = 2};
+    int r = helper_start(&request, &t->tunnel, err);
+    ssh_target_close_fd(&t->stream);
+    return r;
+}
+
+static int ssh_target_find_way(struct ssh_target *t, struct error *err)
 {
     struct channel_address address;
-    if (channel_address_parse_numeric(json_string_value(json_object_get(answer, "to")), &address,
-                                      NULL) != 0 ||
+    if (channel_address_parse_numeric(json_field_text(t->answer, "to"), &address, NULL) != 0 ||
         !address.tls)
         return error_set(err, EPROTO, "ferry on '%s' answers with no address: update it there",
-                         t->host);
+                         t->login.host);
     channel_address_format(&address, t->address, sizeof(t->address));
-    int probe = -1;
-    if (json_is_true(json_object_get(answer, "direct")))
+    auto_close int probe = -1;
+    if (json_is_true(json_object_get(t->answer, "direct")))
         probe = tcp_connect((struct sockaddr *)&address.address, address.length,
                             clock_monotonic_ns() + PROBE_SECONDS * NSEC_PER_SEC);
-    if (probe < 0)
-        return ssh_target_forward(t, err);
-    close(probe);
-    return 0;
+    return probe < 0 ? ssh_target_start_tunnel(t, err) : 0;
 }
 
-int ssh_target_open(struct ssh_target *t, const char *host, json_t *details, bool offline,
+int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t *details,
                     struct error *err)
 {
-    *t = (struct ssh_target){.host = host,
-                             .offline = offline,
-                             .input = -1,
-                             .output = -1,
-                             .errors = -1,
-                             .fds = {-1, -1, -1}};
-    json_t *answer = NULL, *request = NULL;
-    int r = host[0] == '-' || !host[0] ? error_set(err, EINVAL, "'%s' is no host for ssh", host)
-                                       : program_check_installed("ssh", "openssh-client", err);
-    if (!r && !mkdtemp(strcpy(t->directory, "/tmp/ferry-ssh.XXXXXX"))) {
-        t->directory[0] = 0;
-        r = error_set_errno(err, errno, "making a directory in /tmp");
-    }
-    signal(SIGPIPE, SIG_IGN); // ssh may end at any time
-    if (!r) {
-        request = ssh_target_make_request(t, err);
-        r = request ? ssh_target_start(t, err) : -err->code;
-    }
+    *t = (struct ssh_target){
+        .login = *login, .stream = -1, .errors = -1, .tunnel = -1, .fds = {-1, -1, -1}};
+    if (!login->program)
+        t->login.program = "ferry";
+    if (!login->timeout_ns || login->timeout_ns > LOGIN_SECONDS * NSEC_PER_SEC)
+        t->login.timeout_ns = LOGIN_SECONDS * NSEC_PER_SEC;
+    if (login->host[0] == '-' || !login->host[0])
+        return error_set(err, EINVAL, "'%s' is no host for ssh", login->host);
+    int r = program_check_installed("ssh", "openssh-client", err);
+    json_auto_t *request = r ? NULL : ssh_target_make_request(t, err);
+    if (!request)
+        return -err->code;
+    r = json_object_update(request, details) ? error_set(err, ENOMEM, "out of memory")
+                                             : ssh_target_start(t, err);
     if (!r)
-        json_object_update(request, details);
-    if (!r && (json_file_write(t->input, request) != 0 || write(t->input, "\n", 1) != 1))
-        r = ssh_target_explain(t, err);
-    if (!r)
-        r = ssh_target_read_answer(t, &answer, err);
-    if (!r)
-        r = ssh_target_find_way(t, answer, err);
-    json_decref(answer);
-    json_decref(request);
-    json_decref(details);
-    return r;
+        r = ssh_target_exchange(t, request, err);
+    return r ? r : ssh_target_find_way(t, err);
 }
 
 void ssh_target_await_end(struct ssh_target *t)
 {
-    close(t->input);
-    t->input = -1;
-    waitpid(t->ssh, NULL, 0); // Ctrl-C ends this
+    ssh_target_log_out(t);
 }
 
 void ssh_target_close(struct ssh_target *t)
 {
-    char path[sizeof(t->directory) + 16];
-    int *const fds[] = {&t->input, &t->output, &t->errors, &t->fds[0], &t->fds[1], &t->fds[2]};
-    for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++)
-        if (*fds[i] >= 0)
-            close(*fds[i]);
-    if (t->ssh > 0 && !t->address[0]) // it may still ask for a password
-        kill(t->ssh, SIGTERM);
-    if (!t->directory[0])
+    int *const fds[] = {&t->stream, &t->tunnel, &t->errors, &t->fds[0], &t->fds[1], &t->fds[2]};
+    if (!t->login.host)
         return;
-    snprintf(path, sizeof(path), "%s/target", t->directory);
-    unlink(path);
-    snprintf(path, sizeof(path), "%s/control", t->directory);
-    unlink(path);
-    rmdir(t->directory);
+    for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++)
+        ssh_target_close_fd(fds[i]);
+    if (t->ssh > 0 && !t->answer) // it may still ask for a password
+        kill(t->ssh, SIGTERM);
+    json_decref(t->answer);
 }

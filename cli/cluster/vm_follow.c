@@ -1,5 +1,6 @@
 #include "cli/cluster/vm_follow.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "cli/access/daemon_access.h"
@@ -39,6 +40,20 @@ static int vm_follow_elsewhere(const struct common_options *common, const json_t
     return r;
 }
 
+// A console or a log ends with the machine's process, also if the machine goes on elsewhere.
+static void vm_follow_note_new_host(const struct common_options *common, const char *name,
+                                    const json_t *before)
+{
+    json_auto_t *now = NULL;
+    struct error err = {0};
+    daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &now, &err);
+    const char *host = output_text_of(now, "host");
+    if (*host && strcmp(host, output_text_of(before, "host")) != 0)
+        fprintf(stderr,
+                "\nferry: note: '%s' is on host '%s' now: repeat the command to follow it\n", name,
+                host);
+}
+
 int vm_follow(const struct common_options *common, const char *name, json_t *question,
               machine_act_here *here, int (*elsewhere)(int fd, void *opaque, struct error *err),
               void *opaque, struct error *err)
@@ -56,6 +71,9 @@ int vm_follow(const struct common_options *common, const char *name, json_t *que
     else if (!r)
         r = is_here ? vm_follow_here(common, machine, here, opaque, err)
                     : vm_follow_elsewhere(common, machine, question, elsewhere, opaque, err);
+    if (!r && (json_is_true(json_object_get(question, "follow")) ||
+               strcmp(output_text_of(question, "what"), "console") == 0))
+        vm_follow_note_new_host(common, name, machine);
     json_decref(question);
     return r;
 }

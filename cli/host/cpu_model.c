@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "base/process/run_program.h"
+#include "cli/access/ssh_target.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "vmm/cpu/cpu_host.h"
@@ -22,8 +23,7 @@ static int cpu_model_read_answer(const char *text, struct cpu_model *model, stru
 
 static int cpu_model_ask(const char *host, struct cpu_model *model, struct error *err)
 {
-    const char *arguments[] = {"ssh", "-T", "-oRemoteCommand=none", "--", host, "ferry cpu-model",
-                               NULL};
+    const char *arguments[] = {"ssh", SSH_COMMAND_OPTIONS, "--", host, "ferry cpu-model", NULL};
     auto_free char *output = NULL;
     int r = run_program_within(arguments, "openssh-client", SSH_LIMIT_MS, &output, err);
     char *text = r ? NULL : strstr(output, MODEL_START); // a login script may print something first

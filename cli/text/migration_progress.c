@@ -51,6 +51,25 @@ static const char *progress_time(const json_t *status, char text[TEXT_SIZE])
     return text;
 }
 
+static const char *progress_describe_phase(const char *phase)
+{
+    static const char *const texts[][2] = {
+        {"connecting", "connecting to the target"},
+        {"preparing", "the target is preparing the machine"},
+        {"rounds", "starting to copy the machine"},
+        {"frozen", "the guest is paused while the rest is copied"},
+        {"asking", "waiting for the cluster to confirm the new host"},
+        {"committing", "the target is starting the machine"},
+        {"completed", "the migration is complete"},
+        {"failed", "the migration has failed"},
+        {"in-doubt", "the target may or may not have started the machine"},
+    };
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
+        if (strcmp(phase, texts[i][0]) == 0)
+            return texts[i][1];
+    return phase;
+}
+
 // The most important things come first.
 void migration_progress_format(const json_t *status, unsigned columns, char *out, size_t size)
 {
@@ -58,17 +77,16 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
     const char *phase = output_text_of(status, "phase");
     uint64_t round = output_number_of(status, "round");
     char text[TEXT_SIZE], more[TEXT_SIZE];
-    snprintf(out, size, "%s", phase);
+    snprintf(out, size, "%s", progress_describe_phase(phase));
     if (strcmp(phase, "preparing") == 0 && output_number_of(status, "snapshot_bytes") > 1)
         snprintf(out, size, "copying snapshots: %s sent",
                  progress_size(status, "snapshot_bytes", text));
     if (json_object_get(status, "uncompared_bytes"))
         snprintf(out, size, "comparing disks with the target's: %s left",
                  progress_size(status, "uncompared_bytes", text));
-    if (!round)
+    if (!round || strcmp(phase, "rounds") != 0)
         return;
-    if (strcmp(phase, "rounds") == 0)
-        snprintf(out, size, "round %" PRIu64, round);
+    snprintf(out, size, "copying in round %" PRIu64, round);
     progress_add(&line, ", %" PRIu64 "%%", output_number_of(status, "percent"));
     uint64_t disks = output_number_of(status, "remaining_disk_bytes");
     units_format_size(output_number_of(status, "remaining_bytes") - disks, text, sizeof(text));
@@ -130,7 +148,9 @@ void migration_progress_show(struct migration_progress_display *display, const j
     progress_print_estimate(display, status);
     snprintf(step, sizeof(step), "%s %" PRIu64 " %" PRIu64, output_text_of(status, "phase"),
              output_number_of(status, "round"), output_number_of(status, "percent") / 10);
-    if (!terminal && strcmp(step, display->step) == 0)
+    const bool has_ended = json_object_get(status, "error") ||
+                           strcmp(output_text_of(status, "phase"), "completed") == 0;
+    if (has_ended || (!terminal && strcmp(step, display->step) == 0))
         return;
     memcpy(display->step, step, sizeof(step));
     migration_progress_format(status, style_columns(stderr), line, sizeof(line));

@@ -97,7 +97,7 @@ static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
 struct choice {
     struct arrival *arrival;
     struct grants *grants;
-    struct migration_target *target;
+    struct migrate_description *description;
     const char *runtime_dir;
     const struct inventory *inventory;
     // Both are NULL unless the machine was here before.
@@ -120,15 +120,14 @@ static bool arrival_can_reuse(const struct inventory_disk *copy, const struct di
 static int arrival_choose_base(const struct choice *c, unsigned index, const char *path,
                                const struct inventory_disk *copy, struct error *err)
 {
-    struct disk_config *disk = &migration_target_config(c->target)->disks[index];
-    const uint64_t size = migration_target_disk(c->target, index)->size;
+    struct disk_config *disk = &c->description->config.disks[index];
+    const uint64_t size = c->description->disks[index].size;
     struct image image;
     struct stat st;
     bool is_allowed = c->arrival->may_use_images &&
                       c->arrival->disks.ways[index] != INCOMING_IN_PLACE &&
                       (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
-    if (is_allowed &&
-        find_image(migration_target_offer(c->target)->disks[index].base, size, &image)) {
+    if (is_allowed && find_image(c->description->offer.disks[index].base, size, &image)) {
         image_release(&image);
         return machine_option_set_text(&disk->base, image.path, err);
     }
@@ -155,10 +154,10 @@ static bool arrival_is_awaited(const struct inventory_disk *copy, const char *sh
 static int arrival_choose_disk(const struct choice *c, unsigned index, struct error *err)
 {
     struct arrival *arrival = c->arrival;
-    struct machine_config *config = migration_target_config(c->target);
+    struct machine_config *config = &c->description->config;
     struct disk_config *disk = &config->disks[index];
-    const struct migrate_disk *offered = migration_target_disk(c->target, index);
-    const struct offered_disk *claimed = &migration_target_offer(c->target)->disks[index];
+    const struct migrate_disk *offered = &c->description->disks[index];
+    const struct offered_disk *claimed = &c->description->offer.disks[index];
     const bool has_base = claimed->base.unchecked;
     char path[PATH_MAX];
     if (machine_config_find_disk(&c->grants->devices, disk->number))
@@ -187,18 +186,18 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
                                   arrival->directory != NULL, path, err);
     if (!r)
         r = arrival_choose_base(c, index, path, copy, err);
-    arrival->new_disks |= 1u << index;
+    arrival->new_disks |= r ? 0 : 1u << index;
     return r ? r : machine_option_set_text(&disk->path, path, err);
 }
 
 // Only subtracts, because the source chooses the sizes.
-static int arrival_check_size(const struct arrival *arrival, const struct migration_target *target,
-                              struct error *err)
+static int arrival_check_size(const struct arrival *arrival,
+                              const struct migrate_description *description, struct error *err)
 {
     uint64_t left = arrival->size_limit;
     char limit[32];
     for (unsigned i = 0; arrival->size_limit && i < MACHINE_DISKS_LIMIT; i++) {
-        uint64_t size = arrival->new_disks & 1u << i ? migration_target_disk(target, i)->size : 0;
+        uint64_t size = arrival->new_disks & 1u << i ? description->disks[i].size : 0;
         if (size > left)
             return error_set(err, EFBIG,
                              "the machine's disks are larger than the %s that this host takes (%s)",
@@ -228,8 +227,8 @@ static int arrival_choose_variables(const struct choice *c, struct error *err)
 {
     char path[PATH_MAX];
     const char *name, *old = c->machine && c->old ? c->old->firmware_vars : NULL;
-    int r = saved_machine_path(c->runtime_dir, migration_target_config(c->target)->name,
-                               "uefi-variables", path, err);
+    int r = saved_machine_path(c->runtime_dir, c->description->config.name, "uefi-variables", path,
+                               err);
     if (r)
         return r;
     auto_close int dir = old ? path_open_parent(old, &name) : -1;
@@ -238,13 +237,110 @@ static int arrival_choose_variables(const struct choice *c, struct error *err)
     return r ? r : grants_set_firmware_vars(c->grants, is_named ? old : path, err);
 }
 
+// Finds the nearest directory above `path` that exists.
+static void arrival_find_directory(const char *path, char directory[PATH_MAX])
+{
+    snprintf(directory, PATH_MAX, "%s%s", *path == '/' ? "" : "./", path);
+    for (char *slash; (slash = strrchr(directory, '/'));) {
+        slash[slash == directory] = 0;
+        if (slash == directory || access(directory, F_OK) == 0)
+            return;
+    }
+}
+
+// Checks the space before the copy begins. What an image has is shared with it, or a hole.
+// `reclaimable` bytes will be freed before.
+static int arrival_check_space(const struct arrival *arrival,
+                               const struct migrate_description *description, uint64_t reclaimable,
+                               struct error *err)
+{
+    const struct machine_config *config = &description->config;
+    uint64_t needed = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        char directory[PATH_MAX], sizes[2][32];
+        struct statvfs space;
+        struct stat image = {0};
+        if (!(arrival->new_disks & 1u << i))
+            continue;
+        uint64_t data = description->disks[i].data;
+        if (disk->base && stat(disk->base, &image) != 0)
+            image.st_blocks = 0;
+        if (arrival->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
+            image.st_blocks = 0;
+        uint64_t shared = (uint64_t)image.st_blocks * 512;
+        arrival_find_directory(disk->path, directory);
+        if (statvfs(directory, &space) != 0)
+            continue; // creating the disk will fail with the reason
+        uint64_t free_bytes = (uint64_t)space.f_bavail * space.f_frsize + reclaimable;
+        needed += data > shared ? data - shared : 0;
+        if (needed > free_bytes)
+            return error_set(
+                err, ENOSPC,
+                "the machine's disks need %s, and '%s' has only %s of free space: %s, or choose "
+                "another directory (--new-disks)",
+                units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
+                units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
+                arrival->disks.ways[i] == INCOMING_STAGED
+                    ? "delete its old copy on this host (see `ferry disk ls`)"
+                    : "free some");
+    }
+    return 0;
+}
+
+// Returns `result`, or 0 if a preview has listed the error.
+static int arrival_list_obstacle(const struct arrival *arrival, int result, const struct error *err)
+{
+    return result && json_array_append_new(arrival->obstacles, json_string(err->message)) ? result
+                                                                                          : 0;
+}
+
+// A file that an interrupted migration has left, and that the next migration deletes.
+static bool arrival_is_partial_copy(const struct inventory_disk *disk)
+{
+    return disk && disk->state == DISK_STATE_INCOMPLETE && disk->made_by_ferry;
+}
+
+static int arrival_preview_new_file(const struct choice *c, const struct disk_config *disk,
+                                    struct error *err)
+{
+    char directory[PATH_MAX];
+    struct stat st;
+    if (lstat(disk->path, &st) == 0 &&
+        !arrival_is_partial_copy(inventory_find_file(c->machine, disk->path)))
+        return error_set(err, EEXIST, "disk%u: there is a disk '%s' here already", disk->number,
+                         disk->path);
+    arrival_find_directory(disk->path, directory);
+    return access(directory, W_OK) ? error_set_errno(err, errno, "disk%u can't be created in '%s'",
+                                                     disk->number, directory)
+                                   : 0;
+}
+
+// Finds the obstacles of arrival_create_disks().
+static int arrival_preview_disks(const struct choice *c, struct error *err)
+{
+    const struct machine_config *config = &c->description->config;
+    uint64_t reclaimable = 0;
+    struct stat st;
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (c->arrival->disks.ways[i] == INCOMING_NEW)
+            r = arrival_list_obstacle(c->arrival,
+                                      arrival_preview_new_file(c, &config->disks[i], err), err);
+    for (size_t i = 0; c->machine && i < c->machine->disk_count; i++)
+        if (arrival_is_partial_copy(&c->machine->disks[i]) &&
+            stat(c->machine->disks[i].path, &st) == 0)
+            reclaimable += (uint64_t)st.st_blocks * 512;
+    return r ? r : arrival_check_space(c->arrival, c->description, reclaimable, err);
+}
+
 int arrival_choose_files(struct arrival *arrival, struct grants *grants,
-                         struct migration_target *target, const char *runtime_dir,
+                         struct migrate_description *description, const char *runtime_dir,
                          struct error *err)
 {
-    struct machine_config *config = migration_target_config(target);
+    struct machine_config *config = &description->config;
     struct machine_config old;
-    const bool has_variables = migration_target_offer(target)->firmware_vars.unchecked;
+    const bool has_variables = description->offer.firmware_vars.unchecked;
     bool was_here = saved_machine_read_same(runtime_dir, config, &old);
     auto_inventory struct inventory inventory = {0};
     int r = was_here && (config->disk_count || has_variables)
@@ -257,19 +353,21 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
         machine && (machine->migration == SAVED_MIGRATED || machine->migration == SAVED_ARRIVING);
     const struct choice choice = {.arrival = arrival,
                                   .grants = grants,
-                                  .target = target,
+                                  .description = description,
                                   .runtime_dir = runtime_dir,
                                   .inventory = &inventory,
                                   .machine = has_left ? machine : NULL,
                                   .old = was_here ? &old : NULL};
     for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = arrival_choose_disk(&choice, i, err);
+        r = arrival_list_obstacle(arrival, arrival_choose_disk(&choice, i, err), err);
     if (!r && arrival->may_bring_disks && has_variables && !grants->devices.firmware_vars)
-        r = arrival_choose_variables(&choice, err);
+        r = arrival_list_obstacle(arrival, arrival_choose_variables(&choice, err), err);
+    if (!r && arrival->obstacles)
+        r = arrival_preview_disks(&choice, err);
     if (was_here)
         machine_config_free(&old);
     if (!r)
-        r = arrival_check_size(arrival, target, err);
+        r = arrival_check_size(arrival, description, err);
     return r || !arrival->may_bring_disks ? r : grants_add_net_pattern(grants, "user", err);
 }
 
@@ -418,7 +516,7 @@ static int arrival_check_pool_disks(struct arrival *arrival, struct migration_ta
                                     struct error *err)
 {
     const struct machine_config *config = migration_target_config(target);
-    int r = arrival_check_size(arrival, target, err);
+    int r = arrival_check_size(arrival, migration_target_description(target), err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         if (!(arrival->new_disks & 1u << i))
             continue;
@@ -472,45 +570,6 @@ static void arrival_undo_pool_disks(const struct arrival *arrival,
         else if (created & 1u << i && arrival->disks.ways[i] != INCOMING_IN_PLACE)
             disk_files_undo_creation(config->disks[i].path);
     }
-}
-
-// Checks the space before the copy begins. What an image has is shared with it, or a hole.
-static int arrival_check_space(const struct arrival *arrival, struct migration_target *target,
-                               struct error *err)
-{
-    const struct machine_config *config = migration_target_config(target);
-    uint64_t needed = 0;
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        const struct disk_config *disk = &config->disks[i];
-        char directory[PATH_MAX], sizes[2][32];
-        struct statvfs space;
-        struct stat image = {0};
-        if (!(arrival->new_disks & 1u << i))
-            continue;
-        uint64_t data = migration_target_disk(target, i)->data;
-        if (disk->base && stat(disk->base, &image) != 0)
-            image.st_blocks = 0;
-        if (arrival->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
-            image.st_blocks = 0;
-        uint64_t shared = (uint64_t)image.st_blocks * 512;
-        snprintf(directory, sizeof(directory), "%s", disk->path);
-        *strrchr(directory, '/') = 0;
-        if (statvfs(directory, &space) != 0)
-            continue; // creating the disk will fail with the reason
-        uint64_t free_bytes = (uint64_t)space.f_bavail * space.f_frsize;
-        needed += data > shared ? data - shared : 0;
-        if (needed > free_bytes)
-            return error_set(
-                err, ENOSPC,
-                "the machine's disks need %s, and '%s' has only %s of free space: %s, or choose "
-                "another directory (ferry receive --new-disks)",
-                units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
-                units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
-                arrival->disks.ways[i] == INCOMING_STAGED
-                    ? "delete its old copy on this host (see `ferry disk ls`)"
-                    : "free some");
-    }
-    return 0;
 }
 
 // Lets the source overwrite the old copy, which the inventory calls incomplete by now.
@@ -579,7 +638,7 @@ static int arrival_create_host_disks(const struct arrival *arrival, struct migra
         return r ? r : error_set(err, ENOENT, "'%s' has just been removed", config->name);
     incoming_disks_recognise(machine, config);
     incoming_disks_clear(&inventory, machine);
-    r = arrival_check_space(arrival, target, err);
+    r = arrival_check_space(arrival, migration_target_description(target), 0, err);
     if (!r)
         r = incoming_disks_begin(&arrival->disks, &inventory, machine, config, err);
     if (r)

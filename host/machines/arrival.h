@@ -27,6 +27,9 @@ struct arrival {
     const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
     unsigned based_disks;                    // in a cluster: those whose description has a base
     struct incoming_disks disks;             // out: how the new disks are copied
+    // For a preview, else NULL: arrival_choose_files() adds the message of each error about a file
+    // to this list, and goes on. It also checks that the new disks could be created.
+    json_t *obstacles;
 };
 
 // Gives its path to each disk that the source has open and that is at the same path here. If the
@@ -34,7 +37,7 @@ struct arrival {
 // file for the UEFI variables, and networks of the kind "user". Creates nothing. 0 or -errno with a
 // message.
 int arrival_choose_files(struct arrival *arrival, struct grants *grants,
-                         struct migration_target *target, const char *runtime_dir,
+                         struct migrate_description *description, const char *runtime_dir,
                          struct error *err);
 // Checks that the disks which the machine has opened are still those that the source has open. 0 or
 // -ESTALE with a message.

@@ -317,7 +317,8 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
 {
     const struct machine_config *config = task->config;
     *keeper = -1;
-    if (!task->new_disks && !task->is_next && !config->temporary &&
+    const bool may_undo = task->new_disks || (task->new_description && task->new_files);
+    if (!may_undo && !task->is_next && !config->temporary &&
         (!task->restarts || config->restart == RESTART_NO))
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);

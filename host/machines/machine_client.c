@@ -1,13 +1,26 @@
 #include "host/machines/machine_client.h"
 
+#include <string.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/local_socket.h"
+#include "base/json_fields.h"
 #include "base/wait_ready.h"
 #include "host/machines/run_record.h"
+
+static bool machine_client_describe_migration(const json_t *end, const char *name,
+                                              struct error *note)
+{
+    const char *target = json_field_text(json_object_get(end, "migration"), "target");
+    if (strcmp(json_field_text(end, "reason"), "migrated") != 0)
+        return false;
+    error_set(note, ESRCH, "'%s' has migrated to %.100s, and is not running here any more", name,
+              *target ? target : "another host");
+    return true;
+}
 
 // Explains why the machine isn't running.
 static int machine_client_describe_dead(const struct runtime_dir *dir, const char *name,
@@ -16,6 +29,8 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
     json_auto_t *status = runtime_dir_read_exit(dir, name);
     const char *reason = json_string_value(json_object_get(status, "reason"));
     char death[RUNTIME_DEATH_SIZE];
+    if (machine_client_describe_migration(status, name, err))
+        return -ESRCH;
     if (reason)
         error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
     else {
@@ -102,6 +117,31 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
             pause_ns += pause_ns / 4;
     }
     return true;
+}
+
+bool machine_client_is_migrating(struct control_client *client)
+{
+    json_auto_t *status = NULL;
+    struct error ignored = {0};
+    return control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
+                               &ignored) == 0 &&
+           !json_object_get(status, "error");
+}
+
+bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
+                                 struct error *note)
+{
+    json_auto_t *summary = NULL;
+    struct error ignored = {0};
+    int r = machine_client_call(dir, name, "query", &summary, &ignored);
+    if (r ? r == -ENOENT || r == -ETIMEDOUT
+          : strcmp(json_field_text(summary, "state"), "stopped") != 0)
+        return false;
+    // A process that no longer answers has written its exit status.
+    if (!r)
+        machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS);
+    json_auto_t *end = runtime_dir_read_exit(dir, name);
+    return machine_client_describe_migration(end, name, note);
 }
 
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,

@@ -28,6 +28,12 @@ int machine_client_open_process(const struct runtime_dir *dir, const char *name,
 // Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
 // (-1: without limit). Returns true if the process has ended.
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
+// Whether a migration of the machine to another host is under way.
+bool machine_client_is_migrating(struct control_client *client);
+// For commands that have lost a machine: returns whether its process has ended by a migration. Only
+// then it sets `note`, whose message names the new host.
+bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
+                                 struct error *note);
 // Changes CPU time settings, which `changes` names as "cpu_time" of a description does. With NULL,
 // it only returns them.
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,

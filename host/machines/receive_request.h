@@ -18,6 +18,7 @@ struct receiver {
     bool keep, detach, stdio; // the options of `ferry receive`
     // As in struct arrival.
     const json_t *removed_snapshots;
+    bool has_migrate_options; // the grants come from the options of `ferry migrate`
     struct start_request request;
     // Set by receiver_open(). `params` has the token, and the address with the port that was
     // chosen.

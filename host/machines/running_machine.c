@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
@@ -111,6 +112,8 @@ static json_t *running_machine_find_disk(const struct machine_config *record,
 static void running_machine_note_unknown(struct error *unknown, const char *name, const char *kind,
                                          unsigned number)
 {
+    if (unknown->code)
+        return;
     error_set(unknown, EPERM,
               "'%s' reports a %s%u of which this host has no record: unplug it, and add it with "
               "`ferry set`",
@@ -136,6 +139,38 @@ static int running_machine_add_disks(struct machine_config *config,
         r = machine_config_add_disk_json(config, disk, err);
     }
     return r;
+}
+
+// Only the user can say what a card without a record may be connected to.
+static int running_machine_complete_cards(struct machine_config *record,
+                                          const struct machine_config *options,
+                                          const struct guest_hardware *hardware,
+                                          struct error *unknown, struct error *err)
+{
+    char missing[MACHINE_NETS_LIMIT * 24] = "";
+    for (unsigned i = 0; i < hardware->card_count; i++) {
+        const struct guest_card *seen = &hardware->cards[i];
+        const struct net_config *given = machine_config_find_net(options, seen->number);
+        if (machine_config_find_net(record, seen->number))
+            continue;
+        if (!given) {
+            text_list_add(missing, sizeof(missing), " ", "--net net%u=KIND", seen->number);
+            continue;
+        }
+        json_auto_t *card = machine_config_net_json(options, (unsigned)(given - options->nets));
+        int r = machine_config_add_net_json(record, card, err);
+        if (r)
+            return r;
+        struct net_config *net = &record->nets[record->net_count - 1];
+        memcpy(net->mac, seen->mac, sizeof(net->mac));
+        net->queues = seen->queues;
+    }
+    if (*missing)
+        error_set(unknown, EPERM,
+                  "'%s' has a network card of which this host has no record, perhaps from ferry "
+                  "0.2.0: say what to connect it to on the target (%s)",
+                  record->name, missing);
+    return 0;
 }
 
 static int running_machine_add_cards(struct machine_config *config,
@@ -193,6 +228,14 @@ int running_machine_describe(struct control_client *machine, const char *runtime
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err)
 {
+    return running_machine_describe_with(machine, runtime_dir, name, NULL, config, unknown, err);
+}
+
+int running_machine_describe_with(struct control_client *machine, const char *runtime_dir,
+                                  const char *name, const struct machine_config *options,
+                                  struct machine_config *config, struct unknown_devices *unknown,
+                                  struct error *err)
+{
     auto_config struct machine_config record = {0};
     auto_offer struct machine_offer offer = {0};
     *unknown = (struct unknown_devices){0};
@@ -212,5 +255,7 @@ int running_machine_describe(struct control_client *machine, const char *runtime
     if (!r)
         r = running_machine_add_disks(config, &record, &offer, control_client_peer_pid(machine),
                                       &unknown->disk, err);
+    if (!r && options)
+        r = running_machine_complete_cards(&record, options, &offer.hardware, &unknown->card, err);
     return r ? r : running_machine_add_cards(config, &record, &offer.hardware, &unknown->card, err);
 }

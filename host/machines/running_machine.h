@@ -26,3 +26,9 @@ struct unknown_devices {
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err);
+// The same for `ferry migrate`. A network card without a record is connected like the card with its
+// number in `options`.
+int running_machine_describe_with(struct control_client *machine, const char *runtime_dir,
+                                  const char *name, const struct machine_config *options,
+                                  struct machine_config *config, struct unknown_devices *unknown,
+                                  struct error *err);

@@ -29,7 +29,8 @@ struct start_request {
     // What the user who has logged in by SSH requests for the incoming machine: the description in
     // the source's own record, or JSON's null if the source has none. NULL without SSH.
     const json_t *requested;
-    struct arrival arrival; // the files that it gets on this host
+    const json_t *next_start; // with `requested`: the saved description of the source, or NULL
+    struct arrival arrival;   // the files that it gets on this host
     // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
     // otherwise.
     struct snapshot_file *snapshot;

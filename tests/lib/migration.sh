@@ -46,7 +46,7 @@ receive_scheme=tcp receive_address=127.0.0.1
 receive() {
     receive_host=$1
     shift
-    [ "$receive_scheme" = tls ] || set -- --insecure "$@"
+    case "$receive_scheme $*" in tls* | *--token*) ;; *) set -- --insecure "$@" ;; esac
     heard=$(mktemp "$work/heard.XXXXXX")
     FERRY_RUNTIME_DIR=$work/$receive_host ferry receive --listen "$receive_scheme://$receive_address:0" \
         --allow-dir "$work" --allow-net 'tap=*' "$@" >"$heard" 2>&1 </dev/null &

@@ -83,6 +83,7 @@ FINDS_OWN_PROGRAM = {
     "api/web/files.c": "the page is beside it",
     "base/process/own_program.c": "the other programs are beside it",
     "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
+    "cli/access/ssh_target.c": "ssh starts it on another host",
     "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
 # A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
@@ -116,7 +117,6 @@ REMOVES_FILES = {
     "api/metrics/history.c": "old graphs",
     "base/control/local_socket.c": "dead sockets",
     "base/files/": "what the caller names",
-    "cli/access/ssh_target.c": "temporary files for ssh",
     "cli/screen.c": "a socket",
     "cluster/agent/departure.c": "a socket",
     "cluster/agent/host_networks.c": "records of networks",

@@ -17,6 +17,7 @@
 #include "vmm/control/control_screen.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/machine_agent.h"
+#include "vmm/machine_counters.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 
@@ -31,8 +32,7 @@ struct control {
     struct control_screen *screen;
     struct control_devices *devices;
     bool asked_to_end;
-    uint64_t running_since; // monotonic time; 0 before the first run
-    char waits_for[600];    // why the machine does not start yet; "" if it does not wait
+    char waits_for[600]; // why the machine does not start yet; "" if it does not wait
 };
 
 // ---- a machine's state as JSON ----
@@ -95,7 +95,7 @@ static json_t *machine_summary(const struct control *control)
 {
     const struct machine_config *config = machine_config(control->machine);
     char uuid[UUID_TEXT_SIZE];
-    uint64_t uptime = control->running_since ? clock_monotonic_ns() - control->running_since : 0;
+    uint64_t uptime = machine_counters_uptime_ns(control->machine);
     json_t *summary =
         json_pack("{s:s, s:s, s:s, s:i, s:i, s:I, s:I, s:s}", "name", config->name, "uuid",
                   uuid_format(&config->uuid, uuid), "state",
@@ -446,8 +446,6 @@ void control_machine_event(struct control *control, enum machine_event event)
     }
     if (machine_state(control->machine) == MACHINE_RUNNING)
         control_screen_changed(control->screen);
-    if (event == MACHINE_EVENT_RUNNING)
-        control->running_since = clock_monotonic_ns();
     json_t *data = NULL;
     if (event == MACHINE_EVENT_STOPPED)
         data = control_exit_status(control->machine);

@@ -11,7 +11,8 @@
 #include "base/net/host_port.h"
 #include "base/sandbox/helper_process.h"
 
-// Parses "tcp://10.0.0.1:77", "tls://[fd00::1]:77" or the path of a Unix socket.
+// Parses "tcp://10.0.0.1:77", "tls://[fd00::1]:77", the path of a Unix socket, or "@NAME" for an
+// abstract one.
 static int parse_target(const char *to, struct sockaddr_storage *target, struct error *err)
 {
     const struct addrinfo hints = {.ai_flags = AI_NUMERICHOST | AI_NUMERICSERV,
@@ -20,13 +21,15 @@ static int parse_target(const char *to, struct sockaddr_storage *target, struct 
     struct addrinfo *found;
     struct host_port place;
     memset(target, 0, sizeof(*target));
-    if (to[0] == '/') {
+    if (to[0] == '/' || to[0] == '@') {
         struct sockaddr_un *local = (struct sockaddr_un *)target;
+        if (strlen(to) >= sizeof(local->sun_path))
+            return error_set(err, ENAMETOOLONG, "'%s'", to);
         local->sun_family = AF_UNIX;
-        return snprintf(local->sun_path, sizeof(local->sun_path), "%s", to) <
-                       (int)sizeof(local->sun_path)
-                   ? 0
-                   : error_set(err, ENAMETOOLONG, "'%s'", to);
+        strcpy(local->sun_path, to);
+        if (to[0] == '@')
+            local->sun_path[0] = 0;
+        return 0;
     }
     if (!host_port_parse(scheme ? scheme + 3 : to, &place) ||
         getaddrinfo(place.host, place.port, &hints, &found) != 0)

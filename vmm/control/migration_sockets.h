@@ -25,9 +25,9 @@ typedef int connector_start(const struct sockaddr_storage *target, int *socket, 
 connector_start migration_connector_start_process;
 
 // Adds a connector to `fds` and, as "connector", to `params`, for a migration to `to` (a numeric
-// address, or the path of a Unix socket that leads there). `start` starts it. `fds` needs a
-// capacity of MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request, also after
-// a failure. Returns 0 or -errno with a message.
+// address, or the path or "@NAME" of a Unix socket that leads there). `start` starts it. `fds`
+// needs a capacity of MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request,
+// also after a failure. Returns 0 or -errno with a message.
 int migration_sockets_add(const struct control_client *client, json_t *params, const char *to,
                           connector_start *start, int *fds, unsigned *count, struct error *err);
 // Adds the socket of the helper that sends the machine's snapshots (migrate/snapshot_relay.h) to

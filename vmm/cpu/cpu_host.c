@@ -1,6 +1,7 @@
 #include "vmm/cpu/cpu_host.h"
 
 #include <fcntl.h>
+#include <string.h>
 #include <sys/ioctl.h>
 
 #include "base/cleanup.h"
@@ -22,19 +23,59 @@ static int cpu_host_read_tsc_khz(struct kvm *kvm, uint32_t *tsc_khz, struct erro
     return vcpu_fd < 0 ? error_set_errno(err, -vcpu_fd, "creating a trial vCPU") : 0;
 }
 
+// The caller closes *fd, also after a failure.
+static int cpu_host_open(int *fd, struct kvm *kvm, struct cpuid_table *supported, struct error *err)
+{
+    *fd = open("/dev/kvm", O_RDWR | O_CLOEXEC);
+    if (*fd < 0)
+        return error_set_errno(err, errno, "opening /dev/kvm (see `ferry doctor`)");
+    int r = kvm_check(kvm, *fd, err);
+    return r ? r : cpuid_get_supported(*fd, supported, err);
+}
+
 int cpu_host_examine(struct cpu_host *host, struct error *err)
 {
     struct cpuid_table supported;
-    struct kvm kvm;
-    auto_close int fd = open("/dev/kvm", O_RDWR | O_CLOEXEC);
-    if (fd < 0)
-        return error_set_errno(err, errno, "opening /dev/kvm (see `ferry doctor`)");
-    int r = kvm_check(&kvm, fd, err);
-    if (!r)
-        r = cpuid_get_supported(fd, &supported, err);
+    struct kvm kvm = {0};
+    auto_close int fd = -1;
+    int r = cpu_host_open(&fd, &kvm, &supported, err);
     if (r)
         return r;
     host->features = cpuid_offered_features(&supported, kvm.abilities.tsc_deadline);
     cpuid_best_model(&supported, &host->model);
     return kvm.abilities.tsc_control ? 0 : cpu_host_read_tsc_khz(&kvm, &host->model.tsc_khz, err);
+}
+
+int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
+                     const struct cpuid_table *supported, bool tsc_deadline, struct error *err)
+{
+    enum { SHOWN_LIMIT = 280 }; // the message must have room for the model
+    struct error why = {0};
+    if (cpuid_check(wanted, supported, tsc_deadline, &why) == 0)
+        return 0;
+    struct cpu_model model;
+    char text[CPU_MODEL_TEXT_SIZE];
+    if (cpu_model_parse(model_name, &model, NULL) ||
+        !cpuid_reduce_model(wanted, supported, tsc_deadline, &model))
+        return error_set(err, why.code, "%s: the machine can only boot anew here", why.message);
+    if (strlen(cpu_model_format(&model, text)) > SHOWN_LIMIT)
+        return error_set(err, why.code,
+                         "%s: start the machine with the model that "
+                         "`ferry cpu-model OTHER-HOST` prints",
+                         why.message);
+    return error_set(err, why.code,
+                     "%s: start the machine with `--cpu %s`, or with the model that "
+                     "`ferry cpu-model OTHER-HOST` prints",
+                     why.message, text);
+}
+
+int cpu_host_check(const struct cpuid_table *wanted, const char *model_name, struct error *err)
+{
+    struct cpuid_table supported;
+    struct kvm kvm = {0};
+    auto_close int fd = -1;
+    int r = cpu_host_open(&fd, &kvm, &supported, err);
+    return r || !wanted->count
+               ? r
+               : cpu_host_compare(wanted, model_name, &supported, kvm.abilities.tsc_deadline, err);
 }

@@ -12,3 +12,11 @@ struct cpu_host {
 
 // Asks /dev/kvm. Returns 0 or -errno with a message.
 int cpu_host_examine(struct cpu_host *host, struct error *err);
+
+struct cpuid_table;
+// Like cpuid_check(), with a message that suggests a model for both hosts. `wanted` was built from
+// the model `model_name`.
+int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
+                     const struct cpuid_table *supported, bool tsc_deadline, struct error *err);
+// The same with what /dev/kvm supports. With an empty table, it only checks that KVM is usable.
+int cpu_host_check(const struct cpuid_table *wanted, const char *model_name, struct error *err);

@@ -10,6 +10,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+
 // Parses PORT[-PORT] and advances *text. Returns false if the text is no valid port or range.
 static bool port_forward_read_range(const char **text, uint16_t *first, uint16_t *last)
 {
@@ -74,30 +76,45 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
     return 0;
 }
 
+// Returns 0 or the errno of bind(). A link-local address lacks its interface here, and isn't tried.
+static int port_forward_try_bind(const char *host, uint16_t port, bool tcp)
+{
+    struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons(port)};
+    struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons(port)};
+    const bool is_v6 = inet_pton(AF_INET6, host, &v6.sin6_addr) == 1;
+    const int on = 1;
+    auto_close int fd =
+        socket(is_v6 ? AF_INET6 : AF_INET, (tcp ? SOCK_STREAM : SOCK_DGRAM) | SOCK_CLOEXEC, 0);
+    if (fd < 0 || IN6_IS_ADDR_LINKLOCAL(&v6.sin6_addr))
+        return 0;
+    if (is_v6)
+        setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &on, sizeof(on));
+    else
+        inet_pton(AF_INET, host, &v4.sin_addr);
+    if (tcp) // connections that have ended do not block the port
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
+    int r = is_v6 ? bind(fd, (struct sockaddr *)&v6, sizeof(v6))
+                  : bind(fd, (struct sockaddr *)&v4, sizeof(v4));
+    return r < 0 ? errno : 0;
+}
+
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err)
 {
-    struct sockaddr_in address = {.sin_family = AF_INET};
-    const int on = 1;
-    // Checks only IPv4 addresses and ports that are numbers. For others, passt itself reports ports
-    // in use.
-    if (forward->first == 0 ||
-        (forward->address[0] && inet_pton(AF_INET, forward->address, &address.sin_addr) != 1))
-        return 0;
-    for (unsigned port = forward->first; port <= forward->last; port++) {
-        int fd = socket(AF_INET, (tcp ? SOCK_STREAM : SOCK_DGRAM) | SOCK_CLOEXEC, 0);
-        if (fd < 0)
-            return 0;
-        address.sin_port = htons((uint16_t)port);
-        if (tcp) // connections that have ended do not block the port
-            setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
-        bool taken =
-            bind(fd, (struct sockaddr *)&address, sizeof(address)) < 0 && errno == EADDRINUSE;
-        close(fd);
-        if (taken)
+    for (unsigned port = forward->first; port && port <= forward->last; port++)
+        if (port_forward_try_bind(forward->address, (uint16_t)port, tcp) == EADDRINUSE)
             return error_set(err, EADDRINUSE, "%s port %u of this host is already in use",
                              tcp ? "TCP" : "UDP", port);
-    }
     return 0;
+}
+
+int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err)
+{
+    int code = port_forward_try_bind(forward->address, forward->first, tcp);
+    if (code == EADDRNOTAVAIL)
+        return error_set(err, code, "port %u is published at %s, which is no address of this host",
+                         forward->first, forward->address);
+    return code == EACCES ? error_set(err, code, "only root may publish port %u", forward->first)
+                          : 0;
 }
 
 int port_forwards_check_free(const char *forwards, struct error *err)

@@ -34,5 +34,8 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
 int port_forward_check_free(const struct port_forward *forward, bool tcp, struct error *err);
 // Does both for a list such as "tcp=8080:80,udp=53". NULL is an empty list.
 int port_forwards_check_free(const char *forwards, struct error *err);
+// Checks that the host has the address, and that this user may listen at the ports. Returns 0 or
+// -errno with a message.
+int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err);
 // Returns the first port of 127.0.0.1 that such a list forwards to the guest's SSH server, or 0.
 uint16_t port_forwards_find_ssh(const char *forwards);

@@ -48,6 +48,7 @@ KINDS = {
     "ferry-snap-recv": Kind(variables=PLACES, capable=True),
     "ferry-snap-send": Kind(variables=PLACES, capable=True),
     "ferry-testguard": Kind(files=(".epoch",), variables=("PATH", "FERRY_TEST_DISK_GUARD"), capable=True),
+    "ferry-tunnel": Kind(3),
     "ferry-vnc": Kind(3, own_user=True),
     "ferry-vnc-guard": Kind(3, capable=True),
     "ferry-vnc-login": Kind(3, own_user=True),
@@ -211,6 +212,10 @@ def migrate():
     await_text("listening at tls://127.0.0.1:7200")
     run(f"ferry migrate mover tls://127.0.0.1:7200 --downtime 10s {TLS}")
     await_kinds("snap-send", "snap-recv")
+    Path("bin/ssh").write_text("""#!/bin/sh\necho '{"to": "tls://127.0.0.1:1", "version": 1}'\n""")
+    os.chmod("bin/ssh", 0o755)
+    start("ferry migrate mover far --dry-run", host="b")
+    await_kinds("tunnel")
 
 
 def use_shared_disks():

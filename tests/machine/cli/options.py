@@ -15,7 +15,8 @@ from pathlib import Path
 
 FERRY = Path(__file__).resolve().parents[3] / "build/ferry"
 NOWHERE = "/dev/null/nowhere"
-VALUES = {"TIME": "1s", "SIZE": "1G", "N": "1", "DISK": "web/disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
+VALUES = {"TIME": "1s", "SIZE": "1G", "N": "1", "PERCENT": "1", "FILE": "./empty.json",
+          "DISK": "web/disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
 # Arguments of the commands whose usage line doesn't say enough.
 ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2", "device add": "web --net user", "device set": "web disk0 iops=1",
              "type": "web a", "api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
@@ -121,6 +122,7 @@ def check_forms():
 
 with tempfile.TemporaryDirectory() as work:
     os.chdir(work)
+    Path("empty.json").write_text("{}")
     os.environ.update({f"FERRY_{name}_DIR": f"{work}/{name}" for name in ("RUNTIME", "DATA", "IMAGE")})
     for variable in ("FERRY_CLUSTER", "FERRY_CERTIFICATES"):
         os.environ.pop(variable, None)

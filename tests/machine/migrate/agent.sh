@@ -32,6 +32,7 @@ wait $client
 status=$?
 check "the client ends with an error" [ $status = 125 ]
 check "that says why" grep -q "the connection to the guest agent has ended.*migrated" "$work/exec"
+check "and where the machine went" grep -q "has migrated to $place" "$work/exec"
 agent_for b
 check "at the target the agent answers" await at b ferry exec web true
 finish

@@ -16,7 +16,7 @@ move() { # FROM NAME [OPTION]...
     shift 2
     at "$move_host" ferry migrate "$move_name" "$place" --token secret --downtime 3s "$@"
 }
-described() { at "$1" ferry inspect "$2" | jq -r "$3"; }
+described() { at "$1" ferry inspect "$2" 2>/dev/null | jq -r "$3"; }
 
 # ---- the kernel ----
 cp "$GUEST" "$work/kernel"
@@ -75,7 +75,7 @@ says "with all that the source has given to it" 0 "always 900 tcp=4445 77 tcp=44
 at b ferry set honest --restart on-failure --cpu-weight 60 >/dev/null
 check "it comes back with changes" at b ferry migrate honest a --downtime 3s
 at a ferry kill honest >/dev/null
-says "which count at its next start" 0 "on-failure 60 tcp=4445 77 tcp=4446 9" described a honest "$host_part"
+says "which count at its next start, unlike the card for one run" 0 "on-failure 60 tcp=4445 77" described a honest "$host_part"
 greedy older 4448
 rm "$work/a/.run-older" # as with a process of ferry 0.2.0
 at a ferry device add older --net user,tcp=4449 >/dev/null

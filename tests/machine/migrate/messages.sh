@@ -14,9 +14,21 @@ receive b
 at a on_terminal_of 80 ferry migrate web "$place" --bandwidth 512K --downtime 3s >"$work/terminal"
 escape=$(printf '\033')
 sed "s/$escape\[K/\n/g" "$work/terminal" >"$work/drawn"
-check "the progress is shown" grep -q "^round 1, [0-9]*%: .* left" "$work/drawn"
-check "no line of it is wider than the terminal" sh -c "! grep '^round' '$work/drawn' | grep -E '^.{80}'"
+check "the progress is shown" grep -q "^copying in round 1, [0-9]*%: .* left" "$work/drawn"
+check "no line of it is wider than the terminal" sh -c "! grep '^copying' '$work/drawn' | grep -E '^.{80}'"
+check "no line is only the name of a phase" not grep -xE '[a-z]+' "$work/drawn"
 check "it is one line, and the result follows" [ "$(wc -l <"$work/terminal")" = 1 ]
 says "the result stays on this host" 0 "web migrated to $place: *downtime*" at a ferry migrate web --status
 check "also for programs" [ "$(phase a web)" = completed ]
+
+for words in "--status --bandwidth 1M" "--status --cancel" "--cancel --wait" "b --to c" "b --token t" "b --on-timeout force" \
+    "b --offline --downtime 1s" "b --detach --wait" "b --detach --dry-run" "b --disks shared --new-disks /srv" \
+    "$place --dry-run" "$place --net net0=lan" "$place --offline"; do
+    # shellcheck disable=SC2086 # several words
+    says "migrate refuses $words" 2 "*--*" ferry migrate web $words
+done
+for words in "--stdio --keep" "--insecure --token t" "--insecure --tls-cert c" "--new-disks off --allow-images"; do
+    # shellcheck disable=SC2086
+    says "receive refuses $words" 2 "*has no effect*" ferry receive $words </dev/null
+done
 finish

@@ -65,7 +65,7 @@ def read_state(reader):
     while name := reader.string():
         reader.number(1)
         contents = reader.blob()
-        if name == "console-log":
+        if name in ("console-log", "counters"):
             continue
         fields = read_vcpu(contents) if name.startswith("vcpu") else read_device(contents)
         for field, value in fields.items():

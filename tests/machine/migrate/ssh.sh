@@ -25,7 +25,7 @@ free_port() { python3 -c 'import socket; print(socket.create_server(("127.0.0.1"
 serve() {
     port=$(free_port)
     printf '%s\n' "ListenAddress 127.0.0.1:$port" "HostKey $2" "AuthorizedKeysFile $3" "SetEnv $4 \"LD_PRELOAD=$LD_PRELOAD\"" \
-        "StrictModes no" "PidFile none" >"$work/sshd.$1"
+        "StrictModes no" "PidFile none" "DisableForwarding yes" >"$work/sshd.$1"
     # shellcheck disable=SC2016 # for the inner shell
     unshare --mount $root sh -c 'mount --bind "$1/passwd" /etc/passwd && mount -t tmpfs none /run &&
         mkdir -m 755 /run/sshd && exec "$2" -D -e -f "$3"' - "$work" "$sshd" "$work/sshd.$1" 2>"$work/sshd.$1.log" &
@@ -48,12 +48,19 @@ for host in a b loud bare; do
     serve $host "$work/host_key" "$work/user_key.pub" "FERRY_RUNTIME_DIR=$work/$host PATH=$path"
     printf '%s\n' "Host host-$host" "    Port $port" >>"$work/ssh_config"
 done
-# From a network namespace of its own, only ssh reaches host b.
+# From a network namespace of its own, only ssh reaches host b. That entry also has settings for other kinds of logins.
 socat "UNIX-LISTEN:$work/wall,fork" "TCP:127.0.0.1:$(awk '/host-b/ { getline; print $2 }' "$work/ssh_config")" &
 servers="$servers $!"
 cat >>"$work/ssh_config" <<EOF
 Host walled
     ProxyCommand socat - UNIX-CONNECT:$work/wall
+    RequestTTY force
+    RemoteCommand tmux
+    RemoteForward 9000 localhost:9000
+    ExitOnForwardFailure yes
+    SessionType none
+    StdinNull yes
+    ForkAfterAuthentication yes
 Host stranger
     User no-such-user
     Port $port
@@ -116,21 +123,19 @@ check "it comes back" at b ferry migrate web host-a --disks copy
 
 # ---- failures: the machine goes on, and nothing is left on the other host ----
 says "a host without ferry" 1 "*'host-bare' has no ferry*" at a ferry migrate web host-bare
-says "a login that is refused" 1 "*logging in to 'stranger' by SSH: *Permission denied*ssh stranger true*" \
+says "a login that is refused" 1 "*logging in to 'stranger' by SSH: *Permission denied*). Check*ssh stranger true*" \
     at a ferry migrate web stranger
 says "an option instead of a host" 1 "*'-oProxyCommand=x' is no host*" at a ferry migrate web -- -oProxyCommand=x
 check "the machine goes on" works_on a
 at a run both idle >/dev/null
 at b run both idle >/dev/null
-says "a host that has such a machine" 1 "*target refused*" at a ferry migrate both host-b
+says "a host that has such a machine" 1 "*already a machine named 'both'*" at a ferry migrate both host-b
 check "no process is left there" await nothing_receives b
 check "the machine goes on" is_at a both running
 
 says "without a way for the data, they go through SSH" 0 "*the data goes through SSH*web migrated to walled: *" \
     env FERRY_RUNTIME_DIR="$work/a" unshare -n ferry migrate web walled --disks copy
 check "the machine works on there" works_on b
-no_sockets() { [ -z "$(find /tmp -maxdepth 1 -name 'ferry-ssh.*' -newer "$work/bin/ssh")" ]; }
-check "no sockets of ssh are left" await no_sockets
 
 # ---- a stopped machine ----
 says "a running machine doesn't migrate offline" 1 "*'web' is running: *" at b ferry migrate web host-a --offline

@@ -7,7 +7,8 @@ use_fake_ssh
 move() { # FROM NAME [OPTION]...
     from=$1 name=$2
     shift 2
-    at "$from" ferry migrate "$name" "$(other "$from")" --disks copy --downtime 2s --format json "$@" >"$work/status"
+    [ "${1:-}" = --offline ] || set -- --downtime 2s "$@"
+    at "$from" ferry migrate "$name" "$(other "$from")" --disks copy --format json "$@" >"$work/status"
 }
 take() { # HOST SNAPSHOT FIRST COUNT: changes these blocks first, and makes a hole behind them
     disk=$(first_disk "$1" web)

@@ -1,0 +1,330 @@
+#include "cli/access/migration_request.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/regular_file.h"
+#include "base/json_fields.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
+#include "host/machines/incoming_check.h"
+#include "host/machines/login.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/next_start.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_transfer.h"
+#include "migrate/source.h"
+
+enum { SECTOR_SIZE = 512 };
+
+// Adds an obstacle or a note.
+__attribute__((format(printf, 2, 3))) static void request_report(json_t *list, const char *format,
+                                                                 ...)
+{
+    struct error finding = {.code = EINVAL};
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(finding.message, sizeof(finding.message), format, arguments);
+    va_end(arguments);
+    incoming_check_append(list, &finding);
+}
+
+// ---- this host's records ----
+
+// Returns a new object, or NULL if the machine has no next start.
+static json_t *request_read_saved(const struct migration_request *q)
+{
+    auto_config struct machine_config saved = {0};
+    return !q->config.temporary && saved_machine_read_same(q->runtime_dir, &q->config, &saved)
+               ? machine_config_to_json(&saved)
+               : NULL;
+}
+
+static int request_describe_stopped(struct migration_request *q, struct error *err)
+{
+    int r = machine_config_init(&q->config)
+                ? error_set(err, ENOMEM, "out of memory")
+                : snapshot_restore_recover(SNAPSHOTS_OF(q->runtime_dir, q->name), err);
+    return r ? r : saved_machine_read(q->runtime_dir, q->name, &q->config, err);
+}
+
+int migration_request_describe(struct migration_request *q, struct error *err)
+{
+    int r = q->client ? running_machine_describe_with(q->client, q->runtime_dir, q->name,
+                                                      q->changes, &q->config, &q->unknown, err)
+                      : request_describe_stopped(q, err);
+    if (r)
+        return r == -ENODATA ? 0 : r;
+    q->saved = request_read_saved(q);
+    // `ferry set --restart` waits for the next process, and the target's process is that one.
+    const char *restart = json_field_text(q->saved, "restart");
+    if (q->saved)
+        r = machine_config_parse_restart(*restart ? restart : "no", &q->config.restart,
+                                         &q->config.restart_limit, err);
+    q->running = machine_config_to_json(&q->config);
+    if (q->saved)
+        next_start_list_changes(q->running, q->saved, q->pending, sizeof(q->pending));
+    return q->running ? r : error_set(err, ENOMEM, "out of memory");
+}
+
+// ---- obstacles on this host ----
+
+static void request_check_card(const struct migration_request *q, const struct net_config *net)
+{
+    const struct net_config *card = machine_config_find_net(&q->config, net->number);
+    if (net->kind == NET_NONE)
+        request_report(q->obstacles, "--net can't remove a card: use `ferry set %s --remove net%u`",
+                       q->name, net->number);
+    else if (!card)
+        request_report(q->obstacles, "--net: the machine has no net%u", net->number);
+    else if (card->queues > 1 && !net_has_tap(net))
+        request_report(q->obstacles,
+                       "--net: net%u has several queues, which need a tap or a named network",
+                       net->number);
+    else if ((net->queues > 1 && net->queues != card->queues) ||
+             (!bytes_are_zero(net->mac, sizeof(net->mac)) &&
+              memcmp(net->mac, card->mac, sizeof(net->mac)) != 0))
+        request_report(q->obstacles, "--net can't change the MAC address or the queues of net%u",
+                       net->number);
+}
+
+static void request_check_options(const struct migration_request *q)
+{
+    const struct machine_config *changes = q->changes;
+    for (unsigned i = 0; i < changes->net_count; i++)
+        request_check_card(q, &changes->nets[i]);
+    for (unsigned i = 0; i < changes->disk_count; i++)
+        if (!machine_config_find_disk(&q->config, changes->disks[i].number))
+            request_report(q->obstacles, "--disk: the machine has no disk%u",
+                           changes->disks[i].number);
+    if (changes->vsock.socket && changes->vsock.cid != q->config.vsock.cid)
+        request_report(q->obstacles, "--vsock: the machine has no vsock device with cid=%u",
+                       changes->vsock.cid);
+}
+
+static void request_check_machine(const struct migration_request *q)
+{
+    struct error why = {0};
+    if (q->unknown.disk.code)
+        incoming_check_append(q->obstacles, &q->unknown.disk);
+    if (q->unknown.card.code)
+        incoming_check_append(q->obstacles, &q->unknown.card);
+    if (machine_config_check_no_shares(&q->config, "the machine can't be migrated", &why) != 0)
+        incoming_check_append(q->obstacles, &why);
+    if (q->client && machine_client_is_migrating(q->client))
+        request_report(q->obstacles, "a migration of this machine is under way");
+}
+
+static void request_note_plugged_disks(const struct migration_request *q)
+{
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(q->saved, "disks"), i, disk)
+        if (!next_start_find_disk(q->running, disk))
+            request_report(q->notes,
+                           "'%s' is unplugged, so it stays on this host, and the machine won't get "
+                           "it back at its next start",
+                           json_field_text(disk, "path"));
+    json_array_foreach (json_object_get(q->running, "disks"), i, disk)
+        if (q->saved && !next_start_find_disk(q->saved, disk))
+            request_report(
+                q->notes,
+                "%s was plugged in only for this run, and becomes permanent on the target",
+                json_field_text(disk, "id"));
+}
+
+// ---- the preview ----
+
+// Returns the bytes of a file that aren't holes, or 0. `path` may be NULL.
+static uint64_t request_measure_data(const char *path)
+{
+    auto_close int fd = path ? regular_file_open(AT_FDCWD, path) : -1;
+    uint64_t sum = 0;
+    for (off_t start, end = 0; fd >= 0 && (start = lseek(fd, end, SEEK_DATA)) >= 0 &&
+                               (end = lseek(fd, start, SEEK_HOLE)) > start;)
+        sum += (uint64_t)(end - start);
+    return sum;
+}
+
+// Returns the mark by which the target can recognise a file that both hosts reach, or 0.
+static uint64_t request_mark_disk(struct migration_request *q, const struct disk_config *disk)
+{
+    const struct block_file_config how = {.read_only = disk->read_only, .no_links = disk->no_links};
+    struct error ignored = {0};
+    uint64_t mark;
+    int fd = block_image_open(disk->path, &how, &ignored);
+    if (fd < 0)
+        return 0;
+    q->marked[q->marked_count++] = fd;
+    return random_bytes(&mark, sizeof(mark)) || block_image_mark(fd, disk->read_only, mark) ? 0
+                                                                                            : mark;
+}
+
+// Predicts what the machine's process will offer (source_offer_disk()). The sizes are lower bounds,
+// so that the preview refuses no machine that would fit.
+static struct migrate_disk request_preview_disk(struct migration_request *q,
+                                                const struct disk_config *disk)
+{
+    struct migrate_disk offer = {0};
+    struct stat st = {.st_mode = S_IFREG};
+    if (block_nbd_is_address(disk->path))
+        return offer;
+    // A running machine can send a file that has lost its name.
+    if (stat(disk->path, &st) != 0)
+        request_report(q->client ? q->notes : q->obstacles, "examining disk%u at '%s': %s",
+                       disk->number, disk->path, strerror(errno));
+    if (S_ISREG(st.st_mode) && q->disks != MIGRATE_DISKS_COPY)
+        offer.mark = request_mark_disk(q, disk);
+    if (q->disks == MIGRATE_DISKS_COPY || (q->disks == MIGRATE_DISKS_AUTO && S_ISREG(st.st_mode))) {
+        const uint64_t own = request_measure_data(disk->path),
+                       base = request_measure_data(disk->base);
+        offer.size = MAX((uint64_t)st.st_size / SECTOR_SIZE, 1) * SECTOR_SIZE;
+        offer.data = MIN(MAX(own, base), offer.size);
+    }
+    return offer;
+}
+
+static json_t *request_make_preview(struct migration_request *q)
+{
+    json_auto_t *processor = NULL;
+    struct error ignored = {0}; // a process of ferry 0.2.0 lacks the method
+    json_t *disks = json_array();
+    for (unsigned i = 0; i < q->config.disk_count; i++) {
+        const struct disk_config *disk = &q->config.disks[i];
+        const struct migrate_disk offer = request_preview_disk(q, disk);
+        json_array_append_new(disks, migrate_disk_to_json(&offer, &disk->identity));
+        if (q->dry_run && !offer.size && !offer.mark)
+            request_report(
+                q->notes,
+                "only the migration itself checks that the target reaches the same disk%u",
+                disk->number);
+    }
+    if (q->client)
+        control_client_call(q->client, "migrate.processor", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
+                            &processor, &ignored);
+    if (q->dry_run && !processor)
+        request_report(q->notes, "only the migration itself compares the hosts' processors");
+    return json_pack("{s:o, s:o*, s:O*, s:O*}", "disks", disks, "network_stack",
+                     incoming_check_network_stack(), "cpuid", json_object_get(processor, "cpuid"),
+                     "processor", json_object_get(processor, "processor"));
+}
+
+// ---- the request ----
+
+// The target recognises other shared files by their marks. A block device needs --disk, because the
+// same path often means another device there.
+static bool request_keeps_path(const struct migration_request *q, const struct disk_config *disk)
+{
+    return block_nbd_is_address(disk->path) ||
+           (q->disks == MIGRATE_DISKS_SHARED && (disk->base || disk->read_only));
+}
+
+// What the machine may use on the target: the same as here, unless an option says otherwise.
+static json_t *request_list_devices(const struct migration_request *q)
+{
+    const struct machine_config *config = &q->config;
+    json_auto_t *changes = machine_config_to_json(q->changes);
+    json_t *disks = json_object_get(changes, "disks"), *nets = json_object_get(changes, "nets");
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (request_keeps_path(q, &config->disks[i]) &&
+            !machine_config_find_disk(q->changes, config->disks[i].number))
+            json_array_append_new(disks, machine_config_disk_json(config, i));
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind != NET_NONE &&
+            !machine_config_find_net(q->changes, config->nets[i].number))
+            json_array_append_new(nets, machine_config_net_json(config, i));
+    return json_pack("{s:O, s:O, s:O?}", "disks", disks, "nets", nets, "vsock",
+                     json_object_get(q->changes->vsock.socket ? changes : q->running, "vsock"));
+}
+
+int migration_request_build(struct migration_request *q, struct error *err)
+{
+    char directory[PATH_MAX];
+    int r = saved_machine_path(q->runtime_dir, q->name, NULL, directory, err);
+    if (!r)
+        r = migration_request_describe(q, err);
+    if (r)
+        return r;
+    q->obstacles = json_array();
+    q->notes = json_array();
+    request_check_machine(q);
+    request_note_plugged_disks(q);
+    if (q->running)
+        request_check_options(q);
+    q->details = json_pack("{s:O*, s:O*, s:o, s:s*}", "description", q->running, "next_start",
+                           q->saved, "devices", request_list_devices(q), "new_disks", q->new_disks);
+    json_object_set_new(q->details, "login", login_export(directory));
+    json_object_set_new(q->details, "removed_snapshots",
+                        snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));
+    if (q->running)
+        json_object_set_new(q->details, "preview", request_make_preview(q));
+    return q->details ? 0 : error_set(err, EILSEQ, "a path for the target isn't valid UTF-8");
+}
+
+// ---- the plan ----
+
+static void request_check_answer(const struct migration_request *q, const json_t *answer)
+{
+    const struct machine_config *changes = q->changes;
+    const bool is_old = json_field_number(answer, "version") < 1;
+    json_auto_t *saved = q->saved ? request_read_saved(q) : NULL;
+    if (is_old && (q->dry_run || q->new_disks || changes->disk_count || changes->net_count ||
+                   changes->vsock.socket))
+        request_report(q->obstacles, "the target's ferry is too old for --dry-run, --net, --disk, "
+                                     "--vsock and --new-disks: update ferry there");
+    else if (q->dry_run && !json_object_get(answer, "plan"))
+        request_report(q->obstacles, "this host has no record of the machine's files and networks, "
+                                     "so only a real migration can check them");
+    if (is_old && *q->pending)
+        request_report(q->notes,
+                       "the target's ferry is too old to take these changes for the next start: %s",
+                       q->pending);
+    if (q->saved && !json_equal(saved, q->saved))
+        request_report(q->obstacles, "the machine's settings have just been changed: try again");
+}
+
+json_t *migration_request_plan(const struct migration_request *q, const struct ssh_target *target)
+{
+    static const char *const devices[] = {"disks", "nets", "vsock", NULL};
+    const json_t *theirs = json_object_get(target->answer, "plan");
+    struct error ignored = {0};
+    json_auto_t *snapshots = q->dry_run && !q->no_snapshots
+                                 ? snapshot_list(SNAPSHOTS_OF(q->runtime_dir, q->name), &ignored)
+                                 : NULL;
+    request_check_answer(q, target->answer);
+    json_array_extend(q->notes, json_object_get(theirs, "notes"));
+    json_t *obstacles = json_array();
+    json_array_extend(obstacles, json_object_get(theirs, "obstacles"));
+    json_t *plan = json_from_fields((struct json_field[]){
+        {"name", json_string(q->name)},
+        {"target", json_string(target->login.host)},
+        {"new_name", json_string(target->login.name ? target->login.name : q->name)},
+        {"through_ssh", json_boolean(*target->socket)},
+        {"memory", json_integer(q->client ? (json_int_t)q->config.memory : 0)},
+        {"snapshots", json_integer((json_int_t)json_array_size(snapshots))},
+        {"next_start", json_string(q->pending)},
+        {"notes", json_incref(q->notes)},
+        {"source_obstacles", json_incref(q->obstacles)},
+        {"target_obstacles", obstacles},
+        {0}});
+    for (const char *const *key = devices; *key; key++)
+        json_object_set(plan, *key, json_object_get(theirs, *key));
+    return plan;
+}
+
+void migration_request_free(struct migration_request *q)
+{
+    while (q->marked_count)
+        close(q->marked[--q->marked_count]);
+    machine_config_free(&q->config);
+    json_decref(q->running);
+    json_decref(q->saved);
+    json_decref(q->details);
+    json_decref(q->obstacles);
+    json_decref(q->notes);
+}

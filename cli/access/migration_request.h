@@ -1,0 +1,36 @@
+// What `ferry migrate NAME HOST` asks of the target. All paths, ports and settings come from this
+// host's records and from the user's options (docs/internals/migration-by-ssh.md).
+#pragma once
+
+#include "cli/access/ssh_target.h"
+#include "host/machines/running_machine.h"
+
+// The caller sets the first group of members, and zeroes the rest.
+struct migration_request {
+    const char *runtime_dir, *name;
+    struct control_client *client;        // NULL for a stopped machine
+    const struct machine_config *changes; // the devices of --net, --disk and --vsock
+    const char *new_disks;                // NULL: the target's default
+    int disks;                            // enum migrate_disks
+    bool no_snapshots, dry_run;
+
+    struct machine_config config; // its name is empty if this host has no record of the machine
+    struct unknown_devices unknown;
+    json_t *running, *saved; // `config` and the saved description; each may be NULL
+    char pending[200];       // the names of the settings that change with the next start
+    json_t *details;         // for ssh_target_open()
+    json_t *obstacles, *notes;
+    int marked[MACHINE_DISKS_LIMIT]; // open files that the target can recognise
+    unsigned marked_count;
+};
+
+void migration_request_free(struct migration_request *request);
+#define auto_migration_request __attribute__((cleanup(migration_request_free)))
+
+// Sets only the members from `config` to `pending`. Returns 0 or -errno with a message.
+int migration_request_describe(struct migration_request *request, struct error *err);
+// Sets all members. An obstacle is no error. Returns 0 or -errno with a message.
+int migration_request_build(struct migration_request *request, struct error *err);
+// Joins the findings of both hosts. Returns a new object for cli/text/migration_plan.h, or NULL.
+json_t *migration_request_plan(const struct migration_request *request,
+                               const struct ssh_target *target);

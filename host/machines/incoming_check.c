@@ -1,0 +1,334 @@
+#include "host/machines/incoming_check.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/control/local_socket.h"
+#include "base/files/bounded_read.h"
+#include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
+#include "devices/net/net_tap.h"
+#include "host/machines/login.h"
+#include "host/machines/machine_files.h"
+#include "host/machines/next_start.h"
+#include "host/machines/saved_machine.h"
+#include "host/networks/network.h"
+#include "vmm/boot/firmware_files.h"
+#include "vmm/cpu/cpu_host.h"
+#include "vmm/helpers/helper.h"
+#include "vmm/helpers/port_forward.h"
+
+struct preview {
+    struct start_request *request;
+    struct migrate_description description;
+    struct machine_config source; // the machine as the source has recorded it
+    bool runs_here;               // the source's process uses this host's ports
+    json_t *obstacles, *notes;
+};
+
+void incoming_check_append(json_t *list, const struct error *err)
+{
+    json_t *text = json_string(err->message); // fails if a path isn't UTF-8
+    json_array_append_new(list, text ? text : json_string(strerror(err->code)));
+}
+
+json_t *incoming_check_network_stack(void)
+{
+    char boot[UUID_TEXT_SIZE];
+    struct stat st;
+    bounded_read_file(boot, sizeof(boot), "/proc/sys/kernel/random/boot_id");
+    return stat("/proc/self/ns/net", &st) == 0
+               ? json_sprintf("%s %llu", boot, (unsigned long long)st.st_ino)
+               : NULL;
+}
+
+// ---- networks ----
+
+// Lists all ports of a card that can't be published. `held` has the forwards that the machine
+// itself occupies until it has migrated, or is NULL. `login_port` is replaced if it is taken, or is
+// 0.
+static int incoming_check_forwards(const struct net_config *net, const char *held,
+                                   uint16_t login_port, struct error *err)
+{
+    char faults[400] = "";
+    auto_free char *entries = net->forwards ? strdup(net->forwards) : NULL;
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ",")) && *entry;) {
+        const bool tcp = *entry == 't';
+        const bool may_be_taken =
+            text_list_has(held, ',', entry) ||
+            (port_is_for_login(login_port) && port_forwards_find_ssh(entry) == login_port);
+        struct port_forward forward;
+        struct error why;
+        if (port_forward_parse(entry + strlen("tcp="), &forward, &why) ||
+            port_forward_check_allowed(&forward, tcp, &why) ||
+            (!may_be_taken && port_forward_check_free(&forward, tcp, &why)))
+            text_list_add(faults, sizeof(faults), "; ", "%s", why.message);
+    }
+    return *faults ? error_set(err, EADDRINUSE, "%s", faults) : 0;
+}
+
+int incoming_check_ports(const struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (incoming_check_forwards(&config->nets[i], NULL, 0, err) != 0)
+            return error_prefix(err, "net%u", config->nets[i].number);
+    return 0;
+}
+
+static int preview_check_tap(const char *interface, unsigned queues, struct error *err)
+{
+    int fds[MACHINE_NET_QUEUES_LIMIT];
+    int r = net_tap_open(interface, queues, fds, err);
+    for (unsigned i = 0; i < queues && !r; i++)
+        close(fds[i]);
+    return r;
+}
+
+// `net` says what the card with this index is connected to on this host.
+static int preview_check_card(const struct preview *p, unsigned index, const struct net_config *net,
+                              struct error *err)
+{
+    const struct net_config *card = &p->source.nets[index];
+    const uint16_t login_port =
+        p->request->arrival.login ? login_find_port(&p->request->grants->devices) : 0;
+    struct network network;
+    uint8_t mac[6];
+    int r = 0;
+    switch (net->kind) {
+    case NET_TAP:
+        return preview_check_tap(net->interface, card->queues, err);
+    case NET_NAMED:
+        machine_config_net_mac(&p->source, index, mac);
+        r = network_read(&network, net->interface, err);
+        return r || p->runs_here ? r : network_check_mac(net->interface, mac, err);
+    case NET_USER:
+        r = helper_passt_check(err);
+        return r ? r
+                 : incoming_check_forwards(net, p->runs_here ? card->forwards : NULL, login_port,
+                                           err);
+    case NET_SOCKET:
+        if (!net->listens && access(net->interface, F_OK) != 0)
+            json_array_append_new(
+                p->notes,
+                json_sprintf("net%u is disconnected until a process listens at '%s' on the target",
+                             net->number, net->interface));
+        return net->listens ? local_socket_check_path(net->interface, err) : 0;
+    case NET_NONE:
+        break;
+    }
+    return r;
+}
+
+static void preview_check_connections(const struct preview *p)
+{
+    const struct machine_config *granted = &p->request->grants->devices;
+    struct error why = {0}, err;
+    for (unsigned i = 0; i < p->source.net_count; i++) {
+        const struct net_config *net = machine_config_find_net(granted, p->source.nets[i].number);
+        if (!net || preview_check_card(p, i, net, &why) == 0)
+            continue;
+        error_set(&err, why.code, "net%u: %s (to change the card: --net net%u=%s)", net->number,
+                  why.message, net->number, net->forwards ? "user,tcp=PORT:GUESTPORT" : "KIND");
+        incoming_check_append(p->obstacles, &err);
+    }
+    if (granted->vsock.socket && local_socket_check_path(granted->vsock.socket, &why) != 0) {
+        error_set(&err, why.code, "vsock: %s (to change the socket: --vsock cid=%u,socket=PATH)",
+                  why.message, granted->vsock.cid);
+        incoming_check_append(p->obstacles, &err);
+    }
+}
+
+// ---- disks ----
+
+// For a disk that isn't copied.
+static int preview_check_shared_disk(const struct preview *p, unsigned index, struct error *err)
+{
+    const struct disk_config *chosen = &p->description.config.disks[index];
+    const struct disk_config *granted =
+        machine_config_find_disk(&p->request->grants->devices, chosen->number);
+    const struct migrate_disk *offered = &p->description.disks[index];
+    struct disk_config disk = granted ? *granted : *chosen;
+    struct block_files files;
+    disk.read_only = chosen->read_only;
+    if (block_nbd_is_address(disk.path) || (!*disk.path && offered->size))
+        return 0; // a copy without a path has been reported already
+    if (!*disk.path)
+        return error_set(err, EXDEV,
+                         "'%s' isn't known to be shared storage: copy it (--disks copy), or give "
+                         "its path on the target (--disk disk%u=PATH)",
+                         p->source.disks[index].path, disk.number);
+    int r = machine_files_open_disk(&disk, false, &files, err);
+    if (r)
+        return r;
+    // The migration compares the contents of read-only disks and of block devices.
+    if (offered->mark && !disk.read_only &&
+        !block_image_has_mark(files.fds[BLOCK_IN_IMAGE], false, offered->mark))
+        r = error_set(err, EXDEV,
+                      "'%s' is another file than the machine's disk, or its file system doesn't "
+                      "share locks between hosts: let ferry copy the disk",
+                      disk.path);
+    block_files_close(&files);
+    return r;
+}
+
+static int preview_check_directory(struct preview *p, struct error *err)
+{
+    const char *directory = p->request->arrival.directory;
+    struct stat st;
+    if (directory && (stat(directory, &st) != 0 || !S_ISDIR(st.st_mode)))
+        return error_set(err, ENOTDIR, "--new-disks: there is no directory '%s'", directory);
+    return 0;
+}
+
+static int preview_check_disks(struct preview *p, struct error *err)
+{
+    struct arrival *arrival = &p->request->arrival;
+    arrival->obstacles = p->obstacles;
+    int r = arrival_choose_files(arrival, p->request->grants, &p->description,
+                                 p->request->runtime_dir, err);
+    for (unsigned i = 0; i < p->source.disk_count; i++) {
+        const struct disk_config *disk = &p->description.config.disks[i];
+        struct error why = {0};
+        if (arrival->directory && *disk->path &&
+            strncmp(disk->path, arrival->directory, strlen(arrival->directory)) != 0)
+            json_array_append_new(
+                p->notes,
+                json_sprintf(
+                    "--new-disks doesn't apply to disk%u, which the target has already as '%s'",
+                    disk->number, disk->path));
+        if (arrival->new_disks & 1u << i || preview_check_shared_disk(p, i, &why) == 0)
+            continue;
+        error_prefix(&why, "disk%u", disk->number);
+        incoming_check_append(p->obstacles, &why);
+    }
+    return r;
+}
+
+// ---- the machine ----
+
+int incoming_check_return(const char *name, int migration, struct error *err)
+{
+    if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
+        return 0;
+    return error_set(err, EEXIST,
+                     "'%s' is here, too, and may be newer than the machine that arrives, or have "
+                     "diverged: remove it first (ferry rm %s)",
+                     name, name);
+}
+
+static int preview_check_name(struct preview *p, struct error *err)
+{
+    const char *runtime_dir = p->request->runtime_dir, *name = p->description.config.name;
+    struct machine_config old;
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    const bool runs = runtime_dir_is_alive(&dir, name) == 1;
+    runtime_dir_close(&dir);
+    // The process of an old copy may just be ending.
+    if (saved_machine_read_same(runtime_dir, &p->description.config, &old)) {
+        machine_config_free(&old);
+        return incoming_check_return(name, saved_migration_read(runtime_dir, name), err);
+    }
+    if (runs || saved_machine_has_directory(runtime_dir, name))
+        return error_set(err, EEXIST,
+                         "there is already a machine named '%s': remove it (ferry rm %s), or "
+                         "choose another --name",
+                         name, name);
+    return 0;
+}
+
+static int preview_check_memory(struct preview *p, struct error *err)
+{
+    return migrate_ram_check(&p->description, err);
+}
+
+static int preview_check_processor(struct preview *p, struct error *err)
+{
+    return cpu_host_check(&p->description.cpuid, p->source.cpu_model, err);
+}
+
+// Completes the description as the receiver will.
+static int preview_complete(struct preview *p, struct error *err)
+{
+    const struct start_request *request = p->request;
+    struct machine_config *config = &p->description.config;
+    auto_config struct machine_config next = {0};
+    if (config->firmware && firmware_check_installed(config->firmware, err) != 0) {
+        error_prefix(err, "the machine's next start on the target will fail");
+        incoming_check_append(p->notes, err);
+    }
+    int r = grants_apply(request->grants, &p->description.offer, &p->source, config, "the source",
+                         "migrate", err);
+    return r ? r : next_start_merge(&next, config, request->requested, request->next_start, err);
+}
+
+static int preview_run(struct preview *p, const json_t *preview, struct error *err)
+{
+    static int (*const checks[])(struct preview *, struct error *) = {
+        preview_check_name, preview_check_memory, preview_check_processor, preview_check_directory,
+        preview_check_disks};
+    struct machine_config *config = &p->description.config;
+    if (machine_config_init(&p->source) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (machine_config_from_json(&p->source, p->request->requested, err) ||
+        migrate_description_preview(&p->description, p->request->requested, preview, err))
+        return error_prefix(err, "the description that `ferry migrate` has sent");
+    memcpy(config->name, p->source.name, sizeof(config->name));
+    if (p->request->name)
+        machine_config_rename(config, p->request->name);
+    grants_take_settings(&p->source, config);
+    for (size_t i = 0; i < sizeof(checks) / sizeof(checks[0]); i++)
+        if (checks[i](p, err) != 0)
+            incoming_check_append(p->obstacles, err);
+    preview_check_connections(p);
+    return json_array_size(p->obstacles) ? 0 : preview_complete(p, err);
+}
+
+// ---- the plan ----
+
+static json_t *preview_list_disks(const struct preview *p)
+{
+    json_t *disks = json_array();
+    for (unsigned i = 0; i < p->description.config.disk_count; i++) {
+        const struct disk_config *disk = &p->description.config.disks[i];
+        const enum incoming_way way = p->request->arrival.disks.ways[i];
+        const char *action = way == INCOMING_NONE  ? "use"
+                             : way == INCOMING_NEW ? "copy"
+                                                   : "replace";
+        json_array_append_new(disks, json_pack("{s:o, s:s, s:s, s:I}", "id",
+                                               json_sprintf("disk%u", disk->number), "action",
+                                               action, "path", disk->path, "data_bytes",
+                                               (json_int_t)p->description.disks[i].data));
+    }
+    return disks;
+}
+
+json_t *incoming_check_preview(struct start_request *request, const json_t *preview)
+{
+    json_auto_t *stack = incoming_check_network_stack();
+    struct error err = {0};
+    struct preview p = {.request = request,
+                        .runs_here = !request->offline &&
+                                     json_equal(stack, json_object_get(preview, "network_stack")),
+                        .obstacles = json_array(),
+                        .notes = json_array()};
+    if (preview_run(&p, preview, &err) != 0)
+        incoming_check_append(p.obstacles, &err);
+    json_t *plan = json_pack("{s:o, s:o}", "obstacles", p.obstacles, "notes", p.notes);
+    if (plan && !json_array_size(p.obstacles)) {
+        json_auto_t *description = machine_config_to_json(&p.description.config);
+        json_object_set_new(plan, "disks", preview_list_disks(&p));
+        json_object_set(plan, "nets", json_object_get(description, "nets"));
+        json_object_set(plan, "vsock", json_object_get(description, "vsock"));
+    }
+    migrate_description_free(&p.description);
+    machine_config_free(&p.source);
+    return plan;
+}

@@ -1,0 +1,18 @@
+// Takes a machine's saved settings along when it migrates by SSH. The saved description differs
+// from the running machine by what `ferry set` has promised for the next start, and by changes that
+// only last until the machine ends (docs/internals/migration-by-ssh.md).
+//
+// `running` and `saved` are the two descriptions of the source, as JSON.
+#pragma once
+
+#include "vmm/config/machine_config.h"
+
+// Fills `next` with the description that the target saves: `arrived`, the machine with the target's
+// files and networks, plus the differences between `running` and `saved`. `saved` may be NULL.
+// Returns 0 or -errno with a message. The caller frees `next` in either case.
+int next_start_merge(struct machine_config *next, const struct machine_config *arrived,
+                     const json_t *running, const json_t *saved, struct error *err);
+// Lists the members that the merge changes, such as "cpus, memory", for a message.
+void next_start_list_changes(const json_t *running, const json_t *saved, char *list, size_t size);
+// Returns the element of a description's "disks" that is the same file as `disk`, or NULL.
+json_t *next_start_find_disk(const json_t *description, const json_t *disk);
