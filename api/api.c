@@ -87,6 +87,7 @@ void api_call_close(struct api_call *call)
     record_client_close(&call->records);
     record_view_free(&call->view);
     free(call->text);
+    free(call->addresses);
     record_free(RECORD_OPERATION, &call->operation);
 }
 

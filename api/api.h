@@ -120,6 +120,7 @@ struct api_call {
     char disks[DISK_SIZES_SIZE];
     const struct usage_report *usage;  // that, or NULL
     char *text;                        // a text that a change borrows; owned
+    char *addresses;                   // the same for a machine's addresses
     char id[RECORD_NAME_SIZE];         // of the operation, or ""
     struct operation_record operation; // its record; owns its texts
     bool recorded;                     // the store has it

@@ -31,7 +31,7 @@ static void format_time_id(uint64_t ms, char id[AUDIT_ID_SIZE])
 
 static const char *find_target(const struct api_call *call)
 {
-    static const char *const names[] = {"name", "host", "tenant", "id"};
+    static const char *const names[] = {"name", "network", "host", "tenant", "id"};
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++)
         if (api_text(call, names[i]))
             return api_text(call, names[i]);

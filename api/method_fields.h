@@ -219,6 +219,42 @@ static const struct api_field tenant_fields[] = {
     {0},
 };
 
+#define NETWORK                                                                                    \
+    {                                                                                              \
+        "network", API_STRING, "the network's name", .min = 1, .max = NAME_LIMIT                   \
+    }
+
+static const struct api_field card_fields[] = {
+    {"name", API_STRING, "of the machine"},
+    {"uuid", API_STRING, "of the machine"},
+    {"id", API_STRING, "of the card, such as `net0`"},
+    {"network", API_STRING, ""},
+    {"mac", API_STRING, ""},
+    {"ip", API_STRING, "its IPv4 address", OPTIONAL},
+    {"router", API_BOOLEAN, "it may use any address, and answer DHCP", OPTIONAL},
+    {"open", API_STRINGS, "the only ports that others reach", OPTIONAL},
+    {"host", API_STRING, "of the machine, or \"\"; only in `network.show`", OPTIONAL},
+    {0},
+};
+
+static const struct api_field network_failure_fields[] = {
+    {"host", API_STRING, ""},
+    {"from", API_STRING, "the host whose frames don't reach `host`", OPTIONAL},
+    {"reason", API_STRING, ""},
+    {0},
+};
+
+#define NETWORK_BASICS                                                                             \
+    {"name", API_STRING, ""}, {"tenant", API_STRING, "or \"\""},                                   \
+        {"subnet", API_STRING, "\"\" if ferry gives no addresses"}, {"nat", API_BOOLEAN, ""},      \
+        {"encrypted", API_BOOLEAN, ""}, {"uplink", API_STRING, "\"\" for a tunnel"},               \
+        {"vlan", API_INTEGER, "or 0"}, {"mtu", API_INTEGER, "of the guests"},                      \
+        {"hosts", API_INTEGER, "how many accept it; tenants learn nothing about hosts"},           \
+        {"refusals", API_OBJECTS, "hosts that can't have it", .fields = network_failure_fields},   \
+    {                                                                                              \
+        "awaited", API_STRINGS, "hosts that haven't checked it yet"                                \
+    }
+
 static const struct api_field usage_fields[] = {
     {"name", API_STRING, ""},
     {"uuid", API_STRING, ""},

@@ -201,6 +201,9 @@ api_method api_image_list, api_image_copies, api_image_spread, api_image_import,
 api_method api_operation_list, api_operation_show, api_operation_cancel;
 api_method api_disk_list, api_disk_remove, api_disk_prune, api_disk_outdate;
 api_method api_vm_snapshot_verify, api_vm_disk_locate;
+api_fill api_network_create, api_network_remove;
+api_method api_network_list, api_network_show, api_network_check, api_network_probe, api_vm_ports;
+enum { API_NETWORK_CHECK_SECONDS = 45 }; // network.check asks no further host after this time
 api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;
 api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migration;

@@ -3,6 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "api/addressing.h"
 #include "api/methods.h"
 #include "vmm/config/machine_config.h"
 
@@ -45,13 +46,25 @@ static int record_rules_check_member(struct api_call *call, const char *key)
         key);
 }
 
-// A network of the machine's own, without ports on the host.
+// addressing_follow() checks that the network is the tenant's.
+static bool record_rules_is_plain_card(const json_t *card)
+{
+    static const char *const allowed[] = {"kind", "id", "network", "queues", "ip", "open"};
+    size_t count = 0;
+    for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
+        count += json_object_get(card, allowed[i]) != NULL;
+    return count == json_object_size(card) && json_object_get(card, "network");
+}
+
+// A network of the tenant, or one of the machine's own without ports on the host.
 static bool record_rules_are_plain_nets(const json_t *nets)
 {
     const json_t *net;
     size_t i;
     json_array_foreach (nets, i, net) {
         const char *kind = json_string_value(json_object_get(net, "kind"));
+        if (kind && strcmp(kind, "named") == 0 && record_rules_is_plain_card(net))
+            continue;
         if (json_object_size(net) != 1 || !kind ||
             (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
             return false;
@@ -89,6 +102,14 @@ static int record_rules_parse(const json_t *members, bool is_whole, struct error
     if (r)
         err->answer = "invalid-params";
     return r;
+}
+
+// A tenant decides which ports of its machine are open.
+static void record_rules_drop_ports(json_t *description)
+{
+    const json_t *cards = json_object_get(description, "nets");
+    for (size_t i = 0; i < json_array_size(cards); i++)
+        json_object_del(json_array_get(cards, i), "open");
 }
 
 // Each member that is added, changed or removed must be one for tenants. That excludes the network
@@ -138,6 +159,8 @@ static int record_rules_check_description(struct api_call *call, const char *bef
     if (!before || !after)
         return error_set(&call->err, EINVAL, "the machine's description can't be read");
     int r = record_rules_check_growth(call, before_text, after_text);
+    record_rules_drop_ports(before);
+    record_rules_drop_ports(after);
     if (!r && call->caller->tenant[0] && before_text)
         r = record_rules_check_difference(call, before, after);
     if (!r && !record_rules_same_member(before, after, "image"))
@@ -161,7 +184,7 @@ static int record_rules_check_texts(struct api_call *call, const struct machine_
     return r;
 }
 
-static int record_rules_check_machine(struct api_call *call, const struct change_put *put,
+static int record_rules_check_machine(struct api_call *call, struct change_put *put,
                                       struct change *change)
 {
     static const struct machine_entry none;
@@ -177,6 +200,8 @@ static int record_rules_check_machine(struct api_call *call, const struct change
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
+    if (!r && is_edited)
+        r = addressing_follow(call, before, put, change);
     if (r || !after->tenant[0] || (!is_edited && !starts))
         return r;
     // The quota counts the tenant's other machines, which these two don't read.

@@ -7,8 +7,8 @@
 // Bytes of a description or of placement rules that a tenant writes. 64 KiB of user data fit.
 enum { TENANT_TEXT_LIMIT = 128 << 10 };
 
-// Checks the change against call->view, and adds what the tenant's quota needs. Returns 0, or
-// -errno with a message in call->err.
+// Checks the change against call->view, and adds machines' addresses and what the tenant's quota
+// needs. Returns 0, or -errno with a message in call->err.
 int record_rules_check(struct api_call *call, struct change *change);
 // Returns about how many bytes of machines' texts the change stores.
 uint64_t record_rules_size(const struct change *change);

@@ -22,6 +22,7 @@
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
 #include "host/provision/boot_reader.h"
 #include "host/provision/new_machine.h"
@@ -32,8 +33,9 @@ struct run_options {
     struct machine_config config;
     struct machine_lease_params lease;
     struct new_machine new_machine;
-    const char *name; // NULL: that of the description, or a new one
-    json_t *cpu_time; // what options change in the description; NULL: nothing
+    const char *name;    // NULL: that of the description, or a new one
+    json_t *cpu_time;    // what options change in the description; NULL: nothing
+    unsigned file_cards; // the first network cards come from --config
     bool detach, no_wait;
     int sandbox;
 };
@@ -68,6 +70,7 @@ static int read_config(void *values, const char *path, struct error *err)
     json_auto_t *before = machine_config_to_json(&o->config);
     int r = machine_config_from_file(&o->config, path, err)
                 ?: run_check_overridden(before, &o->config, err);
+    o->file_cards = o->config.net_count;
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;
 }
@@ -149,7 +152,28 @@ static int run_set_name(struct run_options *o, struct error *err)
     if (!(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
         return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, o->name);
     snprintf(config->name, sizeof(config->name), "%s", o->name);
+    // A description without a UUID was written by hand, so its addresses are the user's choice.
+    for (unsigned i = 0; i < o->file_cards && !uuid_equal(&config->uuid, &none); i++)
+        machine_config_forget_addresses(&config->nets[i]);
     config->uuid = none; // a machine with another name is another machine
+    return 0;
+}
+
+// The user may also have changed the name in the copied description itself.
+static int run_forget_addresses_of(const char *name, void *opaque)
+{
+    struct run_options *o = opaque;
+    auto_config struct machine_config other = {0};
+    if (strcmp(name, o->config.name) == 0 || machine_config_init(&other) ||
+        saved_machine_read(o->common.runtime_dir, name, &other, &(struct error){0}))
+        return 0;
+    for (unsigned k = 0; k < other.net_count; k++) {
+        uint8_t mac[6];
+        machine_config_net_mac(&other, k, mac);
+        for (unsigned i = 0; i < o->file_cards; i++)
+            if (memcmp(o->config.nets[i].mac, mac, sizeof(mac)) == 0)
+                machine_config_forget_addresses(&o->config.nets[i]);
+    }
     return 0;
 }
 
@@ -176,6 +200,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
         login_check(&o->new_machine.options.login, err) != 0)
         return STATUS_USAGE;
+    if (o->file_cards)
+        saved_machine_list(o->common.runtime_dir, run_forget_addresses_of, o, &(struct error){0});
     struct image_progress_display display;
     image_progress_begin(&display);
     o->new_machine.transfer =

@@ -396,6 +396,7 @@ static int grants_connect_net(const struct net_config *granted, struct net_confi
         net->queues = 1;
     if (!machine_limits_are_none(&granted->limits))
         net->limits = granted->limits;
+    card_rules_override(&net->rules, &granted->rules);
     net->kind = granted->kind;
     net->listens = granted->listens;
     int r = grants_copy_text(&net->interface, granted->interface, err);
@@ -502,8 +503,10 @@ void grants_take_settings(const struct machine_config *record, struct machine_co
     }
     for (unsigned i = 0; i < config->net_count; i++) {
         const struct net_config *recorded = machine_config_find_net(record, config->nets[i].number);
-        if (recorded)
-            config->nets[i].limits = recorded->limits;
+        if (!recorded)
+            continue;
+        config->nets[i].limits = recorded->limits;
+        config->nets[i].rules = recorded->rules;
     }
 }
 

@@ -89,6 +89,11 @@ bool net_address_translate(const uint8_t address[NET_ADDRESS_SIZE],
     return true;
 }
 
+static bool net_reach_allows_kind(const struct net_reach *reach, enum kind kind)
+{
+    return (kind == INTERNET && reach->internet) || (kind == PRIVATE && reach->private);
+}
+
 bool net_reach_allows(const struct net_reach *reach, const uint8_t address[NET_ADDRESS_SIZE])
 {
     uint8_t inner[NET_ADDRESS_SIZE];
@@ -101,7 +106,19 @@ bool net_reach_allows(const struct net_reach *reach, const uint8_t address[NET_A
         if (net_address_is_ipv4(address) == net_address_is_ipv4(reach->ranges[i].address) &&
             net_reach_is_in(address, &reach->ranges[i]))
             return true; // ::/0 has no IPv4 addresses
-    return (kind == INTERNET && reach->internet) || (kind == PRIVATE && reach->private);
+    return net_reach_allows_kind(reach, kind);
+}
+
+void net_reach_visit_ipv4(const struct net_reach *reach,
+                          void (*visit)(void *opaque, const struct net_range *range,
+                                        bool is_allowed),
+                          void *opaque)
+{
+    for (unsigned i = 0; i < reach->range_count; i++)
+        if (net_address_is_ipv4(reach->ranges[i].address) && reach->ranges[i].bits >= IPV4_PREFIX)
+            visit(opaque, &reach->ranges[i], true);
+    for (unsigned i = 0; net_address_is_ipv4(kinds[i].range.address); i++)
+        visit(opaque, &kinds[i].range, net_reach_allows_kind(reach, kinds[i].kind));
 }
 
 // Whether one range contains the other one.

@@ -38,6 +38,11 @@ int net_reach_parse(struct net_reach *reach, const char *list, struct error *err
 // Whether the rule names an address. Loopback, multicast and unspecified addresses are never
 // allowed. The caller finds out whether the address is the host's own, which needs `host`, too.
 bool net_reach_allows(const struct net_reach *reach, const uint8_t address[NET_ADDRESS_SIZE]);
+// Describes the rule for a packet filter, as IPv4 ranges of which the first match counts.
+void net_reach_visit_ipv4(const struct net_reach *reach,
+                          void (*visit)(void *opaque, const struct net_range *range,
+                                        bool is_allowed),
+                          void *opaque);
 // Whether the rule allows nothing that net_reach_default refuses.
 bool net_reach_is_usual(const struct net_reach *reach);
 // Writes an IPv4 address in its 16-byte form.

@@ -11,6 +11,7 @@
 #include "base/json_fields.h"
 #include "cluster/placement/placement.h"
 #include "cluster/records/constraints.h"
+#include "cluster/records/networks.h"
 
 static const char *const device_kinds[] = {"disks", "nets"};
 
@@ -293,6 +294,59 @@ int api_vm_set(struct api_call *call)
         r = api_cpu_model_resolve(call, next);
     if (!r)
         r = api_change(call, api_set_fill_set);
+    api_set_free_texts(&changed);
+    return r;
+}
+
+// ---- vm.ports ----
+
+// Returns the description with the new rules of `card`, or NULL without memory.
+static char *api_ports_change_text(const char *text, const json_t *card, const json_t *open)
+{
+    json_auto_t *description = json_loads(text, 0, NULL);
+    json_t *net;
+    size_t i;
+    json_array_foreach (json_object_get(description, "nets"), i, net) {
+        json_auto_t *by_order = json_sprintf("net%zu", i);
+        const json_t *id = json_object_get(net, "id");
+        if (!json_equal(id ? id : by_order, json_object_get(card, "id")) ||
+            !json_equal(json_object_get(net, "network"), json_object_get(card, "network")))
+            continue;
+        json_object_del(net, "open");
+        json_object_set_new(net, "open", json_deep_copy(open));
+    }
+    return api_set_text_of(description);
+}
+
+static int api_ports_fill(struct api_call *call, struct change *change)
+{
+    const json_t *open = json_object_get(call->params, "open");
+    const struct machine_entry *entry = api_find_machine(call);
+    if (!entry)
+        return -call->err.code;
+    json_auto_t *cards = networks_cards(entry, true);
+    const json_t *card = json_list_find(cards, "id", api_text(call, "id"));
+    if (!card)
+        return error_refuse(&call->err, "not-found", ENOENT,
+                            "'%s' has no card '%s' in a network of the cluster",
+                            entry->machine.name, api_text(call, "id"));
+    struct machine_record *texts = call->changed, after = entry->machine;
+    api_set_free_texts(texts);
+    after.description = texts->description = api_ports_change_text(after.description, card, open);
+    after.next = texts->next = after.next ? api_ports_change_text(after.next, card, open) : NULL;
+    if (!after.description || (entry->machine.next && !after.next))
+        return error_set(&call->err, ENOMEM, "out of memory");
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
+    return 0;
+}
+
+int api_vm_ports(struct api_call *call)
+{
+    struct machine_record changed = {0};
+    call->read = api_read_tenant;
+    call->changed = &changed;
+    int r = api_change(call, api_ports_fill);
     api_set_free_texts(&changed);
     return r;
 }

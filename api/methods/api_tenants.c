@@ -155,6 +155,9 @@ int api_cluster_tenant_remove(struct api_call *call, struct change *change)
         if (machine->mod && strcmp(machine->tenant, name) == 0)
             r = refuse_removal(call, "machines", machine->name);
     }
+    for (size_t i = 0; i < call->view.network_count && !r; i++)
+        if (strcmp(call->view.networks[i].network.tenant, name) == 0)
+            r = refuse_removal(call, "networks", call->view.networks[i].name);
     if (!r)
         r = check_access(call);
     if (r)

@@ -13,6 +13,7 @@
 #include "base/utf8.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
+#include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_snapshots.h"
@@ -340,6 +341,7 @@ int api_vm_show(struct api_call *call)
         json_object_set_new(call->result, "origins", json_loads(entry->machine.origins, 0, NULL));
     if (entry->machine.next)
         json_object_set_new(call->result, "next", readable_description(entry->machine.next));
+    json_object_set_new(call->result, "cards", networks_cards(entry, true));
     json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));
     const struct migration_record *migration = &entry->owner.migration;
     if (migration->stage != MIGRATION_NONE)

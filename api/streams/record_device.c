@@ -13,6 +13,7 @@
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
+#include "host/networks/network_cluster.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 #include "vmm/machine.h"
@@ -152,6 +153,11 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
     int r = device ? 0 : error_set(err, ENODEV, "the machine's record has no device '%s'", id);
     if (!r)
         r = record_device_prepare(dir, machine, device, record_device_kind(id), err);
+    // The agent sets up a network of the cluster when it sees the card in the record.
+    const json_t *card = json_list_find(json_object_get(machine, "cards"), "id", id);
+    if (!r && card)
+        r = network_cluster_await_card(json_field_text(card, "network"),
+                                       json_field_text(card, "mac"), err);
     if (!r)
         r = plug_device(client, machine, device, is_disk, err);
     return r;

@@ -87,11 +87,16 @@ void program_read_reason(int errors, char *line, size_t size)
     ssize_t first = pread(errors, line, size - 1, 0);
     line[first > 0 ? first : 0] = 0;
     program_strip_formatting(line);
-    if (strncmp(line, begin, strlen(begin)) == 0) {
-        line[strcspn(line, "\n")] = 0;
-        memmove(line, line + strlen(begin), strlen(line + strlen(begin)) + 1);
+    line[strcspn(line, "\n")] = 0;
+    // nft names the place in its input first.
+    const char *reason = strstr(line, begin);
+    if (reason && (reason == line || strncmp(line, "/dev/stdin:", 11) == 0)) {
+        reason += strlen(begin);
+        memmove(line, reason, strlen(reason) + 1);
         return;
     }
+    if (strncmp(line, "RTNETLINK answers: ", 19) == 0) // a batch of ip adds the line's number
+        return;
     off_t end = lseek(errors, 0, SEEK_END);
     ssize_t n = pread(errors, line, size - 1, end > (off_t)size - 1 ? end - (off_t)size + 1 : 0);
     line[n > 0 ? n : 0] = 0;
@@ -145,12 +150,12 @@ static int run_program_await_end(pid_t child, const char *program, int limit_ms,
 }
 
 // Its errors and its output go to files in memory, so nothing needs to be read while it runs.
-static int program_run(const char *const *arguments, const char *package, int limit_ms, int output,
-                       struct error *err)
+static int program_run(const char *const *arguments, const char *package, int limit_ms, int input,
+                       int output, struct error *err)
 {
     int status = 0, errors = memfd_create("errors", MFD_CLOEXEC);
     pid_t child = 0;
-    int r = errors < 0 ? -errno : program_start(arguments, -1, output, errors, &child);
+    int r = errors < 0 ? -errno : program_start(arguments, input, output, errors, &child);
     if (r == -ENOENT)
         refuse_missing(arguments[0], package, err);
     else if (r)
@@ -166,7 +171,16 @@ static int program_run(const char *const *arguments, const char *package, int li
 
 int run_program(const char *const *arguments, const char *package, struct error *err)
 {
-    return program_run(arguments, package, -1, -1, err);
+    return program_run(arguments, package, -1, -1, -1, err);
+}
+
+int run_program_with_input(const char *const *arguments, const char *package, const char *input,
+                           struct error *err)
+{
+    auto_close int file = memfd_create("input", MFD_CLOEXEC);
+    if (file < 0 || pwrite(file, input, strlen(input), 0) != (ssize_t)strlen(input))
+        return error_set_errno(err, errno, "writing the input of %s", arguments[0]);
+    return program_run(arguments, package, -1, file, -1, err);
 }
 
 int run_program_within(const char *const *arguments, const char *package, int limit_ms,
@@ -174,7 +188,7 @@ int run_program_within(const char *const *arguments, const char *package, int li
 {
     auto_close int file = memfd_create("output", MFD_CLOEXEC);
     int r = file < 0 ? error_set_errno(err, errno, "starting %s", arguments[0])
-                     : program_run(arguments, package, limit_ms, file, err);
+                     : program_run(arguments, package, limit_ms, -1, file, err);
     *output = NULL;
     int unread = r ? 0 : bounded_read(file, OUTPUT_LIMIT, output, NULL);
     if (unread)

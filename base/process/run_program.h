@@ -17,6 +17,9 @@ int program_check_installed(const char *name, const char *package, struct error 
 // with a message: -ENOENT if the program is not installed, or -EIO with the reason from its
 // standard error if it failed.
 int run_program(const char *const *arguments, const char *package, struct error *err);
+// The same, with this text as the program's standard input.
+int run_program_with_input(const char *const *arguments, const char *package, const char *input,
+                           struct error *err);
 // The same for programs whose output counts. Returns it in *output, which the caller frees; NULL
 // after an error. A program that exceeds the time limit (-1: none) is killed: -ETIMEDOUT. If even
 // that doesn't end it, since it hangs in the kernel, it stays behind.

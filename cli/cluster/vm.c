@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/ids.h"
 #include "cli/access/daemon_access.h"
+#include "cli/cluster/cluster_net.h"
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -343,6 +344,8 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         r = daemon_call(&o->common, "vm.migrate", params, &result, err);
     else
         json_decref(params);
+    if (!r && !o->offline)
+        cluster_net_warn_of_nat(&o->common, machine);
     if (!r && o->wait)
         r = vm_await_migration(o, name, machine, result, err);
     if (!r)

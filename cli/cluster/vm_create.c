@@ -55,6 +55,12 @@ static int vm_create_read_file(struct create_options *o, bool disks, bool nets, 
         json_object_del(object, "disks");
     if (nets)
         json_object_del(object, "nets");
+    // A description with a UUID was printed for another machine, which keeps its addresses.
+    const json_t *cards = json_object_get(object, "uuid") ? json_object_get(object, "nets") : NULL;
+    for (size_t i = 0; i < json_array_size(cards); i++) {
+        json_object_del(json_array_get(cards, i), "mac");
+        json_object_del(json_array_get(cards, i), "ip");
+    }
     return apply_object(o, object, err);
 }
 

@@ -113,6 +113,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
     slot->migration_failure[0] = 0;
     slot->report.reason[0] = 0; // why the process before has ended
     slot->report.searched = false;
+    network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (local_spawn(&driver->local, &start, &err))
         log_warning("machine %s: %s", slot->uuid, err.message);
     free(networks);
@@ -188,7 +189,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
     log_info("machine %s: waits for its migration from '%s', epoch %lu", slot->uuid, owner->host,
              owner->epoch + 1);
     char *networks = quota_networks(&driver->view, entry->machine.tenant);
-    const struct local_start start = {
+    struct local_start start = {
         .uuid = slot->uuid,
         .networks = networks,
         .name = entry->machine.name,
@@ -204,6 +205,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
                          ? UINT32_MAX
                          : facts_list_local(driver->local.facts, entry->machine.description)};
     slot->report.searched = false;
+    network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (local_receive(&driver->local, &start, owner->migration.id,
                       certificate_of(driver, owner->host), &err))
         log_warning("machine %s: %s", slot->uuid, err.message);
@@ -271,6 +273,9 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
     if (action != AGENT_PREPARE &&
         !(slot->workers[WORKER_PREPARES].fills && agent_driver_may_fill(driver, slot, entry)))
         preparation_stop(&slot->workers[WORKER_PREPARES]);
+    if ((action == AGENT_SPAWN || action == AGENT_SPAWN_INCOMING) && driver->networks.is_pending &&
+        entry && entry->machine.addresses)
+        return;
     switch (action) {
     case AGENT_PREPARE:
         agent_prepare(driver, slot, entry);
@@ -648,6 +653,9 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     atomic_store(&driver->shared->migrates, migrates);
     agent_ask_for_missing(driver, &all);
     host_networks_name_machines(&all, driver->shared->is_part, &driver->named);
+    all.time_ms = record_client_time_ms(&driver->records);
+    if (network_driver_plan(&driver->networks, driver->host, &all, driver->shared->is_part))
+        shared_view_follow_all(driver->shared);
     shared_view_end(driver->shared);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;
 }
@@ -689,9 +697,12 @@ static void agent_poll(struct agent_driver *driver)
         return;
     learn(driver);
     lease_targets_publish_first(driver, &self);
+    if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
+        driver->facts_at = 0;
     host_report_prepare(driver);
-    driver->busy = driver->pools.pid;
-    host_report_commit(driver, &self);
+    driver->busy = driver->pools.pid || driver->networks.is_pending;
+    if (driver->networks.verdicts) // or the other hosts would drop this host's key for WireGuard
+        host_report_commit(driver, &self);
     bool misses_socket = atomic_exchange(&driver->lease->misses_socket, false);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         if (misses_socket && !agent_finds_socket(driver, slot))
@@ -753,6 +764,7 @@ static void end_thread(struct agent_driver *driver)
         slot->seen = slot->unread = false;
     forget_unseen(driver);
     host_pools_close(&driver->pools);
+    network_driver_close(&driver->networks);
     record_view_free(&driver->view);
     record_client_close(&driver->records);
 }

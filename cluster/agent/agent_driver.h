@@ -10,6 +10,7 @@
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/host_pools.h"
 #include "cluster/agent/local_machines.h"
+#include "cluster/agent/network_driver.h"
 #include "cluster/agent/restore_report.h"
 #include "cluster/records/shared_view.h"
 
@@ -48,6 +49,7 @@ struct agent_driver {
     uint64_t facts_at; // when this host's facts were last completed
     struct host_pools pools;
     struct named_machines named;
+    struct network_driver networks;
     struct restore_report restore;
     char trouble[RECORD_TEXT_SIZE]; // the last error that was logged
 };

@@ -21,9 +21,7 @@
 
 enum { LINES_SIZE = 1024 };
 
-// Calls visit() with the directory of each network.
-static void visit_networks(void (*visit)(int directory, const char *name, void *opaque),
-                           void *opaque)
+void host_networks_visit(void (*visit)(int directory, const char *name, void *opaque), void *opaque)
 {
     char path[PATH_MAX];
     auto_close int all =
@@ -42,19 +40,21 @@ static void visit_networks(void (*visit)(int directory, const char *name, void *
 static void add_name(int directory, const char *name, void *opaque)
 {
     json_t *names = opaque;
-    if (!json_list_has(names, name))
+    struct network network;
+    network_read(&network, name, NULL);
+    if (!network.cluster.id && !json_list_has(names, name))
         json_array_append_new(names, json_string(name));
 }
 
-char *host_networks_add(const json_t *facts)
+json_t *host_networks_add(const json_t *facts)
 {
-    json_auto_t *whole = facts ? json_deep_copy(facts) : json_object();
+    json_t *whole = facts ? json_deep_copy(facts) : json_object();
     json_auto_t *names = json_object_get(whole, "nets");
     names = names ? json_incref(names) : json_array();
-    visit_networks(add_name, names);
+    host_networks_visit(add_name, names);
     if (json_array_size(names))
         json_object_set(whole, "nets", names);
-    return json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
+    return whole;
 }
 
 uint64_t host_networks_unchanged_ns(void)
@@ -155,7 +155,7 @@ static void note_serving(int directory, const char *name, void *opaque)
 bool host_networks_serve_others(void)
 {
     bool serves = false;
-    visit_networks(note_serving, &serves);
+    host_networks_visit(note_serving, &serves);
     return serves;
 }
 
@@ -213,7 +213,7 @@ void host_networks_name_machines(const struct record_view *view, bool is_part,
                                  struct named_machines *named)
 {
     struct named_machines now = {0};
-    visit_networks(mix_network, &now.members);
+    host_networks_visit(mix_network, &now.members);
     bool gives_names = now.members != 0;
     now.members = mix(now.members, view->settings.generation); // revisions begin anew with it
     for (size_t i = 0; gives_names && i < view->machine_count; i++) {
@@ -226,6 +226,6 @@ void host_networks_name_machines(const struct record_view *view, bool is_part,
     bool same = now.members == named->members;
     struct naming naming = {view, same ? named->revision : 0, is_part, true};
     if (!same || now.revision != named->revision)
-        visit_networks(name_machines, &naming);
+        host_networks_visit(name_machines, &naming);
     *named = naming.complete ? now : (struct named_machines){0}; // and then tries again
 }

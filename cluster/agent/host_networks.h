@@ -9,9 +9,12 @@
 
 #include "cluster/records/view.h"
 
-// Returns the host's facts as text, with the names of its networks in "nets", or NULL without
+// Calls visit() with the directory of each network, also of those that belong to the cluster.
+void host_networks_visit(void (*visit)(int directory, const char *name, void *opaque),
+                         void *opaque);
+// Returns a copy of the host's facts, with the names of its own networks in "nets", or NULL without
 // memory. `facts` may be NULL.
-char *host_networks_add(const json_t *facts);
+json_t *host_networks_add(const json_t *facts);
 // Returns for how long no network has been made or removed, in nanoseconds.
 uint64_t host_networks_unchanged_ns(void);
 // Whether this host is the DHCP server of a network that other hosts are connected to.

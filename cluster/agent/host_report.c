@@ -74,7 +74,9 @@ void host_report_prepare(struct agent_driver *driver)
     json_auto_t *clusters = other_cluster_names(driver->clusters);
     if (json_array_size(clusters)) // for a restore, which has to ask them
         json_object_set(with_pools, "clusters", clusters);
-    char *facts = host_networks_add(with_pools);
+    json_auto_t *whole = host_networks_add(with_pools);
+    network_driver_add_facts(&driver->networks, whole);
+    char *facts = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
     json_decref(with_pools);
     if (facts) {
         free(driver->options->about.facts);

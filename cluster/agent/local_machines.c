@@ -373,6 +373,10 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
 static json_t *own_description(const struct local_machines *machines,
                                const struct local_start *start, struct error *err)
 {
+    if (start->obstacle.code) {
+        *err = start->obstacle;
+        return NULL;
+    }
     json_t *object =
         origins_describe(machines->facts, start->origins, start->description, start->uuid, err);
     if (object)

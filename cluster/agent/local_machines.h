@@ -78,7 +78,8 @@ struct local_start {
     // One bit for each disk that it hasn't used before. A receiver gets copies of these.
     uint32_t new_disks;
     struct disk_expectation expected;
-    bool from_cluster; // a receiver's source is in another cluster, and connects through ferryd
+    struct error obstacle; // if it has a code, the start fails with this message
+    bool from_cluster;     // a receiver's source is in another cluster, and connects through ferryd
 };
 // Writes the path of the socket that leads a machine to another cluster (departure.h). Returns 0 or
 // -ENAMETOOLONG.

@@ -63,7 +63,8 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
     if (op->kind == STORE_DELETE && op->span != STORE_ONE)
         return false;
     if (record_key_parse(op->key, &key) || key.kind == RECORD_SETTINGS ||
-        key.kind == RECORD_MANAGER || key.kind == RECORD_REFUSED || key.kind == RECORD_TOKEN)
+        key.kind == RECORD_MANAGER || key.kind == RECORD_REFUSED || key.kind == RECORD_TOKEN ||
+        key.kind == RECORD_NETWORK)
         return false;
     // Members decode these for the parts of hosts.
     if ((key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE) && op->kind == STORE_PUT)

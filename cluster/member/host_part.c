@@ -227,6 +227,7 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
     json_object_foreach (part->machines, name, value)
         part_write_machine(&out, name);
     part_write_range(&out, RECORD_TENANT, NULL);
+    part_write_range(&out, RECORD_NETWORK, NULL);
     part_write_range(&out, RECORD_IMAGE_ORDER, part->host);
     json_object_foreach (index->members, name, value)
         part_add_host(&out, name);
@@ -243,6 +244,7 @@ static bool part_has(const struct host_part *part, const struct record_key *key)
     case RECORD_SETTINGS:
     case RECORD_MANAGER:
     case RECORD_TENANT:
+    case RECORD_NETWORK:
         return true;
     case RECORD_IMAGE_ORDER:
         return strncmp(key->name, part->host, length) == 0 && key->name[length] == '/';
@@ -303,7 +305,8 @@ static bool event_is_for_all(const struct mvcc *mvcc, const struct mvcc_event *e
                stored_owner_is_switching(mvcc_at(event->key, event->revision - 1));
     if (key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS)
         return !part_is_client_host(&at_event, key->name);
-    return key->kind == RECORD_SETTINGS || key->kind == RECORD_TENANT;
+    return key->kind == RECORD_SETTINGS || key->kind == RECORD_TENANT ||
+           key->kind == RECORD_NETWORK;
 }
 
 static bool part_news_take(struct part_news *news, const struct mvcc *mvcc,

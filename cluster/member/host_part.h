@@ -1,6 +1,6 @@
 // One host's part of the records, for a watch with PROTOCOL_WATCH_PART. It has:
 //
-//   - the settings, the manager's record, the tenants, and the orders for the host
+//   - the settings, the manager's record, the tenants, the networks, and the orders for the host
 //   - each machine whose owner record or tombstone names the host, or that the host has asked for
 //   - the host itself, the hosts that these machines name, and all that aren't known to be client
 //     hosts, because they could fence it

@@ -9,10 +9,10 @@
 
 #include "base/clock.h"
 
-static const enum record_kind view_kinds[] = {RECORD_SETTINGS,    RECORD_MANAGER,  RECORD_HOST,
-                                              RECORD_HOST_STATUS, RECORD_RENEWAL,  RECORD_MACHINE,
-                                              RECORD_OWNER,       RECORD_STATE,    RECORD_TOMBSTONE,
-                                              RECORD_TENANT,      RECORD_HOST_COPY};
+static const enum record_kind view_kinds[] = {
+    RECORD_SETTINGS,  RECORD_MANAGER, RECORD_HOST,      RECORD_HOST_STATUS,
+    RECORD_RENEWAL,   RECORD_MACHINE, RECORD_OWNER,     RECORD_STATE,
+    RECORD_TOMBSTONE, RECORD_TENANT,  RECORD_HOST_COPY, RECORD_NETWORK};
 enum { VIEW_KINDS = sizeof(view_kinds) / sizeof(view_kinds[0]), READ_KEYS_LIMIT = 14 };
 #define TURN_NS (30 * NSEC_PER_SEC)
 

@@ -335,6 +335,21 @@ static const struct field tenant_fields[] = {
     {0},
 };
 
+static const struct field network_fields[] = {
+    FIELD("id", network_record, id, FIELD_SMALL, false),
+    FIELD("tenant", network_record, tenant, FIELD_TEXT, true),
+    FIELD("subnet", network_record, subnet, FIELD_TEXT, true),
+    FIELD("nat", network_record, nat, FIELD_BOOL, true),
+    FIELD("encrypted", network_record, encrypted, FIELD_BOOL, true),
+    FIELD("uplink", network_record, uplink, FIELD_TEXT, true),
+    FIELD("vlan", network_record, vlan, FIELD_SMALL, true),
+    FIELD("mtu", network_record, mtu, FIELD_SMALL, false),
+    FIELD("check_ms", network_record, check_ms, FIELD_NUMBER, true),
+    {0},
+};
+
+static const struct field no_fields[] = {{0}};
+
 static const struct field token_fields[] = {
     FIELD("name", token_record, name, FIELD_TEXT, false),
     FIELD("role", token_record, role, FIELD_TEXT, false),
@@ -380,6 +395,8 @@ static const struct field *const kind_fields[RECORD_KINDS] = {
     [RECORD_USAGE] = usage_record_fields,
     [RECORD_USAGE_MONTH] = usage_month_fields,
     [RECORD_TENANT] = tenant_fields,
+    [RECORD_NETWORK] = network_fields,
+    [RECORD_ADDRESSING] = no_fields,
     [RECORD_TOKEN] = token_fields,
     [RECORD_AUDIT] = audit_fields,
     [RECORD_REFUSAL] = audit_fields,
@@ -515,6 +532,7 @@ static const struct owned {
     {RECORD_MACHINE, "placement", offsetof(union record_value, machine.placement)},
     {RECORD_MACHINE, "next", offsetof(union record_value, machine.next)},
     {RECORD_MACHINE, "origins", offsetof(union record_value, machine.origins)},
+    {RECORD_MACHINE, "addresses", offsetof(union record_value, machine.addresses)},
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
     {RECORD_IMAGE_ORDER, "version", offsetof(union record_value, image_order.version)},
@@ -657,14 +675,17 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
 
 static int newest_format(enum record_kind kind)
 {
-    return kind == RECORD_SETTINGS                              ? FORMAT_FAILSAFE
-           : kind == RECORD_MACHINE || kind == RECORD_TOMBSTONE ? FORMAT_TENANT
-           : kind == RECORD_OWNER                               ? FORMAT_UNBOUNDED
-                                                                : FORMAT_VERSION;
+    return kind == RECORD_SETTINGS    ? FORMAT_FAILSAFE
+           : kind == RECORD_MACHINE   ? FORMAT_NETWORKS
+           : kind == RECORD_TOMBSTONE ? FORMAT_TENANT
+           : kind == RECORD_OWNER     ? FORMAT_UNBOUNDED
+                                      : FORMAT_VERSION;
 }
 
 static int format_of(enum record_kind kind, const union record_value *value)
 {
+    if (kind == RECORD_MACHINE && value->machine.addresses)
+        return FORMAT_NETWORKS;
     if ((kind == RECORD_MACHINE && value->machine.tenant[0]) ||
         (kind == RECORD_TOMBSTONE && value->tombstone.tenant[0]))
         return FORMAT_TENANT;

@@ -19,6 +19,7 @@ static const char *const kind_prefixes[RECORD_KINDS] = {
     [RECORD_AUDIT] = "ferry/audit/",        [RECORD_REFUSAL] = "ferry/refusals/",
     [RECORD_HOST_COPY] = "ferry/copies/",   [RECORD_IMAGE] = "ferry/images/",
     [RECORD_IMAGE_COPY] = "ferry/holders/", [RECORD_IMAGE_ORDER] = "ferry/orders/",
+    [RECORD_NETWORK] = "ferry/networks/",   [RECORD_ADDRESSING] = "ferry/addressing",
 };
 
 // ---- keys ----

@@ -57,6 +57,8 @@ enum record_kind {
     RECORD_IMAGE,       // by digest: an image that hosts can get from each other
     RECORD_IMAGE_COPY,  // by digest and host name: the host has the image, or is getting it
     RECORD_IMAGE_ORDER, // by host name and digest: the host shall get the image, or remove it
+    RECORD_NETWORK,     // by name: a network of the whole cluster
+    RECORD_ADDRESSING,  // one: rewritten by each change that takes an address or a subnet
     RECORD_KINDS
 };
 
@@ -221,6 +223,7 @@ struct machine_record {
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement; // constraints on its host (constraints.h); owned, may be NULL
     char *origins;   // who has named files of hosts (origins.h); owned, NULL in old records
+    char *addresses; // of its cards in the cluster's networks (networks.h); owned, NULL without any
     // What the machine will be from its next start on, if that differs: its description (owned),
     // and its sizes. NULL and 0: nothing changes.
     char *next;
@@ -352,6 +355,19 @@ struct tenant_record {
     uint64_t mod;
     uint64_t changes; // grows with each change that uses more of the limits (quota.h)
     char *limits;     // a JSON object (quota.h); owned, may be NULL
+};
+
+// Only `check_ms` ever changes.
+struct network_record {
+    uint64_t mod;
+    uint32_t id;                 // also the number of its VXLAN tunnel
+    char tenant[NAME_LIMIT + 1]; // the only one whose machines may use it, or ""
+    char subnet[20];             // "": ferry gives no addresses
+    bool nat, encrypted;
+    char uplink[16]; // an interface of each host; "": a tunnel connects the hosts
+    uint32_t vlan;   // on the uplink; 0: none
+    uint32_t mtu;
+    uint64_t check_ms; // all hosts set it up until this time, for a check (CLOCK_REALTIME)
 };
 
 // An interval that has ended.
@@ -513,6 +529,7 @@ union record_value {
     struct refused_record refused;
     struct host_copy_record host_copy;
     struct tenant_record tenant;
+    struct network_record network;
     struct operation_record operation;
     struct usage_record usage;
     struct usage_month_record usage_month;
@@ -548,9 +565,10 @@ enum {
     FORMAT_TENANT = 3,
     FORMAT_FAILSAFE = 4,
     FORMAT_COPIES = 5,
-    FORMAT_IMAGES = 6, // no record has it either: the host follows orders for images
-    FORMAT_LIFTS = 7,  // no record has it: the host can restore a deadline that was lifted
-    FORMAT_NEWEST = FORMAT_LIFTS
+    FORMAT_IMAGES = 6,   // no record has it either: the host follows orders for images
+    FORMAT_LIFTS = 7,    // no record has it: the host can restore a deadline that was lifted
+    FORMAT_NETWORKS = 8, // machines with addresses, which an older host would forget
+    FORMAT_NEWEST = FORMAT_NETWORKS
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it

@@ -46,8 +46,12 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
         // Otherwise each of many hosts would wake all others. Client hosts fence no host.
         const struct host_entry *other = record_view_host(&shared->view, key->name);
         return !host || !other || !other->host.client || strcmp(key->name, host) == 0 ||
-               atomic_load(&shared->migrates);
+               atomic_load(&shared->migrates) || (shared->view.network_count && !shared->is_part);
     }
+    // The cluster's networks follow their machines on all hosts, and the limits of their tenants.
+    if (key->kind == RECORD_NETWORK || (entry && entry->machine.addresses) ||
+        (key->kind == RECORD_TENANT && shared->view.network_count && !shared->is_part))
+        return true;
     if (key->kind != RECORD_OWNER)
         return concerns_machines(key->kind);
     return host && entry &&

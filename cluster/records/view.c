@@ -18,7 +18,7 @@ void record_view_clear(struct record_view *view)
         record_free(RECORD_HOST, &view->hosts[i].host);
     for (size_t i = 0; i < view->tenant_count; i++)
         record_free(RECORD_TENANT, &view->tenants[i].tenant);
-    view->machine_count = view->host_count = view->tenant_count = 0;
+    view->machine_count = view->host_count = view->tenant_count = view->network_count = 0;
     view->settings.mod = view->manager.mod = 0;
 }
 
@@ -28,6 +28,7 @@ void record_view_free(struct record_view *view)
     free(view->hosts);
     free(view->machines);
     free(view->tenants);
+    free(view->networks);
     record_view_init(view);
 }
 
@@ -93,6 +94,14 @@ static struct tenant_entry *obtain_tenant(struct record_view *view, const char *
                              sizeof(*view->tenants), name);
 }
 
+static struct network_entry *obtain_network(struct record_view *view, const char *name)
+{
+    return strlen(name) > NAME_LIMIT
+               ? NULL
+               : view_obtain((void **)&view->networks, &view->network_count,
+                             &view->network_capacity, sizeof(*view->networks), name);
+}
+
 // Where a view keeps one record.
 struct slot {
     void *record; // a struct of the record's kind; NULL without memory
@@ -108,6 +117,7 @@ static struct slot find_slot(struct record_view *view, const struct record_key *
     struct host_entry *host;
     struct machine_entry *machine;
     struct tenant_entry *tenant;
+    struct network_entry *network;
     switch (key->kind) {
     case RECORD_SETTINGS:
         return SLOT(view, settings);
@@ -140,6 +150,9 @@ static struct slot find_slot(struct record_view *view, const struct record_key *
     case RECORD_TENANT:
         tenant = obtain_tenant(view, key->name);
         return SLOT(tenant, tenant);
+    case RECORD_NETWORK:
+        network = obtain_network(view, key->name);
+        return SLOT(network, network);
     default:
         return (struct slot){0};
     }
@@ -186,6 +199,10 @@ void record_view_remove(struct record_view *view, const struct record_key *key)
                                &found);
     if (found && !view->tenants[index].tenant.mod)
         drop_entry(view->tenants, &view->tenant_count, sizeof(*view->tenants), index);
+    index = record_view_search(view->networks, view->network_count, sizeof(*view->networks),
+                               key->name, &found);
+    if (found && !view->networks[index].network.mod)
+        drop_entry(view->networks, &view->network_count, sizeof(*view->networks), index);
 }
 
 int record_view_apply(struct record_view *view, const struct change *change, uint64_t revision)
@@ -229,6 +246,12 @@ int record_view_copy_hosts(struct record_view *to, const struct record_view *fro
             return -ENOMEM;
         *new = from->tenants[i];
         r = record_copy_texts(RECORD_TENANT, &new->tenant);
+    }
+    for (size_t i = 0; i < from->network_count && !r; i++) {
+        struct network_entry *new = obtain_network(to, from->networks[i].name);
+        if (!new)
+            return -ENOMEM;
+        *new = from->networks[i];
     }
     return r;
 }
@@ -286,6 +309,14 @@ const struct tenant_entry *record_view_tenant(const struct record_view *view, co
     size_t index =
         record_view_search(view->tenants, view->tenant_count, sizeof(*view->tenants), name, &found);
     return found ? &view->tenants[index] : NULL;
+}
+
+const struct network_entry *record_view_network(const struct record_view *view, const char *name)
+{
+    bool found;
+    size_t index = record_view_search(view->networks, view->network_count, sizeof(*view->networks),
+                                      name, &found);
+    return found ? &view->networks[index] : NULL;
 }
 
 size_t record_view_machines_after(const struct record_view *view, const char *uuid)

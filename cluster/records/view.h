@@ -32,6 +32,11 @@ struct tenant_entry {
     struct tenant_record tenant;
 };
 
+struct network_entry {
+    char name[NAME_LIMIT + 1];
+    struct network_record network;
+};
+
 struct record_view {
     uint64_t revision;
     // CLOCK_REALTIME, for what changes that are based on this view say about usage (usage.h). The
@@ -45,6 +50,8 @@ struct record_view {
     size_t machine_count, machine_capacity;
     struct tenant_entry *tenants; // sorted by name
     size_t tenant_count, tenant_capacity;
+    struct network_entry *networks; // sorted by name
+    size_t network_count, network_capacity;
 };
 
 void record_view_init(struct record_view *view);
@@ -70,6 +77,7 @@ int record_view_copy_machine(struct record_view *to, const struct machine_entry 
 const struct host_entry *record_view_host(const struct record_view *view, const char *name);
 const struct machine_entry *record_view_machine(const struct record_view *view, const char *uuid);
 const struct tenant_entry *record_view_tenant(const struct record_view *view, const char *name);
+const struct network_entry *record_view_network(const struct record_view *view, const char *name);
 // Returns the machines whose UUIDs are the keys of `set`, in the view's order, and then NULL. The
 // caller frees the array. Returns NULL without memory.
 const struct machine_entry **record_view_select(const struct record_view *view, json_t *set);

@@ -9,14 +9,12 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"
-#include "devices/net/net_tap.h"
 #include "host/disks/disk_guard.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
-#include "host/networks/network.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
@@ -135,52 +133,32 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     return r;
 }
 
-// Gives the machine its name in a named network. The card's address can depend on the number that
-// it has got only now.
-static int name_machine(const struct machine_config *config, unsigned index, const char *tap,
-                        const json_t *result, struct error *err)
-{
-    const char *id = json_field_text(result, "id");
-    struct machine_config present = *config;
-    uint8_t mac[6];
-    if (config->nets[index].kind != NET_NAMED)
-        return 0;
-    present.nets[index].number = (unsigned)strtoul(id + strcspn(id, "0123456789"), NULL, 10);
-    machine_config_net_mac(&present, index, mac);
-    return network_name_machine(config->nets[index].interface, tap,
-                                machine_config_network_name(config), mac, err);
-}
-
 int device_call_add_net(struct control_client *client, const struct machine_config *config,
                         unsigned index, bool keep_id, json_t **result, struct error *err)
 {
     const struct net_config *net = &config->nets[index];
     int fds[MACHINE_NET_QUEUES_LIMIT];
-    char tap[IFNAMSIZ] = "";
+    uint16_t mtu;
     if (net->kind == NET_NONE)
         return error_set(err, EINVAL, "'none' is no network that can be added");
-    static const uint8_t none[6]; // the machine's process derives one from its unique name
-    int r = net->kind == NET_NAMED && memcmp(net->mac, none, sizeof(none)) != 0
-                ? network_check_mac(net->interface, net->mac, err)
-                : 0;
+    int r = machine_files_check_card(config, index, err);
     if (r == 0)
         r = machine_files_open_net(net, true, fds, err);
     if (r < 0)
         return r;
-    json_t *object = machine_config_net_json(config, index), *files = json_array();
+    json_auto_t *object = machine_config_net_json(config, index);
+    json_t *files = json_array();
     forget_place(object, keep_id);
     for (unsigned i = 0; i < net->queues; i++)
         json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
     json_object_set_new(object, "files", files);
     // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): `r` is never positive
-    bool has_tap = net_has_tap(net) && net_tap_name(fds[0], tap, err) == 0;
-    uint16_t mtu = has_tap ? net_tap_mtu(tap) : 0;
+    r = machine_files_attach_net(config, index, fds[0], &mtu, err);
     if (mtu)
         json_object_set_new(object, "mtu", json_integer(mtu));
-    r = run_record_call(client, "device.add", json_pack("{s:o}", "net", object), fds, net->queues,
-                        ACCESS_TIMEOUT_MS, result, err);
     if (r == 0)
-        r = name_machine(config, index, tap, *result, err);
+        r = run_record_call(client, "device.add", json_pack("{s:O}", "net", object), fds,
+                            net->queues, ACCESS_TIMEOUT_MS, result, err);
     for (unsigned i = 0; i < net->queues; i++)
         close(fds[i]);
     return r;

@@ -89,6 +89,21 @@ static int preview_check_tap(const char *interface, unsigned queues, struct erro
     return r;
 }
 
+static int preview_check_named(const struct preview *p, unsigned index,
+                               const struct net_config *net, struct error *err)
+{
+    struct network_card card = {.machine = p->source.name, .rules = net->rules};
+    struct network network;
+    uint8_t mac[6];
+    machine_config_net_mac(&p->source, index, mac);
+    net_mac_format(mac, card.mac);
+    int r = network_read(&network, net->interface, err);
+    if (!r && network.cluster.id)
+        return error_set(err, EPERM, "the network '%s' is only for the cluster's machines",
+                         net->interface);
+    return r || p->runs_here ? r : network_check_card(net->interface, &card, err);
+}
+
 // `net` says what the card with this index is connected to on this host.
 static int preview_check_card(const struct preview *p, unsigned index, const struct net_config *net,
                               struct error *err)
@@ -96,16 +111,12 @@ static int preview_check_card(const struct preview *p, unsigned index, const str
     const struct net_config *card = &p->source.nets[index];
     const uint16_t login_port =
         p->request->arrival.login ? login_find_port(&p->request->grants->devices) : 0;
-    struct network network;
-    uint8_t mac[6];
     int r = 0;
     switch (net->kind) {
     case NET_TAP:
         return preview_check_tap(net->interface, card->queues, err);
     case NET_NAMED:
-        machine_config_net_mac(&p->source, index, mac);
-        r = network_read(&network, net->interface, err);
-        return r || p->runs_here ? r : network_check_mac(net->interface, mac, err);
+        return preview_check_named(p, index, net, err);
     case NET_USER:
         r = helper_passt_check(err);
         return r ? r

@@ -233,36 +233,48 @@ int machine_files_open_net(const struct net_config *net, bool at_once,
     return 0;
 }
 
-// Finds the MTU of a card's tap, and tells a named network which machine is there.
-static int settle_net(const struct machine_config *config, unsigned index, int fd, uint16_t *mtu,
-                      struct error *err)
+static struct network_card machine_files_describe_card(const struct machine_config *config,
+                                                       unsigned index)
+{
+    struct network_card card = {.machine = machine_config_network_name(config),
+                                .rules = config->nets[index].rules};
+    uint8_t mac[6];
+    machine_config_net_mac(config, index, mac);
+    net_mac_format(mac, card.mac);
+    uuid_format(&config->uuid, card.uuid);
+    return card;
+}
+
+int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
+                             uint16_t *mtu, struct error *err)
 {
     const struct net_config *net = &config->nets[index];
     char interface[IFNAMSIZ];
-    uint8_t mac[6];
     *mtu = 0;
     if (!net_has_tap(net))
         return 0;
+    const struct network_card card = machine_files_describe_card(config, index);
     int r = net_tap_name(fd, interface, err);
-    if (r)
-        return r;
-    *mtu = net_tap_mtu(interface);
-    machine_config_net_mac(config, index, mac);
-    return net->kind == NET_NAMED
-               ? network_name_machine(net->interface, interface,
-                                      machine_config_network_name(config), mac, err)
-               : 0;
+    if (!r && net->kind == NET_NAMED)
+        r = network_attach(net->interface, interface, &card, err);
+    if (!r)
+        *mtu = net_tap_mtu(interface);
+    return r;
+}
+
+int machine_files_check_card(const struct machine_config *config, unsigned index, struct error *err)
+{
+    if (config->nets[index].kind != NET_NAMED)
+        return 0;
+    const struct network_card card = machine_files_describe_card(config, index);
+    return network_check_card(config->nets[index].interface, &card, err);
 }
 
 int machine_files_check_macs(const struct machine_config *config, struct error *err)
 {
     int r = 0;
-    for (unsigned i = 0; i < config->net_count && r == 0; i++) {
-        uint8_t mac[6];
-        machine_config_net_mac(config, i, mac);
-        if (config->nets[i].kind == NET_NAMED)
-            r = network_check_mac(config->nets[i].interface, mac, err);
-    }
+    for (unsigned i = 0; i < config->net_count && r == 0; i++)
+        r = machine_files_check_card(config, i, err);
     return r;
 }
 
@@ -303,7 +315,8 @@ static int open_devices(struct machine_files *files, const struct machine_config
     for (unsigned i = 0; i < config->net_count; i++) {
         int rc = machine_files_open_net(&config->nets[i], at_once, files->net_fds[i], err);
         if (rc == 0)
-            rc = settle_net(config, i, files->net_fds[i][0], &files->net_mtus[i], err);
+            rc =
+                machine_files_attach_net(config, i, files->net_fds[i][0], &files->net_mtus[i], err);
         if (rc < 0)
             return rc;
     }

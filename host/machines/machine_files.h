@@ -14,6 +14,9 @@ void machine_files_undo_disks(const struct machine_config *config, unsigned crea
 // Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named
 // network. Not for a machine that comes from another host, which may still run there.
 int machine_files_check_macs(const struct machine_config *config, struct error *err);
+// The same for one card.
+int machine_files_check_card(const struct machine_config *config, unsigned index,
+                             struct error *err);
 // Checks what machine_files_open() will need of this host: KVM, firmware, disks, networks, folders,
 // passt and virtiofsd. For callers that have a long download before it. Returns 0 or -errno with a
 // message.
@@ -44,3 +47,6 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
 // them.
 int machine_files_open_net(const struct net_config *net, bool at_once,
                            int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err);
+// Then connects the card to its named network, and finds its MTU (0: unknown). `fd` is fds[0].
+int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
+                             uint16_t *mtu, struct error *err);

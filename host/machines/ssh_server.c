@@ -34,22 +34,20 @@ bool ssh_server_is_reachable(const struct machine_config *config)
     return found;
 }
 
-// Finds the address that DHCP has given to a card.
+// Finds the address that the user or DHCP has given to a card.
 static bool find_address(const struct machine_config *config, unsigned index,
                          struct in_addr *address)
 {
-    json_t *network, *machine;
+    json_t *network;
     uint8_t mac[6];
     char text[NET_MAC_TEXT_SIZE];
-    size_t i;
-    bool found = false;
     if (network_inspect(config->nets[index].interface, &network, NULL) != 0)
         return false;
     machine_config_net_mac(config, index, mac);
     net_mac_format(mac, text);
-    json_array_foreach (json_object_get(network, "machines"), i, machine)
-        found = found || (strcmp(json_field_text(machine, "mac"), text) == 0 &&
-                          inet_pton(AF_INET, json_field_text(machine, "address"), address) == 1);
+    const json_t *machine = json_list_find(json_object_get(network, "machines"), "mac", text);
+    const char *key = config->nets[index].rules.address ? "ip" : "address";
+    bool found = inet_pton(AF_INET, json_field_text(machine, key), address) == 1;
     json_decref(network);
     return found;
 }

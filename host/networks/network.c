@@ -1,6 +1,5 @@
 #include "host/networks/network.h"
 
-#include <dirent.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/capability.h>
@@ -18,16 +17,20 @@
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "devices/net/net_mac.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_dns.h"
+#include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
+#include "host/networks/network_ports.h"
+#include "host/networks/network_rules.h"
 
-enum { ROUTES_LIMIT = 4096 };
+enum { ROUTES_LIMIT = 4096, LOCK_TRIES = 50, LOCK_PAUSE_US = 5000 };
 
 // ---- places ----
 
-static int find_directory(const char *name, char out[PATH_MAX], struct error *err)
+int network_find_directory(const char *name, char out[PATH_MAX], struct error *err)
 {
     char entry[NETWORK_NAME_LIMIT + 16];
     if (!network_name_is_valid(name))
@@ -40,37 +43,59 @@ static int find_directory(const char *name, char out[PATH_MAX], struct error *er
     return data_dir_path(entry, out, err);
 }
 
-static bool has_right(void)
+int network_check_right(struct error *err)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     struct __user_cap_data_struct data[_LINUX_CAPABILITY_U32S_3] = {0};
-    return syscall(SYS_capget, &header, data) == 0 &&
-           data[CAP_TO_INDEX(CAP_NET_ADMIN)].effective & CAP_TO_MASK(CAP_NET_ADMIN);
+    if (syscall(SYS_capget, &header, data) == 0 &&
+        data[CAP_TO_INDEX(CAP_NET_ADMIN)].effective & CAP_TO_MASK(CAP_NET_ADMIN))
+        return 0;
+    return error_set(
+        err, EPERM,
+        "named networks need root (CAP_NET_ADMIN): use sudo. Any user can have --net user");
 }
 
-// Returns a descriptor that holds the lock until it is closed.
-static int lock_networks(struct error *err)
+int network_lock(bool waits, struct error *err)
 {
     char path[PATH_MAX];
-    if (!has_right())
-        return error_set(err, EPERM,
-                         "named networks need root (CAP_NET_ADMIN): use sudo. Any user can have "
-                         "--net user");
-    int r = data_dir_path("networks", path, err);
+    int r = network_check_right(err);
+    if (!r)
+        r = data_dir_path("networks", path, err);
     if (r)
         return r;
     r = data_dir_create(path);
     int fd = r ? r : open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    while (fd >= 0 && flock(fd, LOCK_EX) != 0) {
-        if (errno == EINTR)
+    for (int tries = 1; fd >= 0 && flock(fd, waits ? LOCK_EX : LOCK_EX | LOCK_NB) != 0; tries++) {
+        if (errno == EINTR || (errno == EAGAIN && tries < LOCK_TRIES)) {
+            usleep(LOCK_PAUSE_US);
             continue;
+        }
         close(fd);
         fd = -1;
     }
-    return fd >= 0 ? fd : error_set_errno(err, r ? -r : errno, "opening '%s'", path);
+    return fd >= 0 ? fd : error_set_errno(err, r ? -r : errno, "locking '%s'", path);
 }
 
 // ---- the description ----
+
+static json_t *network_cluster_to_json(const struct network_in_cluster *cluster)
+{
+    return json_pack("{s:i, s:s, s:s, s:i, s:i, s:b, s:b}", "id", (int)cluster->id, "host",
+                     cluster->host, "uplink", cluster->uplink, "vlan", (int)cluster->vlan, "mtu",
+                     (int)cluster->mtu, "encrypted", cluster->is_encrypted, "isolated",
+                     cluster->is_isolated);
+}
+
+static void network_cluster_from_json(struct network_in_cluster *cluster, const json_t *object)
+{
+    cluster->id = (uint32_t)json_field_number(object, "id");
+    snprintf(cluster->host, sizeof(cluster->host), "%s", json_field_text(object, "host"));
+    snprintf(cluster->uplink, sizeof(cluster->uplink), "%s", json_field_text(object, "uplink"));
+    cluster->vlan = (unsigned)json_field_number(object, "vlan");
+    cluster->mtu = (unsigned)json_field_number(object, "mtu");
+    cluster->is_encrypted = json_is_true(json_object_get(object, "encrypted"));
+    cluster->is_isolated = json_is_true(json_object_get(object, "isolated"));
+}
 
 static json_t *network_to_json(const struct network *network)
 {
@@ -82,6 +107,11 @@ static json_t *network_to_json(const struct network *network)
                   network->dhcp, "nat", network->nat, "vxlan", (int)network->vxlan, "peers");
     for (unsigned i = 0; i < network->peer_count; i++)
         json_array_append_new(json_object_get(object, "peers"), json_string(network->peers[i]));
+    json_object_set_new(object, "filters", json_boolean(network->filters));
+    if (network->cluster.id) {
+        json_object_set_new(object, "cluster", network_cluster_to_json(&network->cluster));
+        json_object_del(object, "peers"); // so that version 0.2.0 refuses the description
+    }
     return object;
 }
 
@@ -89,10 +119,10 @@ static int from_json(struct network *network, json_t *object, struct error *err)
 {
     const char *bridge, *subnet;
     int own_bridge, dhcp, nat, vxlan;
-    json_t *peers, *peer;
+    json_t *peers = NULL, *peer;
     json_error_t fault;
     size_t i;
-    if (json_unpack_ex(object, &fault, 0, "{s:s, s:b, s:s, s:b, s:b, s:i, s:o}", "bridge", &bridge,
+    if (json_unpack_ex(object, &fault, 0, "{s:s, s:b, s:s, s:b, s:b, s:i, s?o}", "bridge", &bridge,
                        "own_bridge", &own_bridge, "subnet", &subnet, "dhcp", &dhcp, "nat", &nat,
                        "vxlan", &vxlan, "peers", &peers) != 0)
         return error_set(err, EINVAL, "%s", fault.text);
@@ -103,6 +133,8 @@ static int from_json(struct network *network, json_t *object, struct error *err)
     network->dhcp = dhcp;
     network->nat = nat;
     network->vxlan = (uint32_t)vxlan;
+    network->filters = json_is_true(json_object_get(object, "filters"));
+    network_cluster_from_json(&network->cluster, json_object_get(object, "cluster"));
     json_array_foreach (peers, i, peer)
         snprintf(network->peers[network->peer_count++], NETWORK_PEER_SIZE, "%s",
                  json_string_value(peer) ? json_string_value(peer) : "");
@@ -115,7 +147,7 @@ static int read_network(const char *name, struct network *network, char director
     char path[PATH_MAX + 32];
     json_error_t fault;
     *network = (struct network){0};
-    int r = find_directory(name, directory, err);
+    int r = network_find_directory(name, directory, err);
     if (r)
         return r;
     snprintf(path, sizeof(path), "%s/description.json", directory);
@@ -128,7 +160,7 @@ static int read_network(const char *name, struct network *network, char director
     json_auto_t *object = json_load_file(path, 0, &fault);
     snprintf(network->name, sizeof(network->name), "%s", name);
     r = object ? from_json(network, object, err) : error_set(err, EINVAL, "%s", fault.text);
-    return r ? error_prefix(err, "'%s'", path) : 0;
+    return r && err ? error_prefix(err, "'%s'", path) : r;
 }
 
 int network_read(struct network *network, const char *name, struct error *err)
@@ -137,12 +169,29 @@ int network_read(struct network *network, const char *name, struct error *err)
     return read_network(name, network, directory, err);
 }
 
-static int write_network(const struct network *network, const char *directory, struct error *err)
+json_t *network_read_plan(const char *directory)
+{
+    char path[PATH_MAX + 32];
+    snprintf(path, sizeof(path), "%s/plan.json", directory);
+    return json_load_file(path, 0, NULL);
+}
+
+int network_write_file(const char *directory, const char *name, const char *text, struct error *err)
+{
+    char path[PATH_MAX + 32];
+    snprintf(path, sizeof(path), "%s/%s", directory, name);
+    int r = text ? replace_file_in(directory, name, text, 0644) : -ENOMEM;
+    if (!r && chmod(path, 0644) != 0) // for dnsmasq's user, whatever the umask is
+        r = -errno;
+    return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
+}
+
+int network_write(const struct network *network, const char *directory, struct error *err)
 {
     char path[PATH_MAX + 32];
     static const char *const names[] = {"hosts", "cluster"};
     int r = 0;
-    for (int i = 0; i < 2 && !r; i++) {
+    for (int i = 0; i < (network->cluster.id ? 1 : 2) && !r; i++) {
         snprintf(path, sizeof(path), "%s/%s", directory, names[i]);
         r = data_dir_create(path);
         if (!r && chmod(path, 0755) != 0)
@@ -152,12 +201,11 @@ static int write_network(const struct network *network, const char *directory, s
         return error_set_errno(err, -r, "making '%s'", path);
     json_auto_t *object = network_to_json(network);
     auto_free char *text = object ? json_dumps(object, JSON_INDENT(2)) : NULL;
-    if (!text)
-        return error_set(err, ENOMEM, "out of memory");
-    r = replace_file_in(directory, "description.json", text, 0644);
-    if (!r)
-        r = sync_directory_of(directory);
-    return r ? error_set_errno(err, -r, "writing '%s/description.json'", directory) : 0;
+    r = network_write_file(directory, "description.json", text, err);
+    if (r)
+        return r;
+    r = sync_directory_of(directory);
+    return r ? error_set_errno(err, -r, "writing '%s'", directory) : 0;
 }
 
 // ferryd has written the names of the cluster's machines.
@@ -173,8 +221,10 @@ static int remove_cluster_names(int directory)
 
 static int network_remove_files(const char *directory, struct error *err)
 {
-    static const char *const names[] = {"description.json", "description.json.new", "leases",
-                                        "dnsmasq.pid"};
+    static const char *const names[] = {
+        "plan.json", "plan.json.new", "addresses",        "addresses.new",
+        "names",     "names.new",     "description.json", "description.json.new",
+        "leases",    "leases.new",    "dnsmasq.pid"};
     int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC), r = 0;
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]) && !r; i++)
         if (unlinkat(fd, names[i], 0) != 0 && errno != ENOENT)
@@ -193,7 +243,7 @@ static int network_remove_files(const char *directory, struct error *err)
 static bool network_exists(const char *name)
 {
     char directory[PATH_MAX], path[PATH_MAX + 32];
-    if (find_directory(name, directory, NULL) != 0)
+    if (network_find_directory(name, directory, NULL) != 0)
         return false;
     snprintf(path, sizeof(path), "%s/description.json", directory);
     return access(path, F_OK) == 0;
@@ -207,7 +257,7 @@ static int visit_all(int (*visit)(const char *name, void *opaque), void *opaque,
         return r;
     auto_free char **names = directory_names(AT_FDCWD, path);
     if (!names)
-        return error_set_errno(err, errno, "reading '%s'", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "reading '%s'", path);
     for (char **name = names; *name && !r; name++)
         if (network_exists(*name))
             r = visit(*name, opaque);
@@ -216,147 +266,42 @@ static int visit_all(int (*visit)(const char *name, void *opaque), void *opaque,
 
 int network_list(int (*visit)(const char *name, void *opaque), void *opaque, struct error *err)
 {
-    int lock = lock_networks(err);
+    int lock = network_lock(true, err);
     if (lock < 0)
         return lock;
     close(lock); // visit() may call functions that take it
     return visit_all(visit, opaque, err);
 }
 
-// ---- machines ----
-
-struct port {
-    char tap[IFNAMSIZ], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
-};
-
-// Reads the next machine from "hosts". Removes the files of those that have ended.
-static bool next_port(DIR *hosts, struct port *port)
-{
-    struct dirent *entry;
-    while ((entry = readdir(hosts))) {
-        char line[160] = "";
-        if (entry->d_name[0] == '.')
-            continue;
-        if (!if_nametoindex(entry->d_name)) {
-            unlinkat(dirfd(hosts), entry->d_name, 0);
-            continue;
-        }
-        int fd = openat(dirfd(hosts), entry->d_name, O_RDONLY | O_CLOEXEC);
-        ssize_t n = fd < 0 ? -1 : read(fd, line, sizeof(line) - 1);
-        if (fd >= 0)
-            close(fd);
-        snprintf(port->tap, sizeof(port->tap), "%.15s", entry->d_name);
-        if (n > 0 && sscanf(line, "%17[^,],%*s # %40s", port->mac, port->machine) == 2)
-            return true;
-    }
-    return false;
-}
-
-static DIR *open_hosts(const char *directory)
-{
-    char path[PATH_MAX + 8];
-    snprintf(path, sizeof(path), "%s/hosts", directory);
-    return opendir(path);
-}
-
-// Finds the address that DHCP has given. A line is: time, MAC address, address, name, id.
-static bool find_lease(const char *directory, const char *mac, char address[SUBNET_ADDRESS_SIZE])
-{
-    char path[PATH_MAX + 8], line[512], other[NET_MAC_TEXT_SIZE];
-    bool found = false;
-    snprintf(path, sizeof(path), "%s/leases", directory);
-    auto_fclose FILE *leases = fopen(path, "re");
-    while (leases && !found && fgets(line, sizeof(line), leases))
-        found = sscanf(line, "%*s %17s %15s", other, address) == 2 && strcmp(other, mac) == 0;
-    return found;
-}
-
-static json_t *list_machines(const char *directory)
-{
-    struct port port;
-    char address[SUBNET_ADDRESS_SIZE];
-    json_t *machines = json_array();
-    auto_closedir DIR *hosts = open_hosts(directory);
-    while (hosts && next_port(hosts, &port)) {
-        json_t *machine = json_pack("{s:s, s:s, s:s}", "name", port.machine, "interface", port.tap,
-                                    "mac", port.mac);
-        if (find_lease(directory, port.mac, address))
-            json_object_set_new(machine, "address", json_string(address));
-        json_array_append_new(machines, machine);
-    }
-    return machines;
-}
-
-void network_write_host_name(const char *machine, char *out)
-{
-    for (; *machine; machine++)
-        *out++ = *machine == '.' || *machine == '_' ? '-' : *machine;
-    *out = 0;
-}
-
-static int write_port(const char *directory, const struct port *port, struct error *err)
-{
-    char path[PATH_MAX + IFNAMSIZ + 8], host[NAME_LIMIT + 1];
-    snprintf(path, sizeof(path), "%s/hosts/%s", directory, port->tap);
-    network_write_host_name(port->machine, host);
-    FILE *file = fopen(path, "we");
-    bool written = file && fchmod(fileno(file), 0644) == 0 &&
-                   fprintf(file, "%s,%s # %s\n", port->mac, host, port->machine) > 0;
-    if (file && fclose(file) != 0)
-        written = false;
-    return written ? 0 : error_set_errno(err, errno, "writing '%s'", path);
-}
-
-int network_check_mac(const char *name, const uint8_t mac[6], struct error *err)
-{
-    char directory[PATH_MAX], text[NET_MAC_TEXT_SIZE];
-    struct port port;
-    auto_close int lock = lock_networks(err);
-    if (lock < 0)
-        return lock;
-    int r = find_directory(name, directory, err);
-    net_mac_format(mac, text);
-    auto_closedir DIR *hosts = r ? NULL : open_hosts(directory);
-    while (hosts && !r && next_port(hosts, &port))
-        if (strcmp(port.mac, text) == 0)
-            r = error_set(
-                err, EADDRINUSE,
-                "the machine '%s' has the address %s in the network '%s' already: stop it "
-                "first, or use another network or address",
-                port.machine, text, name);
-    return r;
-}
-
-int network_name_machine(const char *name, const char *tap, const char *machine,
-                         const uint8_t mac[6], struct error *err)
-{
-    char directory[PATH_MAX];
-    struct port port, other;
-    auto_close int lock = lock_networks(err);
-    if (lock < 0)
-        return lock;
-    int r = find_directory(name, directory, err);
-    snprintf(port.tap, sizeof(port.tap), "%s", tap);
-    snprintf(port.machine, sizeof(port.machine), "%s", machine);
-    net_mac_format(mac, port.mac);
-    auto_closedir DIR *hosts = r ? NULL : open_hosts(directory);
-    while (hosts && next_port(hosts, &other))
-        continue; // removes the files of machines that have ended
-    if (!r)
-        r = write_port(directory, &port, err);
-    if (!r)
-        r = network_dns_reload(directory, err);
-    return r ? error_prefix(err, "network '%s'", name) : 0;
-}
-
 // ---- up and down ----
 
-static int bring_up(const struct network *network, const char *directory, bool all,
-                    struct error *err)
+bool network_is_up(const struct network *network, const char *directory)
+{
+    return network_links_are_up(network) && !network_rules_are_lost(network) &&
+           (!network->dhcp || network_dns_is_running(directory));
+}
+
+int network_make_links(const struct network *network, const char *directory, struct error *err)
+{
+    const bool has_bridge = if_nametoindex(network->bridge);
+    json_auto_t *plan = network_read_plan(directory);
+    json_auto_t *loose = has_bridge ? NULL : network_ports_list(network, directory);
+    int r = network_links_make(network, plan, err);
+    if (!r)
+        r = network_rules_set(network, directory, err);
+    // Machines may have outlived the bridge. Each of them can end at any time.
+    for (size_t i = 0; !r && i < json_array_size(loose); i++)
+        network_links_attach(network, json_field_text(json_array_get(loose, i), "interface"), NULL);
+    return r ? r : network_links_enable(network, err);
+}
+
+int network_bring_up(const struct network *network, const char *directory, bool all,
+                     struct error *err)
 {
     bool links = network_links_are_up(network), dns = network_dns_is_current(directory);
-    // An existing bridge is up without the network's own rules and tunnel, such as after a reboot.
-    int r = !links || all || !network->own_bridge ? network_links_up(network, err) : 0;
+    int r = !links || all || network_rules_are_lost(network)
+                ? network_make_links(network, directory, err)
+                : 0;
     return !r && network->dhcp && (!links || !dns || all)
                ? network_dns_start(network, directory, err)
                : r;
@@ -365,14 +310,15 @@ static int bring_up(const struct network *network, const char *directory, bool a
 static int take_down(const struct network *network, const char *directory, struct error *err)
 {
     int r = network_dns_stop(directory, err);
-    return r ? r : network_links_down(network, err);
+    if (!r)
+        r = network_links_down(network, err);
+    return r ? r : network_rules_remove(network, err);
 }
 
-// Reads the network. Returns a descriptor that holds the lock, or -errno with a message.
-static int open_network(const char *name, struct network *network, char directory[PATH_MAX],
-                        struct error *err)
+int network_open(const char *name, bool waits, struct network *network, char directory[PATH_MAX],
+                 struct error *err)
 {
-    int lock = lock_networks(err),
+    int lock = network_lock(waits, err),
         r = lock < 0 ? lock : read_network(name, network, directory, err);
     if (!r)
         return lock;
@@ -385,39 +331,64 @@ int network_up(const char *name, struct error *err)
 {
     char directory[PATH_MAX];
     struct network network;
-    auto_close int lock = open_network(name, &network, directory, err);
+    auto_close int lock = network_open(name, true, &network, directory, err);
     if (lock < 0)
         return lock;
-    int r = bring_up(&network, directory, true, err);
+    int r = network_bring_up(&network, directory, true, err);
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
-static int connect_tap(const struct network *network, unsigned queues, int *fds, struct error *err)
-{
-    char tap[IFNAMSIZ];
-    snprintf(tap, sizeof(tap), "%s-%%d", network->name);
-    int r = net_tap_make(tap, queues, fds, err);
-    if (r)
-        return r;
-    r = network_links_attach(network, tap, err);
-    for (unsigned i = 0; r && i < queues; i++) {
-        close(fds[i]);
-        fds[i] = -1;
-    }
-    return r;
-}
+// ---- machines ----
 
 int network_connect(const char *name, unsigned queues, int *fds, struct error *err)
 {
-    char directory[PATH_MAX];
+    char directory[PATH_MAX], tap[IFNAMSIZ];
     struct network network;
-    auto_close int lock = open_network(name, &network, directory, err);
+    auto_close int lock = network_open(name, true, &network, directory, err);
     if (lock < 0)
         return lock;
-    int r = bring_up(&network, directory, false, err);
+    snprintf(tap, sizeof(tap), "%s-%%d", network.name);
+    if (network_bring_up(&network, directory, false, err) || net_tap_make(tap, queues, fds, err))
+        return error_prefix(err, "network '%s'", name);
+    network_ports_forget(directory, tap);
+    return 0;
+}
+
+int network_attach(const char *name, const char *tap, const struct network_card *card,
+                   struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    if (lock < 0)
+        return lock;
+    int r = network_ports_add(&network, directory, tap, card, err);
+    json_auto_t *ports = network_ports_list(&network, directory);
     if (!r)
-        r = connect_tap(&network, queues, fds, err);
+        r = network_rules_set_ports(&network, directory, err);
+    if (!r)
+        r = network_dns_reload(&network, directory, ports, err);
+    if (!r)
+        r = network_links_attach(&network, tap, err);
     return r ? error_prefix(err, "network '%s'", name) : 0;
+}
+
+int network_check_card(const char *name, const struct network_card *card, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    if (lock < 0)
+        return lock;
+    json_auto_t *ports = network_ports_list(&network, directory);
+    const json_t *other = json_list_find(ports, "mac", card->mac);
+    if (other)
+        return error_set(err, EADDRINUSE,
+                         "the machine '%s' has the address %s in the network '%s' already: stop it "
+                         "first, or use another network or address",
+                         json_field_text(other, "name"), card->mac, name);
+    return network_ports_check(&network, ports, card, err) ? error_prefix(err, "network '%s'", name)
+                                                           : 0;
 }
 
 // ---- create, remove, inspect ----
@@ -468,8 +439,7 @@ static int settle_subnet(struct subnet *subnet, struct error *err)
     return r;
 }
 
-// Sets what the caller has left open.
-static int network_settle(struct network *network, struct error *err)
+int network_settle(struct network *network, struct error *err)
 {
     network->own_bridge = !*network->bridge;
     if (!network->own_bridge) {
@@ -496,11 +466,12 @@ static int networks_network_create(struct network *network, const char *director
 {
     if (network_exists(network->name))
         return error_set(err, EEXIST, "it exists already");
+    network->filters = true;
     int r = network_settle(network, err);
     if (!r)
-        r = write_network(network, directory, err);
+        r = network_write(network, directory, err);
     if (!r)
-        r = bring_up(network, directory, true, err);
+        r = network_bring_up(network, directory, true, err);
     if (r && network_exists(network->name)) {
         take_down(network, directory, NULL);
         network_remove_files(directory, NULL);
@@ -511,49 +482,54 @@ static int networks_network_create(struct network *network, const char *director
 int network_create(struct network *network, struct error *err)
 {
     char directory[PATH_MAX];
-    auto_close int lock = lock_networks(err);
-    int r = lock < 0 ? lock : find_directory(network->name, directory, err);
+    auto_close int lock = network_lock(true, err);
+    int r = lock < 0 ? lock : network_find_directory(network->name, directory, err);
     if (!r && networks_network_create(network, directory, err) != 0)
         r = error_prefix(err, "network '%s'", network->name);
     return r;
 }
 
-static int network_check_unused(const char *name, const char *directory, struct error *err)
+int network_destroy(const struct network *network, const char *directory, struct error *err)
 {
-    struct port port;
-    auto_closedir DIR *hosts = open_hosts(directory);
-    bool used = hosts && next_port(hosts, &port);
-    return used ? error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
-                            port.machine, name)
-                : 0;
+    json_auto_t *ports = network_ports_list(network, directory);
+    if (json_array_size(ports))
+        return error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
+                         json_field_text(json_array_get(ports, 0), "name"), network->name);
+    int r = take_down(network, directory, err);
+    return r ? r : network_remove_files(directory, err);
 }
 
 int network_remove(const char *name, struct error *err)
 {
     char directory[PATH_MAX];
     struct network network;
-    auto_close int lock = open_network(name, &network, directory, err);
-    if (lock < 0)
-        return lock;
-    int r = network_check_unused(name, directory, err);
-    if (!r)
-        r = take_down(&network, directory, err);
-    if (!r)
-        r = network_remove_files(directory, err);
-    return r;
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    return lock < 0 ? lock : network_destroy(&network, directory, err);
+}
+
+// A cluster's machine that has migrated has its lease on another host.
+static json_t *network_list_machines(const struct network *network, const char *directory)
+{
+    json_auto_t *leases = network_dns_leases(directory);
+    json_t *machines = network_ports_list(network, directory), *machine;
+    size_t i;
+    json_array_foreach (machines, i, machine) {
+        const json_t *lease = json_list_find(leases, "mac", json_field_text(machine, "mac"));
+        json_object_set(machine, "address",
+                        json_object_get(network->cluster.id ? machine : lease, "ip"));
+    }
+    return machines;
 }
 
 int network_inspect(const char *name, json_t **object, struct error *err)
 {
     char directory[PATH_MAX];
     struct network network;
-    auto_close int lock = open_network(name, &network, directory, err);
+    auto_close int lock = network_open(name, true, &network, directory, err);
     if (lock < 0)
         return lock;
-    bool up =
-        network_links_are_up(&network) && (!network.dhcp || network_dns_is_running(directory));
     *object = network_to_json(&network);
-    json_object_set_new(*object, "up", json_boolean(up));
-    json_object_set_new(*object, "machines", list_machines(directory));
+    json_object_set_new(*object, "up", json_boolean(network_is_up(&network, directory)));
+    json_object_set_new(*object, "machines", network_list_machines(&network, directory));
     return 0;
 }

@@ -4,8 +4,10 @@
 // DNS, a way out through the host (NAT), and a VXLAN tunnel to the same network on other hosts.
 //
 //   DIR/NAME/description.json   what `ferry net create` was told
-//   DIR/NAME/hosts/TAP          which machine is at this tap (network_dns.h)
+//   DIR/NAME/hosts/TAP          which machine is at this tap (network_ports.h)
 //   DIR/NAME/cluster/UUID       the same of a cluster's machines on all hosts, which ferryd writes
+//   DIR/NAME/plan.json          of a cluster's network (network_cluster.h)
+//   DIR/NAME/addresses, names   the cards of that plan, for dnsmasq
 //   DIR/NAME/leases, dnsmasq.pid
 //
 // DIR is "networks" in the data directory (base/files/data_dir.h). Interfaces, rules and dnsmasq
@@ -23,10 +25,24 @@
 #include <stdint.h>
 
 #include "base/error.h"
+#include "base/ids.h"
+#include "devices/net/net_mac.h"
 #include "host/networks/subnet.h"
+#include "vmm/config/card_rules.h"
 #include "vmm/config/network_name.h"
 
 enum { NETWORK_PEERS_LIMIT = 32, NETWORK_PEER_SIZE = 64 };
+
+// What only a cluster's network has.
+struct network_in_cluster {
+    uint32_t id; // also the number of its tunnel; 0: the network belongs to this host alone
+    char host[NAME_LIMIT + 1]; // whose ferryd has set it up
+    char uplink[IFNAMSIZ];     // "": a tunnel connects the hosts
+    unsigned vlan;             // on the uplink; 0: none
+    unsigned mtu;
+    bool is_encrypted;
+    bool is_isolated; // it is a tenant's, whose machines must not reach the hosts
+};
 
 struct network {
     char name[NETWORK_NAME_LIMIT + 1];
@@ -37,6 +53,16 @@ struct network {
     uint32_t vxlan;                                     // the tunnel's number; 0: none
     char peers[NETWORK_PEERS_LIMIT][NETWORK_PEER_SIZE]; // the other hosts: names or IPv4 addresses
     unsigned peer_count;
+    bool filters; // the guests' frames are checked; false for networks of version 0.2.0
+    struct network_in_cluster cluster;
+};
+
+// A machine's card in a network.
+struct network_card {
+    const char *machine; // its name in the network
+    char uuid[UUID_TEXT_SIZE];
+    char mac[NET_MAC_TEXT_SIZE];
+    struct card_rules rules;
 };
 
 // Saves the network and brings it up. An empty `bridge` stands for one of its own. Without a
@@ -52,17 +78,20 @@ int network_remove(const char *name, struct error *err);
 // Calls visit() for each network in the order of their names, until it returns non-zero.
 int network_list(int (*visit)(const char *name, void *opaque), void *opaque, struct error *err);
 // Returns the description as a new object, with "up" and the connected "machines": "name",
-// "interface", "mac" and, if DHCP has given one, "address".
+// "interface", "mac", their rules and, if DHCP has given one, "address".
 int network_inspect(const char *name, json_t **object, struct error *err);
 
-// Opens a new tap at the network, with 1 or more queues. Brings the network up if needed.
+// Opens a new tap for the network, with 1 or more queues. Brings the network up if needed. The tap
+// carries no frames until network_attach().
 int network_connect(const char *name, unsigned queues, int *fds, struct error *err);
-// Returns -EADDRINUSE with a message if a machine of this host has the address in the network. A
-// copy of a machine would take over its traffic.
-int network_check_mac(const char *name, const uint8_t mac[6], struct error *err);
+// Gives the card its address, its name in the DNS and its rules, and then connects its tap.
+int network_attach(const char *name, const char *tap, const struct network_card *card,
+                   struct error *err);
+// Returns -EADDRINUSE with a message if a machine of this host has the card's addresses or host
+// name in the network. A copy of a machine would take over its traffic.
+int network_check_card(const char *name, const struct network_card *card, struct error *err);
 // Writes a machine's name as a host name, which has only letters, digits and hyphens. It is as
 // long.
 void network_write_host_name(const char *machine, char *out);
-// Gives the machine at this tap its name in the network's DNS.
-int network_name_machine(const char *name, const char *tap, const char *machine,
-                         const uint8_t mac[6], struct error *err);
+// Whether two names of machines become one host name.
+bool network_is_same_host_name(const char *machine, const char *other);

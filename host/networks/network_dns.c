@@ -14,9 +14,11 @@
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
 #include "base/files/data_dir.h"
+#include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "base/units.h"
 #include "devices/net/net_tap.h"
+#include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 
 enum { ARGUMENTS_LIMIT = 32, END_MS = 5000 };
@@ -71,14 +73,6 @@ bool network_dns_is_current(const char *directory)
     return process >= 0;
 }
 
-int network_dns_reload(const char *directory, struct error *err)
-{
-    auto_close int process = find_process(directory, NULL);
-    if (process < 0)
-        return 0;
-    return send_signal(process, SIGHUP, err);
-}
-
 int network_dns_stop(const char *directory, struct error *err)
 {
     auto_close int process = find_process(directory, NULL);
@@ -119,6 +113,95 @@ static int let_others_pass(const char *directory, struct error *err)
     return 0;
 }
 
+// Writes a file with a line for each object of a list.
+static int network_dns_write_list(const struct network *network, const char *directory,
+                                  const char *name, const json_t *list,
+                                  void (*write_line)(FILE *out, const struct network *network,
+                                                     const json_t *object),
+                                  struct error *err)
+{
+    auto_free char *text = NULL;
+    size_t length;
+    FILE *out = open_memstream(&text, &length);
+    for (size_t i = 0; out && i < json_array_size(list); i++)
+        write_line(out, network, json_array_get(list, i));
+    return network_write_file(directory, name, out && fclose(out) == 0 ? text : NULL, err);
+}
+
+static void network_dns_write_address(FILE *out, const struct network *network, const json_t *card)
+{
+    fprintf(out, "%s,%s\n", json_field_text(card, "mac"), json_field_text(card, "ip"));
+}
+
+static void network_dns_write_name(FILE *out, const struct network *network, const json_t *card)
+{
+    char host[NAME_LIMIT + 1];
+    network_write_host_name(json_field_text(card, "name"), host);
+    fprintf(out, "%s %s.%s.internal %s\n", json_field_text(card, "ip"), host, network->name, host);
+}
+
+int network_dns_write_cards(const struct network *network, const char *directory,
+                            const json_t *cards, struct error *err)
+{
+    int r = network_dns_write_list(network, directory, "addresses", cards,
+                                   network_dns_write_address, err);
+    return r ? r
+             : network_dns_write_list(network, directory, "names", cards, network_dns_write_name,
+                                      err);
+}
+
+// A line is: time, MAC address, address, name, id.
+json_t *network_dns_leases(const char *directory)
+{
+    char path[PATH_MAX + 8], line[1200], mac[NET_MAC_TEXT_SIZE], address[SUBNET_ADDRESS_SIZE];
+    json_t *leases = json_array();
+    snprintf(path, sizeof(path), "%s/leases", directory);
+    auto_fclose FILE *file = fopen(path, "re");
+    while (file && fgets(line, sizeof(line), file))
+        if (sscanf(line, "%*s %17s %15s", mac, address) == 2)
+            json_array_append_new(
+                leases, json_pack("{s:s, s:s, s:s}", "mac", mac, "ip", address, "line", line));
+    return leases;
+}
+
+static void network_dns_write_lease(FILE *out, const struct network *network, const json_t *lease)
+{
+    fputs(json_field_text(lease, "line"), out);
+}
+
+// Returns whether a lease was removed from the list.
+static bool network_dns_drop_conflicts(json_t *leases, const json_t *cards)
+{
+    const size_t count = json_array_size(leases);
+    for (size_t i = count; i-- > 0;) {
+        const json_t *lease = json_array_get(leases, i);
+        const json_t *card = json_list_find(cards, "ip", json_field_text(lease, "ip"));
+        if (card && strcmp(json_field_text(card, "mac"), json_field_text(lease, "mac")) != 0)
+            json_array_remove(leases, i);
+    }
+    return json_array_size(leases) != count;
+}
+
+int network_dns_reload(const struct network *network, const char *directory, const json_t *cards,
+                       struct error *err)
+{
+    auto_close int process = find_process(directory, NULL);
+    json_auto_t *leases = network_dns_leases(directory);
+    if (process < 0)
+        return 0;
+    if (!network_dns_drop_conflicts(leases, cards))
+        return send_signal(process, SIGHUP, err);
+    // dnsmasq gives no leased address to another card, and reads its leases only at its start.
+    int r = network_dns_stop(directory, err);
+    json_auto_t *last = network_dns_leases(directory);
+    network_dns_drop_conflicts(last, cards);
+    if (!r)
+        r = network_dns_write_list(network, directory, "leases", last, network_dns_write_lease,
+                                   err);
+    int started = network_dns_start(network, directory, r ? NULL : err);
+    return r ? r : started;
+}
+
 // ---- the start ----
 
 struct arguments {
@@ -152,10 +235,16 @@ static void add_dhcp(struct arguments *arguments, const struct network *network,
     subnet_format_address(subnet->address + size / 2, first);
     subnet_format_address(subnet->address + size - 2, last);
     subnet_format_address(subnet_mask(subnet), mask);
-    add(arguments, "--dhcp-range=%s,%s,%s,1h", first, last, mask);
+    if (network->cluster.id) {
+        add(arguments, "--dhcp-range=%s,static,%s,1h", first, mask);
+        add(arguments, "--dhcp-hostsfile=%s/addresses", directory);
+        add(arguments, "--addn-hosts=%s/names", directory);
+    } else {
+        add(arguments, "--dhcp-range=%s,%s,%s,1h", first, last, mask);
+        add(arguments, "--dhcp-hostsfile=%s/hosts", directory);
+        add(arguments, "--dhcp-hostsdir=%s/cluster", directory);
+    }
     add(arguments, "--dhcp-leasefile=%s/leases", directory);
-    add(arguments, "--dhcp-hostsfile=%s/hosts", directory);
-    add(arguments, "--dhcp-hostsdir=%s/cluster", directory);
     add(arguments, "--dhcp-authoritative");
     // Guests often derive their client ID from /etc/machine-id, which copies of a disk share. Then
     // they would get one address.

@@ -13,5 +13,12 @@ bool network_dns_is_current(const char *directory);
 // Replaces a running server.
 int network_dns_start(const struct network *network, const char *directory, struct error *err);
 int network_dns_stop(const char *directory, struct error *err);
-// The server reads the names again.
-int network_dns_reload(const char *directory, struct error *err);
+// The server reads the names and addresses again. Leases that give the "ip" of one of the `cards`
+// to another "mac" are ended.
+int network_dns_reload(const struct network *network, const char *directory, const json_t *cards,
+                       struct error *err);
+// Returns the leases as a new array of objects with "mac" and "ip".
+json_t *network_dns_leases(const char *directory);
+// Writes the cards of a cluster's network, which its server reads instead of "hosts".
+int network_dns_write_cards(const struct network *network, const char *directory,
+                            const json_t *cards, struct error *err);

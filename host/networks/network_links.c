@@ -13,25 +13,70 @@
 
 #include "base/cleanup.h"
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "devices/net/net_tap.h"
+#include "host/networks/network_cluster.h"
+#include "host/networks/wireguard.h"
 
-// A packet in the tunnel has 50 bytes of headers before it.
-enum { MTU = 1500, VXLAN_MTU = MTU - 50 };
+enum { MTU = 1500, NUMBER_SIZE = 12 };
 
-#define IP(err, ...) run_program((const char *const[]){"ip", __VA_ARGS__, NULL}, "iproute2", err)
+#define FLOOD_MAC "00:00:00:00:00:00"
 
-static void tunnel_name(const struct network *network, char name[IFNAMSIZ])
+static const char *network_number_text(unsigned number, char out[NUMBER_SIZE])
 {
-    snprintf(name, IFNAMSIZ, "vx-%s", network->name);
+    snprintf(out, NUMBER_SIZE, "%u", number);
+    return out;
+}
+
+static const char *network_mtu_text(const struct network *network, char out[NUMBER_SIZE])
+{
+    const unsigned overhead = network->vxlan ? network_tunnel_overhead(false) : 0;
+    return network_number_text(network->cluster.id ? network->cluster.mtu : MTU - overhead, out);
+}
+
+static bool network_has_link(const struct network *network)
+{
+    return network->vxlan || network->cluster.id;
+}
+
+static bool network_link_is_uplink(const struct network *network)
+{
+    return network->cluster.uplink[0] && !network->cluster.vlan;
+}
+
+void network_link_name(const struct network *network, char name[IFNAMSIZ])
+{
+    if (network_link_is_uplink(network))
+        snprintf(name, IFNAMSIZ, "%s", network->cluster.uplink);
+    else
+        snprintf(name, IFNAMSIZ, "%s%s", network->cluster.vlan ? "vlan." : "vx-", network->name);
+}
+
+static bool network_interface_is_up(const char name[IFNAMSIZ])
+{
+    struct ifreq request = {0};
+    auto_close int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    snprintf(request.ifr_name, IFNAMSIZ, "%s", name);
+    return fd >= 0 && ioctl(fd, SIOCGIFFLAGS, &request) == 0 && request.ifr_flags & IFF_UP;
 }
 
 bool network_links_are_up(const struct network *network)
 {
-    struct ifreq request = {0};
-    auto_close int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-    memcpy(request.ifr_name, network->bridge, sizeof(network->bridge));
-    return fd >= 0 && ioctl(fd, SIOCGIFFLAGS, &request) == 0 && request.ifr_flags & IFF_UP;
+    char link[IFNAMSIZ];
+    network_link_name(network, link);
+    return network_interface_is_up(network->bridge) &&
+           (!network_has_link(network) || network_interface_is_up(link));
+}
+
+int network_write_sysctl(const char *path, const char *value, struct error *err)
+{
+    char whole[128];
+    snprintf(whole, sizeof(whole), "/proc/sys/net/%s", path);
+    auto_close int fd = open(whole, O_WRONLY | O_CLOEXEC);
+    return fd >= 0 && write(fd, value, strlen(value)) > 0
+               ? 0
+               : error_set_errno(err, errno, "writing '%s'", whole);
 }
 
 int network_find_router(const struct network *network, uint32_t *address, struct error *err)
@@ -64,17 +109,20 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 // ---- the bridge ----
 
 // Without an address of its own, a bridge takes that of one of its taps, and changes it when the
-// tap goes. Then the machines lose their router for a while.
+// tap goes. Then the machines lose their router for a while. In a cluster all hosts use one
+// address, so a machine keeps its router when it migrates.
 static int make_bridge(const struct network *network, struct error *err)
 {
-    uint8_t m[5];
-    char mac[18], mtu[12];
-    int r = random_bytes(m, sizeof(m));
+    uint8_t mac[6] = {0x02};
+    char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE];
+    int r = random_bytes(mac + 1, sizeof(mac) - 1);
     if (r)
         return error_set_errno(err, -r, "random bytes");
-    snprintf(mac, sizeof(mac), "02:%02x:%02x:%02x:%02x:%02x", m[0], m[1], m[2], m[3], m[4]);
-    snprintf(mtu, sizeof(mtu), "%d", network->vxlan ? VXLAN_MTU : MTU);
-    return IP(err, "link", "add", network->bridge, "address", mac, "mtu", mtu, "type", "bridge");
+    if (network->cluster.id)
+        net_mac_derive("gateway", network->cluster.id, mac);
+    // With snooping, a machine that has migrated would miss multicasts until its next report.
+    return RUN_IP(err, "link", "add", network->bridge, "address", net_mac_format(mac, text), "mtu",
+                  network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");
 }
 
 static int network_links_add_address(const struct network *network, struct error *err)
@@ -82,7 +130,7 @@ static int network_links_add_address(const struct network *network, struct error
     char address[SUBNET_TEXT_SIZE];
     const struct subnet first = {network->subnet.address + 1, network->subnet.prefix};
     subnet_format(&first, address);
-    return IP(err, "address", "replace", address, "dev", network->bridge);
+    return RUN_IP(err, "address", "replace", address, "dev", network->bridge);
 }
 
 // ---- the tunnel ----
@@ -101,126 +149,164 @@ static int resolve(const char *peer, char address[SUBNET_ADDRESS_SIZE], struct e
     return 0;
 }
 
-// `addresses` gets the peers' addresses, separated by commas.
-static int make_tunnel(const struct network *network, char *addresses, size_t size,
-                       struct error *err)
+int network_resolve_peers(const struct network *network, json_t **peers, struct error *err)
 {
-    char tunnel[IFNAMSIZ], id[12], mtu[12], address[SUBNET_ADDRESS_SIZE];
-    size_t used = 0;
-    tunnel_name(network, tunnel);
-    snprintf(id, sizeof(id), "%u", network->vxlan);
-    snprintf(mtu, sizeof(mtu), "%d", VXLAN_MTU);
-    int r = if_nametoindex(tunnel) ? 0
-                                   : IP(err, "link", "add", tunnel, "mtu", mtu, "type", "vxlan",
-                                        "id", id, "dstport", "4789");
-    if (!r)
-        r = IP(err, "link", "set", tunnel, "master", network->bridge, "up");
-    for (unsigned i = 0; i < network->peer_count && !r; i++) {
-        r = resolve(network->peers[i], address, err);
+    char address[SUBNET_ADDRESS_SIZE];
+    *peers = json_array();
+    for (unsigned i = 0; i < network->peer_count; i++) {
+        int r = resolve(network->peers[i], address, err);
         if (r)
             return r;
-        used += (size_t)snprintf(addresses + used, size - used, "%s%s", i ? "," : "", address);
-        // The kernel sends a frame to all these hosts until it has learned where its receiver is.
-        r = run_program((const char *const[]){"bridge", "fdb", "append", "00:00:00:00:00:00", "dev",
-                                              tunnel, "dst", address, NULL},
-                        "iproute2", err);
+        json_array_append_new(*peers, json_string(address));
     }
-    return r;
-}
-
-// ---- rules ----
-
-static bool has_rules(const struct network *network)
-{
-    return network->vxlan || network->dhcp || network->nat;
-}
-
-static int forward_packets(struct error *err)
-{
-    static const char path[] = "/proc/sys/net/ipv4/ip_forward";
-    auto_close int fd = open(path, O_WRONLY | O_CLOEXEC);
-    ssize_t n = fd < 0 ? -1 : write(fd, "1", 1);
-    int code = errno;
-    return n == 1 ? 0 : error_set_errno(err, code, "writing '%s'", path);
-}
-
-// Only the peers can send frames through the tunnel.
-static void write_tunnel_rules(const struct network *network, const char *peers, char *out,
-                               size_t size)
-{
-    snprintf(out, size,
-             "chain tunnel {\n"
-             "type filter hook input priority filter\n"
-             "udp dport 4789 @th,96,24 %u ip saddr != { %s } drop\n"
-             "}\n",
-             network->vxlan, peers);
-}
-
-// The DNS server has another port, because a server of the host may use port 53 at all addresses.
-static int write_dns_rules(const struct network *network, char *out, size_t size, struct error *err)
-{
-    char router[SUBNET_ADDRESS_SIZE];
-    uint32_t address;
-    int r = network_find_router(network, &address, err);
-    if (r)
-        return r;
-    subnet_format_address(address, router);
-    snprintf(out, size,
-             "chain dns {\n"
-             "type nat hook prerouting priority dstnat\n"
-             "ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s:%d\n"
-             "}\n",
-             router, router, NETWORK_DNS_PORT);
     return 0;
 }
 
-// Machines reach what the host reaches, and nobody reaches them from there.
-static void write_nat_rules(const struct network *network, char *out, size_t size)
+static int network_tunnel_read_peers(const char *tunnel, json_t *peers, struct error *err)
 {
-    char subnet[SUBNET_TEXT_SIZE];
-    const char *bridge = network->bridge;
-    snprintf(out, size,
-             "chain forward {\n"
-             "type filter hook forward priority filter\n"
-             "oifname != \"%s\" accept\n"
-             "iifname \"%s\" accept\n"
-             "ct state established,related accept\n"
-             "ct status dnat accept\n"
-             "drop\n"
-             "}\n"
-             "chain nat {\n"
-             "type nat hook postrouting priority srcnat\n"
-             "ip saddr %s oifname != \"%s\" masquerade\n"
-             "}\n",
-             bridge, bridge, subnet_format(&network->subnet, subnet), bridge);
+    char address[INET6_ADDRSTRLEN];
+    auto_free char *lines = NULL;
+    int r = run_program_within(
+        (const char *const[]){"bridge", "fdb", "show", "dev", tunnel, "state", "permanent", NULL},
+        "iproute2", NETWORK_PROGRAM_MS, &lines, err);
+    for (char *rest = lines, *line; (line = strsep(&rest, "\n"));)
+        if (sscanf(line, FLOOD_MAC " dst %45s", address) == 1)
+            json_array_append_new(peers, json_string(address));
+    return r;
 }
 
-// Replaces the network's table in one step.
-static int set_rules(const struct network *network, const char *peers, struct error *err)
+// Writes a command for each of `peers` that isn't in `except`.
+static void network_tunnel_write_peers(FILE *out, const struct network *network, const char *verb,
+                                       const json_t *peers, const json_t *except)
 {
-    const char *name = network->name;
-    char tunnel[1024] = "", dns[512] = "", nat[1024] = "", rules[3072];
-    int r = network->dhcp ? write_dns_rules(network, dns, sizeof(dns), err) : 0;
-    if (r)
+    char tunnel[IFNAMSIZ];
+    const json_t *peer;
+    size_t i;
+    network_link_name(network, tunnel);
+    json_array_foreach (peers, i, peer) {
+        if (!json_list_has_value(except, peer))
+            fprintf(out, "fdb %s " FLOOD_MAC " dev %s dst %s%s\n", verb, tunnel,
+                    json_string_value(peer),
+                    network->cluster.is_encrypted ? " via " WIREGUARD_INTERFACE : "");
+    }
+}
+
+int network_links_set_peers(const struct network *network, const json_t *peers, struct error *err)
+{
+    char tunnel[IFNAMSIZ];
+    json_auto_t *present = json_array();
+    auto_free char *commands = NULL;
+    size_t length = 0;
+    network_link_name(network, tunnel);
+    int r = network_tunnel_read_peers(tunnel, present, err);
+    FILE *out = open_memstream(&commands, &length);
+    if (out) {
+        network_tunnel_write_peers(out, network, "append", peers, present);
+        network_tunnel_write_peers(out, network, "del", present, peers);
+    }
+    if (!out || fclose(out) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (r || !length)
         return r;
-    if (network->vxlan)
-        write_tunnel_rules(network, peers, tunnel, sizeof(tunnel));
-    if (network->nat)
-        write_nat_rules(network, nat, sizeof(nat));
-    snprintf(rules, sizeof(rules),
-             "table ip ferry-%s\n"
-             "delete table ip ferry-%s\n"
-             "table ip ferry-%s {\n%s%s%s}",
-             name, name, name, tunnel, dns, nat);
-    return run_program((const char *const[]){"nft", rules, NULL}, "nftables", err);
+    return run_program_with_input((const char *const[]){"bridge", "-batch", "-", NULL}, "iproute2",
+                                  commands, err);
+}
+
+static int network_tunnel_add(const struct network *network, const char *tunnel, const char *local,
+                              struct error *err)
+{
+    const struct network_in_cluster *cluster = &network->cluster;
+    char id[NUMBER_SIZE], mtu[NUMBER_SIZE], port[NUMBER_SIZE];
+    network_number_text(cluster->id ? cluster->id : network->vxlan, id);
+    network_number_text(NETWORK_VXLAN_PORT, port);
+    network_mtu_text(network, mtu);
+#define ADD_TUNNEL "link", "add", tunnel, "mtu", mtu, "type", "vxlan", "id", id, "dstport", port
+    if (cluster->is_encrypted)
+        return RUN_IP(err, ADD_TUNNEL, "local", local, "dev", WIREGUARD_INTERFACE);
+    if (cluster->id) // the receivers' rules ask for a privileged source port
+        return RUN_IP(err, ADD_TUNNEL, "local", local, "srcport", "512", "1023");
+    return RUN_IP(err, ADD_TUNNEL);
+#undef ADD_TUNNEL
+}
+
+static int network_tunnel_make(const struct network *network, const char *tunnel,
+                               const json_t *plan, struct error *err)
+{
+    json_auto_t *peers = json_incref(json_object_get(plan, "peers"));
+    int r = peers ? 0 : network_resolve_peers(network, &peers, err);
+    if (!r && !if_nametoindex(tunnel))
+        r = network_tunnel_add(network, tunnel, json_field_text(plan, "local"), err);
+    return r ? r : network_links_set_peers(network, peers, err);
+}
+
+// ---- the uplink ----
+
+// A port of a bridge no longer carries the host's own traffic.
+static int network_uplink_check_state(const struct network *network, struct error *err)
+{
+    const char *uplink = network->cluster.uplink;
+    auto_free char *text = NULL;
+    if (!if_nametoindex(uplink))
+        return error_set(err, ENODEV, "the host has no interface '%s'", uplink);
+    int r = run_program_within(
+        (const char *const[]){"ip", "-json", "address", "show", "dev", uplink, NULL}, "iproute2",
+        NETWORK_PROGRAM_MS, &text, err);
+    json_auto_t *list = r ? NULL : json_loads(text, 0, NULL);
+    const json_t *state = json_array_get(list, 0);
+    const char *master = json_field_text(state, "master");
+    if (!r && json_field_number(state, "mtu") < network->cluster.mtu)
+        return error_set(err, EMSGSIZE, "the MTU of '%s' is less than the network's %u", uplink,
+                         network->cluster.mtu);
+    if (r || network->cluster.vlan)
+        return r;
+    if (json_list_find(json_object_get(state, "addr_info"), "scope", "global") ||
+        (*master && strcmp(master, network->bridge) != 0))
+        return error_set(err, EBUSY,
+                         "the host uses '%s' itself, and would lose that connection: choose a "
+                         "--vlan, or an interface without an address",
+                         uplink);
+    return 0;
+}
+
+static int network_uplink_add_vlan(const struct network *network, const char *link,
+                                   struct error *err)
+{
+    const struct network_in_cluster *cluster = &network->cluster;
+    char id[NUMBER_SIZE], mtu[NUMBER_SIZE];
+    if (RUN_IP(err, "link", "add", "link", cluster->uplink, "name", link, "mtu",
+               network_mtu_text(network, mtu), "type", "vlan", "id",
+               network_number_text(cluster->vlan, id)))
+        return error_prefix(err, "making VLAN %u on '%s'", cluster->vlan, cluster->uplink);
+    return 0;
+}
+
+int network_links_check_uplink(const struct network *network, struct error *err)
+{
+    char link[IFNAMSIZ];
+    network_link_name(network, link);
+    int r = network_uplink_check_state(network, err);
+    if (r || if_nametoindex(link))
+        return r;
+    r = network_uplink_add_vlan(network, link, err);
+    return r ? r : RUN_IP(err, "link", "delete", link);
+}
+
+static int network_uplink_make(const struct network *network, const char *link, struct error *err)
+{
+    int r = network_uplink_check_state(network, err);
+    if (r || !network->cluster.vlan)
+        return r;
+    r = RUN_IP(err, "link", "set", "dev", network->cluster.uplink, "up");
+    return r || if_nametoindex(link) ? r : network_uplink_add_vlan(network, link, err);
 }
 
 // ---- all ----
 
-int network_links_up(const struct network *network, struct error *err)
+int network_links_make(const struct network *network, const json_t *plan, struct error *err)
 {
-    char peers[NETWORK_PEERS_LIMIT * (SUBNET_ADDRESS_SIZE + 1)] = "";
+    char link[IFNAMSIZ];
     int r = 0;
+    network_link_name(network, link);
     if (!if_nametoindex(network->bridge))
         r = network->own_bridge
                 ? make_bridge(network, err)
@@ -229,35 +315,71 @@ int network_links_up(const struct network *network, struct error *err)
                             network->bridge, network->bridge);
     if (!r && network->own_bridge && network->subnet.prefix)
         r = network_links_add_address(network, err);
-    if (!r && network->vxlan)
-        r = make_tunnel(network, peers, sizeof(peers), err);
-    if (!r && network->nat)
-        r = forward_packets(err);
-    if (!r && has_rules(network))
-        r = set_rules(network, peers, err);
-    // Last, because network_links_are_up() checks only this.
-    return !r && network->own_bridge ? IP(err, "link", "set", network->bridge, "up") : r;
+    if (!r && network_has_link(network))
+        r = network->cluster.uplink[0] ? network_uplink_make(network, link, err)
+                                       : network_tunnel_make(network, link, plan, err);
+    return !r && network->nat ? network_write_sysctl("ipv4/ip_forward", "1", err) : r;
+}
+
+// Keeps the host from sending IPv6 solicitations there. A kernel without IPv6 lacks the setting.
+static void network_interface_silence(const char *interface)
+{
+    char path[64];
+    snprintf(path, sizeof(path), "ipv6/conf/%s/disable_ipv6", interface);
+    network_write_sysctl(path, "1", NULL);
+}
+
+// A bridge passes frames for switches, such as LLDP, to the host without asking the packet filter,
+// and learns their source address. With `filters_all`, the port treats them like other multicasts.
+static int network_links_add_port(const struct network *network, const char *port, const char *mtu,
+                                  bool filters_all, struct error *err)
+{
+    char commands[256];
+    snprintf(commands, sizeof(commands),
+             "link set dev %s master %s%s%s\n"
+             "link set dev %s type bridge_slave group_fwd_mask %s\n"
+             "link set dev %s up\n",
+             port, network->bridge, *mtu ? " mtu " : "", mtu, port, filters_all ? "0xfffd" : "0",
+             port);
+    return run_program_with_input((const char *const[]){"ip", "-batch", "-", NULL}, "iproute2",
+                                  commands, err);
+}
+
+int network_links_enable(const struct network *network, struct error *err)
+{
+    char link[IFNAMSIZ], mtu[NUMBER_SIZE];
+    network_link_name(network, link);
+    if (network->cluster.id)
+        network_interface_silence(network->bridge);
+    const bool owns_link = network->cluster.id && !network_link_is_uplink(network);
+    if (owns_link)
+        network_interface_silence(link);
+    int r =
+        network_has_link(network) ? network_links_add_port(network, link, "", owns_link, err) : 0;
+    if (r || !network->own_bridge)
+        return r;
+    if (network_link_is_uplink(network)) // the bridge has adopted the uplink's MTU
+        return RUN_IP(err, "link", "set", network->bridge, "mtu", network_mtu_text(network, mtu),
+                      "up");
+    return RUN_IP(err, "link", "set", network->bridge, "up");
 }
 
 int network_links_down(const struct network *network, struct error *err)
 {
-    char tunnel[IFNAMSIZ], rules[80];
+    char link[IFNAMSIZ];
     int r = 0;
-    tunnel_name(network, tunnel);
-    snprintf(rules, sizeof(rules), "table ip ferry-%s\ndelete table ip ferry-%s", network->name,
-             network->name);
-    if (has_rules(network))
-        r = run_program((const char *const[]){"nft", rules, NULL}, "nftables", err);
-    if (!r && network->vxlan && if_nametoindex(tunnel))
-        r = IP(err, "link", "delete", tunnel);
+    network_link_name(network, link);
+    if (network_has_link(network) && !network_link_is_uplink(network) && if_nametoindex(link))
+        r = RUN_IP(err, "link", "delete", link);
     return !r && network->own_bridge && if_nametoindex(network->bridge)
-               ? IP(err, "link", "delete", network->bridge)
+               ? RUN_IP(err, "link", "delete", network->bridge)
                : r;
 }
 
 int network_links_attach(const struct network *network, const char *tap, struct error *err)
 {
-    char mtu[12];
-    snprintf(mtu, sizeof(mtu), "%u", net_tap_mtu(network->bridge));
-    return IP(err, "link", "set", tap, "mtu", mtu, "master", network->bridge, "up");
+    char mtu[NUMBER_SIZE];
+    network_number_text(net_tap_mtu(network->bridge), mtu);
+    network_interface_silence(tap);
+    return network_links_add_port(network, tap, mtu, network->filters, err);
 }

@@ -1,17 +1,37 @@
-// A network's interfaces and packet filter rules, made by the programs ip, bridge and nft.
+// A network's interfaces, made by the programs ip and bridge: its bridge, and its link to other
+// hosts, which is a VXLAN tunnel, an uplink, or a VLAN on an uplink.
 #pragma once
 
+#include "base/process/run_program.h"
 #include "host/networks/network.h"
 
-enum { NETWORK_DNS_PORT = 10053 };
+enum {
+    NETWORK_DNS_PORT = 10053,
+    NETWORK_VXLAN_PORT = 4789,
+    NETWORK_PROGRAM_MS = 30000, // the time limit of programs whose output is read
+};
 
-// Whether the bridge exists and is up.
+#define RUN_IP(err, ...)                                                                           \
+    run_program((const char *const[]){"ip", __VA_ARGS__, NULL}, "iproute2", err)
+
+void network_link_name(const struct network *network, char name[IFNAMSIZ]);
+// Whether the bridge and the link exist and are up.
 bool network_links_are_up(const struct network *network);
-// Makes what is missing, and replaces the rules.
-int network_links_up(const struct network *network, struct error *err);
-// Removes what network_links_up() has made.
+// Makes what is missing. A new bridge stays down until network_links_enable(), so that no frame
+// passes before the rules exist. `plan` is that of a cluster's network, else NULL.
+int network_links_make(const struct network *network, const json_t *plan, struct error *err);
+int network_links_enable(const struct network *network, struct error *err);
+// Removes what network_links_make() has made.
 int network_links_down(const struct network *network, struct error *err);
+// Sets the addresses to which the tunnel sends broadcasts, and frames for unknown receivers.
+int network_links_set_peers(const struct network *network, const json_t *peers, struct error *err);
+// Checks that the uplink of a cluster's network can be used, without harm to the host.
+int network_links_check_uplink(const struct network *network, struct error *err);
 // Connects a new tap.
 int network_links_attach(const struct network *network, const char *tap, struct error *err);
 // Finds the bridge's address in the network's subnet.
 int network_find_router(const struct network *network, uint32_t *address, struct error *err);
+// Finds the addresses of --peers. The caller releases the array, also after an error.
+int network_resolve_peers(const struct network *network, json_t **peers, struct error *err);
+// Writes a setting below /proc/sys/net.
+int network_write_sysctl(const char *path, const char *value, struct error *err);

@@ -4,6 +4,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/crc32c.h"
+#include "base/json_fields.h"
 #include "base/units.h"
 
 enum { PREFIX_LEAST = 8, PREFIX_MOST = 29 };
@@ -59,6 +61,38 @@ bool subnet_overlaps(const struct subnet *a, const struct subnet *b)
     return (a->address & common) == (b->address & common);
 }
 
+uint32_t subnet_parse_address(const char *text)
+{
+    struct in_addr in;
+    return inet_pton(AF_INET, text, &in) == 1 ? ntohl(in.s_addr) : 0;
+}
+
+int subnet_check_address(const struct subnet *subnet, uint32_t address, struct error *err)
+{
+    char texts[3][SUBNET_ADDRESS_SIZE];
+    const uint32_t first = subnet->address + 2, last = subnet->address + ~subnet_mask(subnet) - 1;
+    if (address >= first && address <= last)
+        return 0;
+    return error_set(err, EINVAL, "ip=%s: machines have the addresses from %s to %s",
+                     subnet_format_address(address, texts[0]),
+                     subnet_format_address(first, texts[1]), subnet_format_address(last, texts[2]));
+}
+
+int subnet_choose_address(const struct subnet *subnet, const char *mac, const json_t *taken,
+                          uint32_t *address, struct error *err)
+{
+    char text[SUBNET_TEXT_SIZE];
+    const uint32_t half = ~subnet_mask(subnet) / 2 + 1, upper = half - 1, lower = half - 2;
+    const uint32_t start = crc32c(0, mac, strlen(mac)) % upper;
+    for (uint32_t i = 0; i < upper + lower; i++) {
+        *address =
+            subnet->address + (i < upper ? half + (start + i) % upper : half - 1 - (i - upper));
+        if (!json_list_find(taken, "ip", subnet_format_address(*address, text)))
+            return 0;
+    }
+    return error_set(err, ENOSPC, "all addresses of %s are in use", subnet_format(subnet, text));
+}
+
 int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err)
 {
     static const char path[] = "/proc/net/route";
@@ -78,7 +112,7 @@ int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err)
     return (int)count;
 }
 
-static bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
+bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
 {
     for (unsigned i = 0; i < count; i++)
         if (subnet_overlaps(&taken[i], subnet))

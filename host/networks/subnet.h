@@ -1,6 +1,7 @@
 // IPv4 subnets, and which ones this host doesn't use yet.
 #pragma once
 
+#include <jansson.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -21,9 +22,20 @@ char *subnet_format_address(uint32_t address, char *out);
 uint32_t subnet_mask(const struct subnet *subnet);
 bool subnet_overlaps(const struct subnet *a, const struct subnet *b);
 
+// Parses "10.1.2.3". Returns 0 if the text is no address.
+uint32_t subnet_parse_address(const char *text);
+// Checks that a machine can have the address. Returns 0, or -EINVAL with a message.
+int subnet_check_address(const struct subnet *subnet, uint32_t address, struct error *err);
+// Chooses an address that no object in the list `taken` has as "ip", in the upper half of the
+// subnet if possible. A MAC address leads to the same choice each time, if that address is free.
+// Returns 0, or -ENOSPC with a message.
+int subnet_choose_address(const struct subnet *subnet, const char *mac, const json_t *taken,
+                          uint32_t *address, struct error *err);
+
 // Reads the destinations of this host's routes, except the default route. Returns how many there
 // are, at most `limit`, or -errno with a message.
 int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err);
+bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet);
 // Chooses a /24 that overlaps none of `taken`. Returns 0, or -ENOSPC with a message.
 int subnet_choose(const struct subnet *taken, unsigned count, struct subnet *subnet,
                   struct error *err);

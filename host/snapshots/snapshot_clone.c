@@ -163,7 +163,7 @@ static int clone_renew_identity(struct clone *c, struct error *err)
     struct machine_config *config = &c->config;
     snprintf(config->name, sizeof(config->name), "%s", c->name);
     for (unsigned i = 0; i < config->net_count; i++)
-        memset(config->nets[i].mac, 0, sizeof(config->nets[i].mac));
+        machine_config_forget_addresses(&config->nets[i]);
     machine_config_choose_macs(config);
     return uuid_generate_random(&config->uuid)
                ? error_set(err, EIO, "this host gives no random bytes for a UUID")

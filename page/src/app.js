@@ -18,7 +18,8 @@ import { Machines } from './views/machines.js';
 import { NewMachine } from './views/new_machine.js';
 import { Operations } from './views/operations.js';
 import { Overview } from './views/overview.js';
-import { Networks, Pools } from './views/resources.js';
+import { Networks } from './views/networks.js';
+import { Pools } from './views/resources.js';
 import { Tenants } from './views/tenants.js';
 import { Tokens } from './views/tokens.js';
 import { Usage } from './views/usage.js';
@@ -31,7 +32,7 @@ const PLACES = [
     { name: 'Hosts', parts: ['hosts'], view: Hosts, whole: true },
     { name: 'Images', parts: ['images'], view: Images, whole: true },
     { name: 'Pools', parts: ['pools'], view: Pools, whole: true },
-    { name: 'Networks', parts: ['networks'], view: Networks, whole: true },
+    { name: 'Networks', parts: ['networks'], view: Networks },
     { name: 'Operations', parts: ['operations'], view: Operations },
     { name: 'Events', parts: ['events'], view: Events },
     { name: 'Cluster', parts: ['cluster'], view: Cluster, whole: true },

@@ -11,6 +11,7 @@ const ELSEWHERE = {
     'vm.inspect': 'vm.show has the same',
     'vm.events.subscribe': 'the stream of events has the same',
     'event.wait': 'for commands that wait; the page has the stream of events',
+    'network.probe': 'hosts call it for network.check',
     'vm.console.connect': 'the console is a WebSocket',
     'vm.screen.connect': 'the screen is a WebSocket',
     'vm.screenshot': 'a stream for `ferry screenshot`',
@@ -201,6 +202,10 @@ await check('a network card is added and disconnected', async () => {
     await use('Disconnect net1', 'Disconnect');
     await button('Connect net1').waitFor();
 });
+await check('its open ports are changed', async () => {
+    same(await use('Change the ports of net0', 'Save', { Rules: 'tcp:22, udp:53' }), 'ferry net ports web net0 tcp:22 udp:53');
+    same(sent('vm.ports'), '{"id":"net0","open":["tcp:22","udp:53"]}');
+});
 await check('a snapshot is made, restored and removed', async () => {
     await link('Snapshots').click();
     same(await use('New snapshot', 'Make snapshot'), 'ferry vm snapshot web snapshot-2');
@@ -270,6 +275,16 @@ await check('the events lead to who has deleted a machine', async () => {
 
 // ---- hosts and the cluster ----
 
+await check('a network is created, checked and removed', async () => {
+    await place('Networks');
+    same(await use('New network', 'Create', { Name: 'shop', 'Encrypt frames': false }), 'ferry net create shop --cluster --nat --no-encryption');
+    same(sent('network.create'), '{"network":"shop","nat":true,"no_encryption":true}');
+    await page.getByText('Network cards (1)').click();
+    await page.getByText('10.80.0.130').waitFor();
+    await button('Check lan').click();
+    await page.getByText('alpha to beta: no frame arrives').waitFor();
+    await use('Remove lan', 'Remove');
+});
 await check('a host is drained, and the drain is cancelled', async () => {
     await place('Hosts');
     same(await use('Drain beta', 'Drain'), 'ferry cluster drain beta');

@@ -82,6 +82,7 @@ function create(name, values = {}) {
         stuck: false,
         queue_position: 0,
         revision: ++revision,
+        cards: [{ name, id: 'net0', network: 'lan', ip: '10.80.0.130' }],
         description: { cpus: 2, memory: 2 * GIB, balloon: true, screen: true, guest_agent: true, disks: [{ id: 'disk0', path: `images:${name}/disk` }], nets: [{ id: 'net0', kind: 'named', network: 'lan', mac: '52:54:00:12:34:56' }], image: { name: 'debian:12', seed: { user: 'root', keys: ['ssh-ed25519 AAAA'] } } },
         ...values,
     };
@@ -165,6 +166,14 @@ function ofDevices(method, machine, what, body) {
     else if (what === 'remove-device') description[kind] = description[kind].filter((one) => one !== device);
     else Object.assign(device, body);
     return {};
+}
+
+// ---- networks ----
+
+function ofNetworks(name, what) {
+    const lan = { name: 'lan', subnet: '10.80.0.0/24', nat: true, encrypted: true, mtu: 1350, cards: 1, refusals: [] };
+    if (what === 'check') return { failures: [{ from: 'alpha', host: 'beta', reason: 'no frame arrives' }] };
+    return name ? { ...lan, machines: [...machines.values()][0].cards } : { networks: [lan] };
 }
 
 // ---- disks ----
@@ -274,6 +283,7 @@ function ofMachine(method, name, what, body, search) {
     if (what === 'type') return { rest: body.text.slice(4), taken: true };
     if (what === 'why') return { findings: [{ text: why('its vCPUs waited for a CPU 40 % of the time'), action: 'raise its weight, or migrate it' }] };
     if (/snapshot/.test(what)) return ofSnapshots(method, machine, what, body);
+    if (what === 'ports') return Object.assign(machine.cards[0], body);
     if (/device|disk/.test(what)) return ofDevices(method, machine, what, body);
     if (what === 'cpu') {
         machine.description.cpu_time = { ...machine.description.cpu_time, ...body.cpu_time };
@@ -387,6 +397,7 @@ function answer(method, [first, name, what], body, search) {
     if (first === 'operations') return name ? operationOf(name) : { operations: operations() };
     if (first === 'tokens') return ofTokens(method, name, body);
     if (first === 'audit') return audit(search);
+    if (first === 'networks') return ofNetworks(name, what);
     if (first === 'tenants') return { tenants };
     if (first === 'events') return { events: log, revision, more: false };
     if (first === 'usage') return { machines: [...machines.values()].slice(0, 40).map((machine, i) => ({ uuid: machine.uuid, name: machine.name, tenant: i % 2 ? tenants[0].name : '', machine_hours: 520.4, vcpu_hours: 1040.8, memory_gib_hours: 1040.8, disk_gib_hours: 10408 })) };

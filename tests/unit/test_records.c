@@ -127,6 +127,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                 .digest = "d",
                                 .made = 1,
                                 .ends = 2}},
+    [RECORD_NETWORK] = {.network = {.id = 9, .subnet = "10.1.0.0/24", .nat = true, .mtu = 1350}},
     [RECORD_TENANT] = {.tenant = {.changes = 3, .limits = "{\"cpus\":4}"}},
 };
 
@@ -256,7 +257,7 @@ START_TEST(test_keys)
     char text[RECORD_KEY_SIZE];
     struct record_key key, back;
     for (int kind = 0; kind < RECORD_KINDS; kind++) {
-        bool one = kind == RECORD_SETTINGS || kind == RECORD_MANAGER;
+        bool one = kind == RECORD_SETTINGS || kind == RECORD_MANAGER || kind == RECORD_ADDRESSING;
         bool pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_ORDER;
         key = record_key_of((enum record_kind)kind, one ? "" : pair ? "a/b" : "web-1");
         record_key_format(&key, text);

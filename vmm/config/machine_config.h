@@ -13,6 +13,7 @@
 #include "base/ids.h"
 #include "devices/block/block_backend.h"
 #include "devices/rate_limiter.h"
+#include "vmm/config/card_rules.h"
 #include "vmm/config/disk_identity.h"
 #include "vmm/firmware.h"
 #include "vmm/sched/cpu_settings.h"
@@ -67,6 +68,7 @@ struct net_config {
     bool listens;    // for a socket: the other end connects to this one
     unsigned queues; // of taps and named networks: queue pairs of the card
     struct rate_limits limits; // of each direction
+    struct card_rules rules;   // for NET_NAMED
     uint8_t mac[6];            // all zero: derived from the machine's name and the network's number
 };
 
@@ -206,9 +208,9 @@ static inline bool net_has_tap(const struct net_config *net)
 {
     return net->kind == NET_TAP || net->kind == NET_NAMED;
 }
-// Adds the network of a --net option: NAME[,queues=N], tap=INTERFACE[,queues=N],
-// user[,tcp=SPEC][,udp=SPEC]... or socket=PATH[,listen], each with [,mac=XX:XX:XX:XX:XX:XX] and
-// limits like a disk; or none.
+// Adds the network of a --net option: NAME[,queues=N][,ip=ADDRESS][,open=RULE]...[,router],
+// tap=INTERFACE[,queues=N], user[,tcp=SPEC][,udp=SPEC]... or socket=PATH[,listen], each with
+// [,mac=XX:XX:XX:XX:XX:XX] and limits like a disk; or none.
 int machine_config_add_net(struct machine_config *config, const char *text, struct error *err);
 // Forwards a port of the host to the guest, as a --publish option says:
 // [ADDRESS:]HOSTPORT[:GUESTPORT][/udp]. The first network of the kind NET_USER gets it. A machine
@@ -221,5 +223,7 @@ void machine_config_net_mac(const struct machine_config *config, unsigned index,
 // name already, and the second one for cards that are added to a machine.
 void machine_config_choose_macs(struct machine_config *config);
 int machine_config_add_macs(struct machine_config *config, struct error *err);
+// Removes the MAC address and the IP address of a card that was copied from another machine.
+void machine_config_forget_addresses(struct net_config *net);
 // Gives another name to a machine whose guest runs and knows its addresses.
 void machine_config_rename(struct machine_config *config, const char *name);

@@ -377,6 +377,8 @@ static int read_net_key(struct net_config *net, const char *key, const json_t *v
             return error_set(err, EINVAL, "mac: must be a string");
         return config_parse_mac(text, net->mac, err) ? error_prefix(err, "mac") : 0;
     }
+    if (net->kind == NET_NAMED && card_rules_have_key(key))
+        return card_rules_set_member(&net->rules, key, value, err);
     if (config_find_name(net_keys[net->kind], key, strlen(key)) < 0)
         return unknown_key(err, key);
     if (strcmp(key, "queues") == 0) {
@@ -491,6 +493,8 @@ json_t *machine_config_net_json(const struct machine_config *config, unsigned in
         json_object_set_new(object, "path", json_string(net->interface));
         json_object_set_new(object, "listen", json_boolean(net->listens));
     }
+    if (net->kind == NET_NAMED)
+        card_rules_to_json(&net->rules, object);
     if (!machine_limits_are_none(&net->limits))
         json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
     if (memcmp(net->mac, derived, 6) != 0)

@@ -225,8 +225,8 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
             "no option of the network 'user' (known: tcp=, udp=, allow=, mac=, " MACHINE_LIMITS_KEYS
             ")",
         [NET_SOCKET] = "no option of a socket (known: listen, mac=, " MACHINE_LIMITS_KEYS ")",
-        [NET_NAMED] =
-            "no option of a named network (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")"};
+        [NET_NAMED] = "no option of a named network (known: ip=, open=, router, queues=, "
+                      "mac=, " MACHINE_LIMITS_KEYS ")"};
     if (strcmp(key, "mac") == 0)
         return config_parse_mac(value, net->mac, err);
     if (net_has_tap(net) && strcmp(key, "queues") == 0)
@@ -235,6 +235,8 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
         return config_add_forward(net, key, value, err);
     if (net->kind == NET_USER && strcmp(key, "allow") == 0)
         return config_add_allow(net, value, err);
+    if (net->kind == NET_NAMED && card_rules_have_key(key))
+        return card_rules_set_option(&net->rules, key, value, err);
     if (net->kind == NET_SOCKET && strcmp(key, "listen") == 0 && !*value) {
         net->listens = true;
         return 0;

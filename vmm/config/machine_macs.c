@@ -82,6 +82,12 @@ int machine_config_add_macs(struct machine_config *config, struct error *err)
     return 0;
 }
 
+void machine_config_forget_addresses(struct net_config *net)
+{
+    memset(net->mac, 0, sizeof(net->mac));
+    net->rules.address = 0;
+}
+
 void machine_config_rename(struct machine_config *config, const char *name)
 {
     if (strcmp(config->name, name) == 0)

@@ -170,21 +170,26 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
 bool machine_offer_list_dropped(const struct machine_config *config,
                                 char out[MACHINE_OFFER_DROPPED_SIZE])
 {
-    bool has_limits = false, has_disk_options = false;
+    bool has_limits = false, has_disk_options = false, has_card_rules = false;
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         has_limits |= !machine_limits_are_none(&disk->limits);
         has_disk_options |= disk->cache != BLOCK_CACHE_WRITEBACK || disk->reconnect_delay.limited;
     }
-    for (unsigned i = 0; i < config->net_count; i++)
+    for (unsigned i = 0; i < config->net_count; i++) {
         has_limits |= !machine_limits_are_none(&config->nets[i].limits);
+        has_card_rules |= !card_rules_are_default(&config->nets[i].rules);
+    }
     const struct {
         bool is_set;
         const char *name;
     } settings[] = {
-        {config->restart != RESTART_NO, "restart policy"},          {config->temporary, "--rm"},
-        {!cpu_settings_are_default(&config->cpu_time), "CPU time"}, {has_limits, "I/O limits"},
+        {config->restart != RESTART_NO, "restart policy"},
+        {config->temporary, "--rm"},
+        {!cpu_settings_are_default(&config->cpu_time), "CPU time"},
+        {has_limits, "I/O limits"},
         {has_disk_options, "cache and reconnect-delay of disks"},
+        {has_card_rules, "ip, open and router of cards"},
     };
     out[0] = 0;
     for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)

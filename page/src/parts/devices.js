@@ -3,7 +3,7 @@ import { html } from '../html.js';
 import { path } from '../http.js';
 import { hosts } from '../live.js';
 import { bytes, count, parseSize, rate, sizeText } from '../format.js';
-import { mayHosts, session } from '../session.js';
+import { may, mayHosts, session } from '../session.js';
 import { Ask, SIZE, ferry, isFilled, isNumber, orEmpty } from './ask.js';
 import { networksOf, poolText, poolsOf } from './capacity.js';
 import { change, hasProcess } from './machine_actions.js';
@@ -137,12 +137,34 @@ function Disks({ machine, list }) {
     <//>`;
 }
 
+const wordsOf = (text) => text.split(/[\s,]+/).filter(Boolean);
+const portsOf = ({ open }) => (open ? open.join(' ') || 'none' : 'all');
+
+const ports = (machine, card) => ({
+    title: `Open ports of ${card.id}`,
+    text: `Others reach only these ports of ${machine.name}. Connections that exist go on.`,
+    verb: 'Save',
+    done: 'The ports are changed.',
+    fields: [{ key: 'rules', label: 'Rules', hint: 'Such as tcp:22 tcp:5432@10.80.0.0/24, or all, or none', initial: portsOf(card), check: isFilled }],
+    command: ({ rules }) => ferry('net', 'ports', fullName(machine), card.id, wordsOf(rules)),
+    run: ({ rules }) => change(machine, 'ports', { id: card.id, ...(rules.trim() !== 'all' && { open: wordsOf(rules) }) }),
+});
+
+// What a card has in a network of the cluster.
+function InCluster({ machine, card }) {
+    return html`<p class="hint">
+        ${card.ip && `${card.ip}, `}open ports: ${portsOf(card)}${' '}
+        ${may('operator') && html`<${Ask} class="quiet" label=${`Change the ports of ${card.id}`} dialog=${() => ports(machine, card)}>Change<//>`}
+    </p>`;
+}
+
 const networkOf = (net) => (net.kind === 'user' ? 'shares the address of its host' : net.network || `${net.kind} ${net.interface || net.path}`);
 
 function Nets({ machine, list }) {
+    const cardOf = ({ id }) => machine.cards?.find((card) => card.id === id);
     const row = (net) => [
         net.id,
-        html`${networkOf(net)}<p class="hint">${notesOf(net)}</p>`,
+        html`${networkOf(net)}<p class="hint">${notesOf(net)}</p>${cardOf(net) && html`<${InCluster} machine=${machine} card=${cardOf(net)} />`}`,
         html`<code>${net.mac || net.live?.mac || '–'}</code>`,
         buttonsOf(machine, net, [net.live && [net.live.link === 'down' ? 'Connect' : 'Disconnect', cable], net.live && ['Limit', limit], ['Remove', removeDevice]]),
     ];

@@ -59,12 +59,12 @@ const firstFields = (images, up, { image }) =>
         !image && { key: 'iso', label: 'ISO file', hint: 'POOL:FILE, or a path that the hosts offer. Put the file there first.', check: isFilled },
     ].filter(Boolean);
 
-// Questions that have only one answer aren't asked. People of a tenant see no hosts, and so no pools and networks.
-function mainFields(up, tenants, { image }) {
+// Questions that have only one answer aren't asked. People of a tenant see no hosts, and so no pools. `networks` are their own.
+function mainFields(up, tenants, networks, { image }) {
     const pools = poolsOf(up);
     return [
         pools.length > 1 && { key: 'pool', label: 'Pool for its disk', options: pools.map((pool) => [pool.name, poolText(pool)]) },
-        { key: 'net', label: 'Network', options: [['', 'shares the address of its host'], ...networksOf(up), ['none', 'none']] },
+        { key: 'net', label: 'Network', options: [['', 'shares the address of its host'], ...networksOf(up), ...networks.map(({ name }) => [name, name]), ['none', 'none']] },
         tenants.length > 0 && { key: 'tenant', label: 'Belongs to', hint: 'This can’t be changed later.', options: [['', 'the cluster itself'], ...tenants.map(({ name }) => [name, `the tenant ${name}`])] },
         image && { key: 'key', label: 'SSH key', lines: 2, hint: 'A public key, such as ~/.ssh/id_ed25519.pub. Without one you log in on its console, which needs no password.' },
     ].filter(Boolean);
@@ -172,7 +172,7 @@ const commandOf = (form, { options }) =>
         form.ha === 'no' && '--no-ha',
     ]);
 
-function Form({ images, tenants }) {
+function Form({ images, tenants, networks }) {
     const all = useTopic(machines) || [];
     const up = (useTopic(hosts) || []).filter((host) => host.state === 'alive');
     const linked = useRoute().search.get('tenant'); // anybody can send a link
@@ -180,7 +180,7 @@ function Form({ images, tenants }) {
     const [typed, setTyped] = useState({ ...size(SIZES[0]), image: images[0]?.name || '', tenant, user: 'root', key: recentKey(), ha: 'yes', iso: '', disk: '', host: '', net: '', screen: '', kernel: '', append: '', id: randomDigits(12) });
     const [errors, setErrors] = useState({});
     const [busy, setBusy] = useState(false);
-    const main = mainFields(up, tenants, typed);
+    const main = mainFields(up, tenants, networks, typed);
     const name = useMemo(() => freeName(typed.image, all), [typed.image, all.length]);
     const form = { name, pool: main.find(({ key }) => key === 'pool')?.options[0][0] || '', ...typed };
     const first = firstFields(images, up, form);
@@ -225,8 +225,9 @@ function Form({ images, tenants }) {
 export function NewMachine() {
     const { answer, error, read } = useAnswer('/v1/images');
     const { answer: owners } = useAnswer(session.value.tenant ? null : '/v1/tenants');
+    const { answer: own } = useAnswer(session.value.tenant ? '/v1/networks' : null);
     let view = html`<${Loading} />`;
     if (error) view = html`<${Problem} error=${error} again=${read} />`;
-    else if (answer) view = html`<${Form} images=${answer.images} tenants=${owners?.tenants || []} />`;
+    else if (answer) view = html`<${Form} images=${answer.images} tenants=${owners?.tenants || []} networks=${own?.networks || []} />`;
     return html`<${Page} title="New machine">${view}<//>`;
 }

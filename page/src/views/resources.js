@@ -1,4 +1,4 @@
-// What the hosts offer to machines: pools and networks.
+// What the hosts offer to machines: pools, and networks of their own.
 import { html } from '../html.js';
 import { hosts } from '../live.js';
 import { byName, bytes } from '../format.js';
@@ -54,15 +54,14 @@ export function Pools() {
     <//>`;
 }
 
-export function Networks() {
+// `shared` are the names of the cluster's networks, which the hosts offer, too.
+export function HostNetworks({ shared }) {
     const all = useTopic(hosts);
-    if (!all) return html`<${Page} title="Networks"><${Loading} /><//>`;
+    if (!all) return html`<${Loading} />`;
     const row = ([name, places]) => {
         const missing = lacking(all, places);
         return [name, missing.length ? namesOf(places.map(([host]) => host)) : 'all', missing.length ? `Its machines can’t run on ${namesOf(missing)}.` : ''];
     };
-    const rows = [...gather(all, (host) => host.nets, (name) => name).map(row), ['user', 'all', 'A machine shares the address of its host. This needs no set-up.']];
-    return html`<${Page} title="Networks" note=${html`What network cards can be connected to. <code>ferry net create</code> makes one on a host.`}>
-        <${Card}><${Table} label="List of networks" columns=${['Network', 'Hosts', 'Note']} rows=${rows} /><//>
-    <//>`;
+    const rows = [...gather(all, (host) => host.nets?.filter((name) => !shared.includes(name)), (name) => name).map(row), ['user', 'all', 'A machine shares the address of its host. This needs no set-up.']];
+    return html`<${Card} title="Networks of single hosts"><${Table} label="List of networks" columns=${['Network', 'Hosts', 'Note']} rows=${rows} /><//>`;
 }

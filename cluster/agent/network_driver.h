@@ -1,0 +1,43 @@
+// Keeps the cluster's networks on this host as the records want them. It runs on the agent's
+// thread, before the machines' steps, so a machine's networks exist when it starts or arrives.
+//
+// The kernel and dnsmasq do the work afterwards, so the networks outlive ferryd and the store.
+#pragma once
+
+#include "cluster/records/view.h"
+#include "host/networks/network_cluster.h"
+#include "host/networks/wireguard.h"
+
+// All zero at first.
+struct network_driver {
+    const char *host;
+    uint64_t version;      // of the plans
+    json_t *plans, *hosts; // (network_plans.h)
+    bool is_partial;       // they come from a client host's part of the records
+    bool is_pending;       // the host doesn't follow them yet, so machines with addresses wait
+    bool has_unused;       // a network is still there that has no plan
+    uint64_t checked_at;   // when all was last compared with the host (CLOCK_BOOTTIME)
+    json_t *applied;       // the set of the networks whose last change has succeeded
+    json_t *verdicts;      // the fact "cluster_nets" (cluster/records/networks.h)
+    struct network_underlay underlay;
+    char key[WIREGUARD_KEY_SIZE]; // "": WireGuard isn't set up
+    json_t *peers;                // those that WireGuard has
+    struct error underlay_fault, wireguard_fault;
+};
+
+// Makes the plans if the records have changed. Starts no program, because the caller holds the
+// shared view. Returns whether this host needs a network, and therefore all records.
+bool network_driver_plan(struct network_driver *driver, const char *host,
+                         const struct record_view *view, bool is_part);
+// Follows the plans. Every few seconds it also repairs what others have removed. `view` has the
+// same networks as before, and `address` is this host's, "NAME:PORT". Returns whether the facts
+// may have changed.
+bool network_driver_apply(struct network_driver *driver, const struct record_view *view,
+                          const char *address);
+// Adds the facts about the cluster's networks, and makes "nets" list those that the host accepts.
+void network_driver_add_facts(const struct network_driver *driver, json_t *facts);
+// Sets `err` if the host refuses a network of this machine.
+void network_driver_check_machine(const struct network_driver *driver,
+                                  const struct machine_entry *entry, struct error *err);
+// Frees the memory. The networks stay.
+void network_driver_close(struct network_driver *driver);

@@ -1,0 +1,28 @@
+// What the records say about the cluster's networks (docs/internals/networks.md).
+//
+// A machine's `addresses` is a JSON object with a member "NETWORK/MAC" for each of its cards in
+// such a network. The value is the IP address that the cluster has chosen, or "" if the card needs
+// none. The addresses are no part of the description, so a copy of a description gets others.
+//
+// A host reports two facts: "tunnel", with its "address" and its public "key" for WireGuard, and
+// "cluster_nets", with the "id" of each network and the "problem" for which the host refuses it.
+#pragma once
+
+#include "cluster/records/view.h"
+
+enum { NETWORKS_KEY_SIZE = 40 };
+
+// Returns a new array of a machine's cards in any named network: first those of its description,
+// then those of its next start. Each has "network", "id", "mac", its struct card_rules, and the
+// "name" and "uuid" of the machine. Returns NULL with a message if a card is invalid.
+json_t *networks_described_cards(const char *uuid, const struct machine_record *machine,
+                                 struct error *err);
+// The same for the cards in the cluster's networks, each with its address as "ip". With `is_brief`,
+// a card that the next start keeps is listed once. Returns NULL if there are none.
+json_t *networks_cards(const struct machine_entry *entry, bool is_brief);
+// The same for the cards of all machines in one network. Returns NULL without memory.
+json_t *networks_cards_in(const struct record_view *view, const char *network, bool is_brief);
+// Writes the name of a card's member in `addresses`, and returns `out`.
+const char *networks_key_of(const json_t *card, char out[NETWORKS_KEY_SIZE]);
+// Returns a host's facts as a new object, or NULL.
+json_t *networks_facts_of(const struct host_entry *host);

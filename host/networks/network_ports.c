@@ -1,0 +1,176 @@
+#include "host/networks/network_ports.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/files/directory_names.h"
+#include "base/json_fields.h"
+#include "host/networks/network_dns.h"
+#include "host/networks/network_internal.h"
+#include "host/networks/network_links.h"
+
+enum { PORT_PATH_SIZE = PATH_MAX + IFNAMSIZ + 8 };
+
+void network_write_host_name(const char *machine, char *out)
+{
+    for (; *machine; machine++)
+        *out++ = *machine == '.' || *machine == '_' ? '-' : *machine;
+    *out = 0;
+}
+
+bool network_is_same_host_name(const char *machine, const char *other)
+{
+    char first[NAME_LIMIT + 1], second[NAME_LIMIT + 1];
+    if (strlen(machine) > NAME_LIMIT || strlen(other) > NAME_LIMIT)
+        return false;
+    network_write_host_name(machine, first);
+    network_write_host_name(other, second);
+    return strcasecmp(first, second) == 0;
+}
+
+// ---- files ----
+
+static const char *network_port_path(const char *directory, const char *tap,
+                                     char out[PORT_PATH_SIZE])
+{
+    snprintf(out, PORT_PATH_SIZE, "%s/hosts/%.15s", directory, tap);
+    return out;
+}
+
+void network_ports_forget(const char *directory, const char *tap)
+{
+    char path[PORT_PATH_SIZE];
+    unlink(network_port_path(directory, tap, path));
+}
+
+// The file is one line, "MAC,[ADDRESS,]HOST-NAME # MACHINE RULES". Version 0.2.0 wrote no rules.
+static json_t *network_port_read(const char *directory, const char *tap)
+{
+    char line[1024], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
+    int end = 0;
+    if (bounded_read_file(line, sizeof(line), "%s/hosts/%s", directory, tap) <= 0 ||
+        sscanf(line, "%17[^,],%*s # %40s%n", mac, machine, &end) != 2)
+        return NULL;
+    json_t *port = json_pack("{s:s, s:s, s:s}", "name", machine, "interface", tap, "mac", mac);
+    json_object_update_new(port, json_loads(line + end, 0, NULL));
+    return port;
+}
+
+static int network_port_write(const char *directory, const char *tap,
+                              const struct network_card *card, struct error *err)
+{
+    char path[PORT_PATH_SIZE], host[NAME_LIMIT + 1];
+    json_auto_t *rules = json_object();
+    card_rules_to_json(&card->rules, rules);
+    auto_free char *text = json_dumps(rules, JSON_COMPACT);
+    network_write_host_name(card->machine, host);
+    FILE *file = fopen(network_port_path(directory, tap, path), "we");
+    bool written = text && file && fchmod(fileno(file), 0644) == 0 &&
+                   fprintf(file, "%s,%s%s%s # %s %s\n", card->mac, json_field_text(rules, "ip"),
+                           card->rules.address ? "," : "", host, card->machine, text) > 0;
+    if (file && fclose(file) != 0)
+        written = false;
+    return written ? 0 : error_set_errno(err, errno, "writing '%s'", path);
+}
+
+json_t *network_ports_list(const struct network *network, const char *directory)
+{
+    char path[PORT_PATH_SIZE];
+    json_auto_t *plan = network->cluster.id ? network_read_plan(directory) : NULL;
+    auto_free char **taps = directory_names(AT_FDCWD, network_port_path(directory, "", path));
+    json_t *ports = json_array();
+    for (char **tap = taps; tap && *tap; tap++) {
+        if (**tap == '.')
+            continue;
+        if (!if_nametoindex(*tap))
+            network_ports_forget(directory, *tap);
+        json_t *port = network_port_read(directory, *tap);
+        // In a cluster, the rules follow the machine's record while the machine runs.
+        json_object_update(port, json_list_find(json_object_get(plan, "cards"), "mac",
+                                                json_field_text(port, "mac")));
+        json_array_append_new(ports, port);
+    }
+    return ports;
+}
+
+// ---- a new port ----
+
+int network_ports_check(const struct network *network, const json_t *ports,
+                        const struct network_card *card, struct error *err)
+{
+    const uint32_t wanted = card->rules.address;
+    const json_t *port;
+    size_t i;
+    if (!network->filters && !card_rules_are_default(&card->rules))
+        return error_set(err, ENOTSUP,
+                         "an older version has made the network, so ip=, open= and router have no "
+                         "effect there: remove the network, and create it again");
+    json_array_foreach (network->filters ? ports : NULL, i, port) {
+        const char *other = json_field_text(port, "name"), *address = json_field_text(port, "ip");
+        if (network->dhcp && strcmp(other, card->machine) != 0 &&
+            network_is_same_host_name(other, card->machine))
+            return error_set(err, EADDRINUSE,
+                             "'%s' would have the same host name as the machine '%s': choose "
+                             "another name",
+                             card->machine, other);
+        if (wanted && wanted == subnet_parse_address(address) &&
+            strcmp(json_field_text(port, "mac"), card->mac) != 0)
+            return error_set(err, EADDRINUSE, "the machine '%s' has the address %s already", other,
+                             address);
+    }
+    return wanted && network->subnet.prefix ? subnet_check_address(&network->subnet, wanted, err)
+                                            : 0;
+}
+
+// A guest that was restored or has migrated still uses the address of its lease.
+static int network_port_choose_address(const struct network *network, const char *directory,
+                                       json_t *ports, struct network_card *card, struct error *err)
+{
+    char text[SUBNET_ADDRESS_SIZE];
+    json_auto_t *leases = network_dns_leases(directory);
+    uint32_t router, *address = &card->rules.address;
+    int r = network_find_router(network, &router, err);
+    if (r)
+        return r;
+    const json_t *own = json_list_find(ports, "mac", card->mac);
+    own = own ? own : json_list_find(leases, "mac", card->mac);
+    *address = subnet_parse_address(json_field_text(own, "ip"));
+    json_array_append_new(ports, json_pack("{s:s}", "ip", subnet_format_address(router, text)));
+    json_array_extend(leases, ports);
+    if (*address || subnet_choose_address(&network->subnet, card->mac, leases, address, err) == 0)
+        return 0;
+    // Where only this host's machines are connected, the other leases are of ended machines.
+    return network->own_bridge && !network->vxlan
+               ? subnet_choose_address(&network->subnet, card->mac, ports, address, err)
+               : -ENOSPC;
+}
+
+static int network_port_check_planned(const char *directory, const struct network_card *card,
+                                      struct error *err)
+{
+    json_auto_t *plan = network_read_plan(directory);
+    const json_t *planned = json_list_find(json_object_get(plan, "cards"), "mac", card->mac);
+    if (planned && strcmp(json_field_text(planned, "uuid"), card->uuid) == 0)
+        return 0;
+    return error_set(err, EPERM,
+                     "the network belongs to the cluster, which has no record of the card %s: use "
+                     "`ferry vm create`",
+                     card->mac);
+}
+
+int network_ports_add(const struct network *network, const char *directory, const char *tap,
+                      const struct network_card *card, struct error *err)
+{
+    struct network_card saved = *card;
+    json_auto_t *ports = network_ports_list(network, directory);
+    int r = network->cluster.id ? network_port_check_planned(directory, card, err)
+                                : network_ports_check(network, ports, card, err);
+    if (network->cluster.id)
+        saved.rules = (struct card_rules){0};
+    else if (!r && network->filters && network->dhcp && !card->rules.address)
+        r = network_port_choose_address(network, directory, ports, &saved, err);
+    return r ? r : network_port_write(directory, tap, &saved, err);
+}

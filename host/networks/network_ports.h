@@ -1,0 +1,19 @@
+// The ports of a network: the taps of this host's machines, with their addresses and rules.
+//
+// Each port has a file in "hosts", which dnsmasq reads, too. The caller holds the lock of all
+// networks, and `directory` is that of the network.
+#pragma once
+
+#include "host/networks/network.h"
+
+// Returns a new array with an object for each port: "name", "interface", "mac", and the members of
+// its struct card_rules. Removes the files of machines that have ended.
+json_t *network_ports_list(const struct network *network, const char *directory);
+// Forgets the machine that had a tap of this name before.
+void network_ports_forget(const char *directory, const char *tap);
+// Checks that the card's name and rules suit the network and its `ports`.
+int network_ports_check(const struct network *network, const json_t *ports,
+                        const struct network_card *card, struct error *err);
+// Checks the card, gives it an address if the network has a DHCP server, and writes its file.
+int network_ports_add(const struct network *network, const char *directory, const char *tap,
+                      const struct network_card *card, struct error *err);

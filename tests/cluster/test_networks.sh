@@ -1,0 +1,105 @@
+#!/bin/sh
+# test: quick namespaces
+# A cluster's networks: addresses and names in the records, a host that joins later, hostile guests, ports, tenants, uplinks.
+security=
+. tests/lib/cluster_networks.sh
+
+mkdir "$work/pool"
+truncate -s 1M "$work/raw"
+facts 1 --host-pool "disks=$work/pool"
+quiet "$ferry" image import "$work/raw" --name own --image-dir "$work/images1" --quiet
+require "a cluster" hosts_start 1
+create() { on 1 net create --cluster --no-encryption "$@"; }
+stopped() { on 1 vm create --kernel /nowhere --stopped "$@"; }
+if ! command -v wg >/dev/null || ! hub ip link add trial type wireguard 2>/dev/null; then
+    says "without WireGuard, a network is refused" 1 "*no WireGuard*--no-encryption*" on 1 net create shop --cluster
+fi
+require "a network" create shop --nat --subnet 10.5.0.0/24
+says "exists once" 1 "*exists already*" create shop
+says "and so does its subnet" 1 "*overlaps*'shop'*" create more --subnet 10.5.0.128/25
+says "the hosts keep their addresses" 2 "*'h1' has its address*" create more --subnet 10.77.0.0/25
+check "no host sets it up without a machine" not inside 1 ip link show br-shop
+
+# ---- addresses ----
+require "a network with five addresses" create tiny --subnet 10.6.0.0/29
+jobs=
+for i in 1 2 3 4 5 6; do
+    stopped "t$i" --net tiny >>"$work/tiny" 2>&1 &
+    jobs="$jobs $!"
+done
+wait $jobs
+addresses() { on 1 net inspect tiny --format json | jq -r '[.machines[].ip[7:]] | sort | join(" ")'; }
+says "simultaneous requests get different addresses" 0 "2 3 4 5 6" addresses
+check "until none is left" grep -q "all addresses of 10.6.0.0/29 are in use" "$work/tiny"
+says "a network with machines stays" 1 "*has a card*" on 1 net rm tiny
+require "a machine" net_guest shop_db shop,ip=10.5.0.9 "ip=dhcp mode=echo" --host h1
+check "gets its address and the MTU" await prints shop_db "net ready.* ip=10.5.0.9 .*mtu=1450"
+says "two names can't become one host name" 1 "*same host name*'shop_db'*" stopped shop-db --net shop
+says "an address has one owner" 1 "*'shop_db' has the address 10.5.0.9*" stopped thief --net shop,ip=10.5.0.9
+says "also a MAC address" 1 "*'shop_db' has the address*" stopped thief --net "shop,mac=$(machine_field shop_db 'cards[0].mac')"
+
+# ---- a client host joins later ----
+network_add 2
+members=2
+host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
+require "a client host joins" await hosts_alive 2
+require "it starts a machine" net_guest evil shop "ip=dhcp mode=echo" --host h2 --wait
+check "its machines reach those of the other host by name" pings client shop 2 shop-db.shop.internal
+says "the check passes" 0 "*1450 bytes pass*(2)" on 1 net check shop
+says "no forged frame arrives" 0 "own-arp own-dhcp" sends forged evil shop_db
+has_ports() { [ "$(sends ports evil shop_db)" = "$1" ]; }
+check "ports are closed" on 1 net ports shop_db net0 "tcp:22@$(address_of evil)" udp:53@10.5.0.3
+check "while the machine runs" await has_ports "tcp22 tcp-answer"
+says "a wrong rule is refused" 1 "*is not a rule*" on 1 net ports shop_db net0 ssh
+
+# ---- tenants ----
+quiet on 1 cluster tenant set acme --networks internet,10.77.0.0/24
+quiet on 1 cluster client-certificate tess --tenant acme --out "$work/tess"
+tenant() { hub env FERRY_CLUSTER="$work/tess" "$ferry" "$@"; }
+require "a tenant's network" create acme --nat --tenant acme --subnet 10.7.0.0/24
+says "keeps its tenant" 1 "*still has networks*" on 1 cluster tenant remove acme
+says "takes no other machines" 1 "*only machines of the tenant*" stopped spy --net acme
+check "the tenant sees only its own" test "$(tenant net ls --format json | jq -r '.[].name')" = acme
+says "and can't use another" 1 "*no network named 'shop'*" tenant vm create spy --image own --stopped --net shop
+says "or make a router" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net acme,router
+check "it creates a machine in its network" tenant vm create own --image own --stopped --net acme,open=none
+check "and opens a port" tenant net ports own net0 tcp:22
+require "a tenant's guest" net_guest app acme "ip=dhcp mode=echo" --tenant acme --host h1
+check "gets an address" await prints acme/app "net ready"
+inside 1 ip route add default via 10.77.0.254
+inside 1 ip route add default via 10.77.0.254 table 9
+inside 1 ip rule add from 10.4.0.0/14 to 10.77.0.2 table 9 # the hub sees these packets, too
+host_processes hub
+# Counts what reaches the host itself or the other network, after ferry's rules.
+inside 1 nft 'table ip seen { counter hits { }
+    chain in { type filter hook input priority 100; udp sport 600 counter name hits; }
+    chain on { type filter hook forward priority 100; oifname br-shop udp sport 600 counter name hits; }; }'
+routes() { # MACHINE NETWORK
+    python3 tests/lib/forge_frames.py routed "$(card_of "$1")" \
+        "$(cat "$work/inithub"),$(inside 1 ip -json link show "br-$2" | jq -r '.[0].address'),10.77.0.254" \
+        10.77.0.1:9 10.7.0.1:9 "$(address_of evil):9" 10.77.0.2:9 10.77.0.2:4789 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9
+}
+says "it reaches only what its tenant may, and no other host" 0 "203.0.113.1:9" routes acme/app acme
+says "nor its own host, or another network" 0 "*packets 0 *" inside 1 nft list counter ip seen hits
+says "other guests reach all but the hosts' tunnels" 0 "*10.77.0.2:9 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9" routes shop_db shop
+says "also their host" 0 "*packets [1-9]*" inside 1 nft list counter ip seen hits
+
+# ---- an uplink ----
+require "the hosts have a second interface" office_start
+says "the hosts' own interface is refused" 1 "*uses 'eth0' itself*no host accepts*" on 1 net create own --cluster --uplink eth0
+check "that network is removed" on 1 net rm own
+require "a network on the other one" on 1 net create office --cluster --uplink eth1
+require "its machine" net_guest desk office "ip=10.8.0.5 mode=echo" --host h1
+inside office ip address add 10.8.0.1/24 dev br0
+inside office ip route add 10.77.0.1 dev br0
+check "is reached from there" await inside office ping -c 1 -W 1 10.8.0.5
+inside office ping -c 1 -W 0.2 10.77.0.1 >/dev/null
+check "the host doesn't even answer ARP" test -z "$(inside office ip neighbour show 10.77.0.1 | grep lladdr)"
+check "a running machine gets a card in a network that its host didn't have" on 1 vm device add evil --net office
+says "which is connected" 0 "*office-0*" inside 2 ip link show master br-office
+
+quiet on 1 vm delete acme/app acme/own --wait
+check "an unused network is removed" await on 1 net rm acme
+is_gone() { ! { inside 1 ip link && inside 1 nft list tables && ls "$work/ferry1/networks"; } | grep acme; }
+check "also from its host" await is_gone
+finish

@@ -1,0 +1,46 @@
+#!/bin/sh
+# test: check namespaces leases
+# A cluster's network has no special host: each one is drained, and one loses its power. `ferry net check` finds broken links.
+security=
+. tests/lib/cluster_networks.sh
+
+require "three hosts form a cluster" hosts_start 3
+require "with a network" on 1 net create shop --cluster --nat --no-encryption
+require "a server" net_guest web shop,open=udp:7 "ip=dhcp mode=echo"
+check "gets an address" await prints web "net ready"
+address=$(address_of web)
+require "a client talks to it all the time" net_guest client shop "ip=dhcp mode=rtt peer=web interval_us=50000 seconds=9999 lost=9999"
+has_more_echoes() { [ "$(on "$asked" vm logs web | grep -o 'echoes=[0-9]*' | tail -n 1)" != "$1" ]; }
+talks() {
+    await prints web "echoes=" && await has_more_echoes "$(on "$asked" vm logs web | grep -o 'echoes=[0-9]*' | tail -n 1)"
+}
+check "and is heard" talks
+for i in 1 2 3; do
+    check "host $i is drained" on 1 cluster drain "h$i" --wait
+    check "the machines go on talking" talks
+    check "the host removes its part of the network" await not inside "$i" ip link show br-shop
+    quiet on 1 cluster undrain "h$i"
+done
+says "a migration warns of connections through NAT" 0 "*NAT of 'shop' break*" on 1 vm migrate web --to h3 --wait
+says "the rules have come along" 0 "tcp-answer" sends ports client web
+
+inside 3 nft flush ruleset
+check "rules that a firewall has removed come back" await inside 3 nft list table bridge ferry-shop
+
+inside 2 nft 'table ip fault { chain in { type filter hook input priority 0
+    ip saddr 10.77.0.1 udp dport 4789 drop; ip saddr 10.77.0.3 udp dport 4789 ip length 1500 drop; }; }'
+says "the check says which frames are lost where" 1 "h1 to h2: no frame arrives*
+h3 to h2: small frames arrive, but none with 1450 bytes: check the MTU between the hosts" on 1 net check shop
+inside 2 nft delete table ip fault
+
+ip -n "$net-hub" link set m3 down
+power_off 3
+check "after a power failure, the server starts on another host" await machine_runs_off web h3 1
+check "with the same address" await prints web "net ready.* ip=$address "
+check "and the client reaches it again" talks
+for i in 1 2; do
+    check "host $i still gives addresses and names" pings "near$i" shop "$i" web
+    check "and the way out" pings "far$i" shop "$i" 10.77.0.254
+done
+check "no machine ran twice" check_traces
+finish

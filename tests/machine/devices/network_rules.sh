@@ -1,0 +1,55 @@
+#!/bin/sh
+# test: quick kvm network
+# In a named network, a guest can't pose as another one, and others reach only its open ports.
+. tests/lib/machine.sh
+skip_all_without_taps
+chmod 711 "$work" # for dnsmasq's user
+export FERRY_DATA_DIR="$work/data"
+at_exit 'kill "$(cat "$work/data/networks/lan/dnsmasq.pid")"'
+
+card() { # NETWORK MACHINE
+    printf '%s,' "$(ferry ps --format json | jq ".[] | select(.name == \"$2\") | .pid")"
+    ferry net inspect "$1" --format json | jq -r ".machines[] | select(.name == \"$2\") | .mac + \",\" + (.ip // \"10.0.0.9\")"
+}
+sends() { python3 tests/lib/forge_frames.py "$1" "$(card "$2" "$3")" "$(card "$2" "$4")"; } # KIND NETWORK FROM TO
+has_learned() { bridge fdb show br br-lan | grep -q 02:00:00:00:00:99; }
+prints() { ferry logs "$1" | grep -q "$2"; }
+
+require "a network" ferry net create lan --subnet 10.5.0.0/24
+require "with a victim" run shop_db idle --net lan
+require "a hostile guest" run evil "net ip=dhcp mode=echo" --net lan,ip=10.5.0.9
+require "and a router" run router idle --net lan,router
+check "DHCP gives a card the address that the user has chosen" await prints evil "net ready.* ip=10.5.0.9 "
+says "no forged frame arrives" 0 "own-arp own-dhcp" sends forged lan evil shop_db
+check "nor does the bridge learn a forged address" not has_learned
+says "a router may send them" 0 "own-arp own-dhcp mac ip arp-ip arp-mac dhcp-answer dhcp-request neighbour router vlan two-vlans lldp" \
+    sends forged lan router shop_db
+check "and then the bridge learns the address" has_learned
+
+nft flush ruleset
+says "without its rules, the network counts as down" 0 "*lan *down*" ferry net ls
+check "the next machine brings them back" run closed idle --net lan,open=tcp:20-22,open=udp:53@10.5.0.9
+says "for all machines" 0 "own-arp own-dhcp" sends forged lan evil shop_db
+says "all ports are open by default" 0 "tcp22 tcp80 tcp-answer udp53 udp123" sends ports lan evil shop_db
+says "rules close the others" 0 "tcp22 tcp-answer udp53" sends ports lan evil closed
+says "and can name a source" 0 "tcp22 tcp-answer" sends ports lan shop_db closed
+for rule in 22 tcp:0 tcp:9-8 udp:65536 tcp:1@10.0.0.1/8 'tcp:1;drop'; do
+    says "$rule is no rule" 2 "*is not a rule*" run wrong idle --net "lan,open=$rule"
+done
+
+says "two names can't become one host name" 1 "*same host name*'shop_db'*" run shop-db idle --net lan
+says "an address has one owner" 1 "*'evil' has the address 10.5.0.9*" run thief idle --net lan,ip=10.5.0.9
+says "and the gateway's is the host's" 1 "*from 10.5.0.2 to 10.5.0.254*" run thief idle --net lan,ip=10.5.0.1
+ferry inspect evil >"$work/evil.json"
+check "a copied description gets addresses of its own" ferry run --config "$work/evil.json" --name copy --detach
+jq '.name = "edited" | del(.uuid)' "$work/evil.json" >"$work/edited.json"
+check "also with the new name in the file" ferry run --config "$work/edited.json" --detach
+ferry kill evil >/dev/null
+check "the next machine can have the address" await run heir "net ip=dhcp mode=echo" --net lan,ip=10.5.0.9
+check "although it was leased" await prints heir "net ready.* ip=10.5.0.9 "
+
+require "a network without DHCP" ferry net create bare --no-dhcp
+require "a machine" run one idle --net bare
+require "and another" run two idle --net bare
+says "choose their IP addresses themselves" 0 "own-arp own-dhcp ip arp-ip neighbour" sends forged bare one two
+finish

@@ -1,0 +1,156 @@
+#include "vmm/config/card_rules.h"
+
+#include <arpa/inet.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/units.h"
+
+static const char *const card_keys[] = {"ip", "router", "open", NULL};
+
+void card_rules_override(struct card_rules *rules, const struct card_rules *given)
+{
+    struct card_rules both = given->limits_ports ? *given : *rules;
+    both.address = given->address ? given->address : rules->address;
+    both.is_router = given->is_router || rules->is_router;
+    *rules = both;
+}
+
+bool card_rules_have_key(const char *key)
+{
+    for (const char *const *known = card_keys; *known; known++)
+        if (strcmp(key, *known) == 0)
+            return true;
+    return false;
+}
+
+static bool card_parse_address(const char *text, uint32_t *address)
+{
+    struct in_addr in;
+    if (inet_pton(AF_INET, text, &in) != 1)
+        return false;
+    *address = ntohl(in.s_addr);
+    return true;
+}
+
+static const char *card_format_address(uint32_t address, char out[INET_ADDRSTRLEN])
+{
+    return inet_ntop(AF_INET, &(struct in_addr){htonl(address)}, out, INET_ADDRSTRLEN);
+}
+
+// Parses "10.1.0.7" or "10.1.0.0/16". Splits `text` in place.
+static bool card_parse_source(char *text, struct open_ports *ports)
+{
+    uint64_t prefix = 32;
+    if (!card_parse_address(strsep(&text, "/"), &ports->source) ||
+        (text && units_parse_number(text, 32, &prefix) != 0))
+        return false;
+    ports->source_prefix = (uint8_t)prefix;
+    return (uint32_t)((uint64_t)ports->source << prefix) == 0;
+}
+
+static bool card_parse_ports(const char *text, struct open_ports *ports)
+{
+    char copy[48], *source = copy;
+    uint64_t first, last;
+    *ports = (struct open_ports){.is_udp = strncmp(text, "udp:", 4) == 0};
+    if ((!ports->is_udp && strncmp(text, "tcp:", 4) != 0) || strlen(text) >= sizeof(copy))
+        return false;
+    strcpy(copy, text + 4);
+    char *end = strsep(&source, "@"), *begin = strsep(&end, "-");
+    if (units_parse_number(begin, UINT16_MAX, &first) != 0 ||
+        units_parse_number(end ? end : begin, UINT16_MAX, &last) != 0 || !first || last < first)
+        return false;
+    ports->first = (uint16_t)first;
+    ports->last = (uint16_t)last;
+    return !source || card_parse_source(source, ports);
+}
+
+static json_t *card_format_ports(const struct open_ports *ports)
+{
+    char last[8] = "", source[INET_ADDRSTRLEN + 8] = "", address[INET_ADDRSTRLEN];
+    if (ports->last != ports->first)
+        snprintf(last, sizeof(last), "-%u", ports->last);
+    if (ports->source_prefix)
+        snprintf(source, sizeof(source), "@%s/%u", card_format_address(ports->source, address),
+                 ports->source_prefix);
+    return json_sprintf("%s:%u%s%s", ports->is_udp ? "udp" : "tcp", ports->first, last, source);
+}
+
+static int card_rules_open(struct card_rules *rules, const char *text, struct error *err)
+{
+    rules->limits_ports = true;
+    if (strcmp(text, "none") == 0)
+        return 0;
+    if (rules->open_count == CARD_OPEN_LIMIT)
+        return error_set(err, EINVAL, "open: a card has at most %d rules", CARD_OPEN_LIMIT);
+    if (!card_parse_ports(text, &rules->open[rules->open_count]))
+        return error_set(err, EINVAL,
+                         "open: '%.60s' is not a rule, such as tcp:22, udp:5000-5010, "
+                         "tcp:5432@10.1.0.0/24 or none",
+                         text);
+    rules->open_count++;
+    return 0;
+}
+
+int card_rules_set_option(struct card_rules *rules, const char *key, const char *value,
+                          struct error *err)
+{
+    if (strcmp(key, "open") == 0)
+        return card_rules_open(rules, value, err);
+    if (strcmp(key, "router") == 0) {
+        rules->is_router = true;
+        return *value ? error_set(err, EINVAL, "'router' takes no value") : 0;
+    }
+    if (!card_parse_address(value, &rules->address) || !rules->address)
+        return error_set(err, EINVAL, "ip: '%.60s' is not an IPv4 address", value);
+    return 0;
+}
+
+int card_rules_set_member(struct card_rules *rules, const char *key, const json_t *value,
+                          struct error *err)
+{
+    const json_t *rule;
+    size_t i;
+    if (strcmp(key, "router") == 0) {
+        rules->is_router = json_is_true(value);
+        return json_is_boolean(value) ? 0 : error_set(err, EINVAL, "router: must be true or false");
+    }
+    if (strcmp(key, "ip") == 0)
+        return json_is_string(value)
+                   ? card_rules_set_option(rules, key, json_string_value(value), err)
+                   : error_set(err, EINVAL, "ip: must be a string");
+    rules->limits_ports = true;
+    json_array_foreach (value, i, rule) {
+        int r = card_rules_open(rules, json_is_string(rule) ? json_string_value(rule) : "", err);
+        if (r)
+            return r;
+    }
+    return json_is_array(value) ? 0 : error_set(err, EINVAL, "open: must be an array of strings");
+}
+
+int card_rules_from_json(struct card_rules *rules, const json_t *object, struct error *err)
+{
+    int r = 0;
+    *rules = (struct card_rules){0};
+    for (const char *const *key = card_keys; *key && !r; key++)
+        if (json_object_get(object, *key))
+            r = card_rules_set_member(rules, *key, json_object_get(object, *key), err);
+    return r;
+}
+
+void card_rules_to_json(const struct card_rules *rules, json_t *object)
+{
+    char address[INET_ADDRSTRLEN];
+    if (rules->address)
+        json_object_set_new(object, "ip",
+                            json_string(card_format_address(rules->address, address)));
+    if (rules->is_router)
+        json_object_set_new(object, "router", json_true());
+    if (!rules->limits_ports)
+        return;
+    json_t *open = json_array();
+    for (unsigned i = 0; i < rules->open_count; i++)
+        json_array_append_new(open, card_format_ports(&rules->open[i]));
+    json_object_set_new(object, "open", open);
+}
