@@ -204,8 +204,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
         saved_machine_list(o->common.runtime_dir, run_forget_addresses_of, o, &(struct error){0});
     struct image_progress_display display;
     image_progress_begin(&display);
-    o->new_machine.transfer =
-        (struct image_pull_options){.progress = image_progress_show, .opaque = &display};
+    o->new_machine.transfer = (struct image_pull_options){
+        .progress = image_progress_show, .note = image_progress_note, .opaque = &display};
     int r = what ? new_machine_prepare(&o->new_machine, &o->config, what, err) : 0;
     image_progress_end(&display);
     if (!r)
@@ -235,6 +235,8 @@ static int run_complete_config(struct run_options *o, struct error *err)
         r = image_check_disks(config, err);
     // ferryd's descriptions are complete.
     if (!r && !o->lease.epoch)
+        image_check_sizes(config);
+    if (!r && !o->lease.epoch)
         r = machine_option_complete_append(config, command_run.name, err);
     if (r)
         return r;
@@ -245,6 +247,11 @@ static int run_complete_config(struct run_options *o, struct error *err)
         return r;
     if (uuid_equal(&config->uuid, &none) && uuid_generate_random(&config->uuid) != 0)
         return error_set(err, EIO, "this host gives no random bytes for a UUID");
+    if (o->new_machine.imported) { // new_machine_create() adds the disks that --boot names
+        struct machine_config without_disks = *config;
+        without_disks.boot_count = 0;
+        return machine_config_check(&without_disks, err);
+    }
     if (*config->name)
         return machine_config_check(config, err);
     // A missing name is chosen when the machine's directory is created. Everything else is checked
@@ -338,7 +345,7 @@ static int run_log_in(const struct run_options *o)
             o->config.kernel || *o->new_machine.boot_files ? START_KERNEL : START_FIRMWARE,
             ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL, &o->config, &err);
         signal(SIGINT, SIG_DFL);
-        if (!r && o->config.firmware)
+        if (!r && o->config.firmware && !*o->new_machine.image.machine)
             boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);
         if (!r && !o->detach && terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO))
             r = run_attach(&dir, name, &err);
@@ -365,7 +372,8 @@ static int run_machine(struct run_options *o)
     if (status == STATUS_OK && detach)
         start_note_boot(o->config.restart, &command_run);
     new_machine_end(&o->new_machine, &o->config, !detach || status == STATUS_OK);
-    if (status == STATUS_OK && o->new_machine.from_image && !o->no_wait)
+    if (status == STATUS_OK && o->new_machine.from_image && !o->new_machine.from_export &&
+        !o->no_wait)
         status = run_log_in(o);
     return status;
 }
@@ -380,7 +388,12 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
         return STATUS_FAILED;
     }
     o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults
+    new_machine_begin_options(&o.config);
     int status = options_parse(command, argc, argv, &o, &arguments);
+    if (new_machine_end_options(&o.new_machine, &o.config) != 0) {
+        error_set(&err, ENOMEM, "out of memory");
+        status = command_fail(&command_run, &err);
+    }
     o.new_machine.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO) {
         status = run_prepare(&o, arguments[0], &err);

@@ -38,7 +38,33 @@ static const struct sandbox_readable readable[] = {
     {0},
 };
 
+static const struct sandbox_readable readable_with_network[] = {
+    {"/usr", RUN},
+    {"/lib", RUN},
+    {"/lib64", RUN},
+    {"/etc", READ},
+    {"/etc/resolv.conf", LANDLOCK_ACCESS_FS_READ_FILE}, // may be a link to another directory
+    {"/proc/sys/crypto", READ},
+    {"/dev/urandom", LANDLOCK_ACCESS_FS_READ_FILE},
+    {"/dev/null", LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE},
+    {0},
+};
+
 // ---- the program's process ----
+
+enum { FIXED_VARIABLES = 3, PROXY_VARIABLES = 4 };
+
+static void confined_program_add_proxies(char **environment)
+{
+    static const char *const names[PROXY_VARIABLES] = {"http_proxy", "https_proxy", "all_proxy",
+                                                       "no_proxy"};
+    for (unsigned i = 0; i < PROXY_VARIABLES; i++) {
+        const char *value = getenv(names[i]);
+        if (value && asprintf(environment, "%s=%s", names[i], value) > 0)
+            environment++;
+    }
+    *environment = NULL;
+}
 
 static int confined_program_limit(int resource, uint64_t value)
 {
@@ -73,11 +99,16 @@ static int connect_files(const struct confined_program *p, const struct pipes *p
 static void become_program(const struct confined_program *p, uid_t user, const struct pipes *pipes,
                            pid_t caller)
 {
-    static char *const environment[] = {(char *)"PATH=/usr/bin:/bin", (char *)"LC_ALL=C",
-                                        (char *)"HOME=/", NULL};
-    struct sandbox_places places = {
-        .machine_dir = p->directory, .readable = readable, .user = user};
+    char *environment[FIXED_VARIABLES + PROXY_VARIABLES + 1] = {
+        (char *)"PATH=/usr/bin:/bin", (char *)"LC_ALL=C", (char *)"HOME=/", NULL};
+    struct sandbox_places places = {.machine_dir = p->directory,
+                                    .readable = p->has_network ? readable_with_network : readable,
+                                    .keeps_network = p->has_network,
+                                    .is_peer = p->has_network,
+                                    .user = user};
     struct error err = {0};
+    if (p->has_network)
+        confined_program_add_proxies(environment + FIXED_VARIABLES);
     log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // the caller says once what this host lacks
     int r = sandbox_shut(&places, &err);
     if (!r && fchdir(p->directory) != 0)
@@ -90,7 +121,8 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != caller)
         _exit(127);
-    if (!r && (r = refused_calls_enter(CALLS_FILES | CALLS_EXEC)) != 0)
+    if (!r && (r = refused_calls_enter(CALLS_FILES | CALLS_EXEC |
+                                       (p->has_network ? CALLS_INTERNET : 0))) != 0)
         error_set_errno(&err, -r, "filtering its system calls");
     // Also what the caller's caller left open. The failure's pipe closes when the program starts.
     close_range(STDERR_FILENO + 1, ~0U, CLOSE_RANGE_CLOEXEC);

@@ -21,6 +21,9 @@ struct confined_program {
     int input;                    // becomes its standard input; -1 for none
     uint64_t memory, file_size;   // bytes
     unsigned cpu_seconds;
+    // It uses the host's network and proxies, and reads what the resolver and TLS need. It has no
+    // namespaces then, so only landlock hides the other files.
+    bool has_network;
     // Receives what it writes to standard output. Returns 0, or -errno to end the program. May be
     // NULL.
     int (*output)(const void *bytes, size_t length, void *opaque);

@@ -84,7 +84,7 @@ static int add_rules(int ruleset, const struct sandbox_places *places,
 {
     const struct sandbox_readable *readable =
         places->readable ? places->readable : sandbox_readable;
-    int r = places->keeps_network || places->machine_dir < 0
+    int r = (places->keeps_network && !places->is_peer) || places->machine_dir < 0
                 ? 0
                 : allow(ruleset, places->machine_dir, OWN, handled);
     for (unsigned i = 0; i < places->cgroups && r == 0; i++) {
@@ -107,7 +107,7 @@ static int shut_paths(const struct sandbox_places *places, int version, struct e
         handled.handled_files |= LANDLOCK_ACCESS_FS_REFER;
     if (version >= 3)
         handled.handled_files |= ACCESS_TRUNCATE;
-    if (version >= 4) {
+    if (version >= 4 && !places->is_peer) {
         handled.handled_network = NET_BIND_TCP; // listening sockets were bound before
         size = offsetof(struct ruleset, scoped);
     }

@@ -32,6 +32,8 @@ struct sandbox_places {
     const struct sandbox_readable *readable;
     // Without own namespaces, and without an own directory: for a process that only downloads.
     bool keeps_network;
+    // With keeps_network: it may bind TCP ports, and has its own directory, as a BitTorrent peer.
+    bool is_peer;
     uid_t user;            // the user that the process becomes; 0 if it keeps its own
     uint64_t capabilities; // those that it keeps if it has them: 1 << CAP_...
     // The machine's control groups, whose files are written, and the parent directories from which

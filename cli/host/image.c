@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_image.h"
@@ -103,9 +104,9 @@ static const struct table_column columns[] = {{.title = "NAME"},
                                               {.title = "MACHINES", .right = true},
                                               {0}};
 
-static void image_add_row(struct table *table, const json_t *image)
+static void image_add_row(struct table *table, const json_t *image, const char *name)
 {
-    table_add(table, "%s", *output_text_of(image, "name") ? output_text_of(image, "name") : "-");
+    table_add(table, "%s", name);
     table_add(table, "%.*s", DIGEST_SHOWN, output_text_of(image, "digest"));
     table_add_size(table, output_number_of(image, "size"));
     table_add_size(table, output_number_of(image, "stored"));
@@ -113,13 +114,33 @@ static void image_add_row(struct table *table, const json_t *image)
     table_add(table, "%u", (unsigned)output_number_of(image, "machines"));
 }
 
+static void image_add_rows(struct table *table, const json_t *image)
+{
+    const json_t *names = json_object_get(image, "names");
+    for (size_t i = 0; i < json_array_size(names); i++)
+        image_add_row(table, image, json_string_value(json_array_get(names, i)));
+    if (!json_array_size(names))
+        image_add_row(table, image, "-");
+}
+
+static void image_add_names(const struct image_store *store, json_t *image)
+{
+    auto_free char **names = image_store_list_names(store, output_text_of(image, "digest"));
+    json_t *list = json_array();
+    for (char **name = names; name && *name; name++)
+        json_array_append_new(list, json_string(*name));
+    json_object_set_new(image, "names", list);
+}
+
 static int image_list_all(const struct image_options *o, struct image_store *store,
                           const char *name, struct error *err)
 {
     json_auto_t *images = json_array();
     int r = image_store_list(store, image_collect, images, err);
+    for (size_t i = 0; i < json_array_size(images); i++)
+        image_add_names(store, json_array_get(images, i));
     if (!r)
-        output_list(images, &o->common, columns, image_add_row);
+        output_list(images, &o->common, columns, image_add_rows);
     return r;
 }
 
@@ -127,8 +148,9 @@ static const struct subcommand image_ls = {
     .name = "image ls",
     .arguments = "",
     .summary = "lists the images of this host",
-    .details = "STORED is the space that an image takes. MACHINES is the number of machines whose "
-               "disks are based on it.",
+    .details =
+        "STORED is the space that an image takes. MACHINES is the number of machines whose "
+        "disks are based on it.\nAn image has one line for each of its names, but is stored once.",
     .options = ls_options,
     OPTION_VALUES(struct image_options, .each = image_list_all),
     .act = image_run_anywhere,

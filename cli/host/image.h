@@ -2,8 +2,9 @@
 #pragma once
 
 #include "cli/options.h"
-#include "host/images/appliance.h"
 #include "host/images/image_store.h"
+
+enum { ALLOWED_FILES_LIMIT = 64 };
 
 struct image_options {
     struct common_options common;
@@ -12,7 +13,7 @@ struct image_options {
     const char *host; // with `in_cluster`: only this one
     bool http, quiet, in_cluster;
     uint64_t limit;
-    const char *allowed_files[APPLIANCE_DISKS_LIMIT + 1];
+    const char *allowed_files[ALLOWED_FILES_LIMIT + 1];
     // What the command does. `argument` may be NULL. Returns 0, or -errno with a message.
     int (*each)(const struct image_options *o, struct image_store *store, const char *argument,
                 struct error *err);

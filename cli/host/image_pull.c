@@ -28,13 +28,13 @@ static bool image_ask_for_files(const char *const *paths, unsigned count)
 static int image_allow_file(void *options, const char *path, struct error *err)
 {
     struct image_options *o = options;
-    for (unsigned i = 0; i < APPLIANCE_DISKS_LIMIT; i++) {
+    for (unsigned i = 0; i < ALLOWED_FILES_LIMIT; i++) {
         if (!o->allowed_files[i]) {
             o->allowed_files[i] = path;
             return 0;
         }
     }
-    return error_set(err, EINVAL, "more than %d files", APPLIANCE_DISKS_LIMIT);
+    return error_set(err, EINVAL, "more than %d files", ALLOWED_FILES_LIMIT);
 }
 
 // Downloads an image, or reads it from a file.
@@ -43,6 +43,7 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
 {
     struct image_progress_display display;
     const struct image_pull_options options = {.progress = image_progress_show,
+                                               .note = image_progress_note,
                                                .opaque = &display,
                                                .allow_http = o->http,
                                                .size_limit = o->limit,
@@ -89,7 +90,7 @@ static const struct option_spec import_options[] = {
     TEXT_OPTION("name", "NAME", struct image_options, name,
                 "how machines refer to the image (its digest does, too)"),
     CALL_OPTION("allow-file", "FILE", image_allow_file,
-                "let a description use this file as a disk; can be repeated"),
+                "let a description use this file, or the files in this directory; can be repeated"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
@@ -102,9 +103,9 @@ const struct subcommand image_import = {
     .summary =
         "copies a disk image into the store (raw, qcow2, vmdk, vhd, vhdx or vdi, also compressed)",
     .details =
-        "FILE can also be a machine of another system: an OVA archive, or a description in "
-        "OVF or of libvirt\n(virsh dumpxml). `ferry run NAME` then gives the new machine the "
-        "same size, disks and network cards.",
+        "FILE can also be an archive (OVA, Vagrant box, tar, ZIP, 7z), a torrent, or a description "
+        "in OVF or\nof libvirt (virsh dumpxml). `ferry run NAME` then gives the new machine the "
+        "same size, disks and\nnetwork cards. A note names each thing that was not imported.",
     .examples = "ferry image import server.qcow2 --name server\n",
     .options = import_options,
     OPTION_VALUES(struct image_options, .each = image_transfer),

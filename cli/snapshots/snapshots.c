@@ -444,9 +444,13 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
         return error_set(err, ENOTSUP,
                          "snapshots of a cluster's machine can't be exported: copy its disks from "
                          "its pool while it is stopped");
-    int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], err);
+    char omitted[SNAPSHOT_OMITTED_SIZE];
+    int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], omitted,
+                            err);
     if (r)
         return r;
+    if (*omitted)
+        fprintf(stderr, "note: not exported: %s\n", omitted);
     output_name(arguments[2], "written", common->format);
     return STATUS_OK;
 }
@@ -454,7 +458,7 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
 static const struct subcommand snapshot_export_command = {
     .name = "snapshot export",
     .arguments = "MACHINE SNAPSHOT FILE",
-    .summary = "writes a snapshot's disks to an archive for other hosts",
+    .summary = "writes a snapshot's disks and hardware to an archive for other hosts",
     .details =
         "FILE is an OVA archive. `ferry snapshot import FILE --name NAME` makes a machine of it "
         "and starts it,\n"

@@ -102,10 +102,18 @@ void complete_hosts(const char *word)
 
 // ---- images ----
 
+struct image_offer {
+    const struct image_store *store;
+    const char *word;
+};
+
 static int offer_image(const struct image *image, void *opaque)
 {
-    if (*image->name)
-        complete_offer(opaque, image->name, "on this host");
+    const struct image_offer *offer = opaque;
+    char **names = image_store_list_names(offer->store, image->digest);
+    for (char **name = names; name && *name; name++)
+        complete_offer(offer->word, *name, "on this host");
+    free(names);
     return 0;
 }
 
@@ -117,7 +125,7 @@ void complete_images(const char *word, bool all)
     const char *name;
     json_t *entry;
     if (image_store_open(&store, NULL, &err) == 0) {
-        image_store_list(&store, offer_image, (void *)(uintptr_t)word, &err);
+        image_store_list(&store, offer_image, &(struct image_offer){&store, word}, &err);
         image_store_close(&store);
     }
     if (!all || catalogue_load(&catalogue, &err))

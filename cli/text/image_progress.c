@@ -108,3 +108,9 @@ void image_progress_end(struct image_progress_display *d)
         fputc('\n', stderr);
     d->width = 0;
 }
+
+void image_progress_note(const char *text, void *display)
+{
+    image_progress_end(display);
+    fprintf(stderr, "note: %s\n", text);
+}

@@ -564,7 +564,8 @@ int block_file_create(struct block_backend **backend, int fd, const char *name,
         goto fail;
     }
     if (f->backend.size == 0) {
-        rc = error_set(err, EINVAL, "disk image '%s' is empty: a disk has at least %u bytes", name,
+        rc = error_set(err, EINVAL,
+                       "disk image '%s' is empty or too small: a disk has at least %u bytes", name,
                        f->backend.logical_block_size);
         goto fail;
     }

@@ -9,7 +9,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/files/regular_file.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/sandbox/confined_program.h"
 #include "host/images/image_format.h"
@@ -17,7 +20,7 @@
 #include "host/images/work_files.h"
 
 #define QEMU_IMG "/usr/bin/qemu-img"
-enum { INFO_LIMIT = 64 * 1024, CPU_SECONDS = 2 * 3600, SECTOR = 512, WRITE_BACK_LIMIT = 128 << 20 };
+enum { INFO_LIMIT = 2 << 20, CPU_SECONDS = 2 * 3600, SECTOR = 512, WRITE_BACK_LIMIT = 128 << 20 };
 static const uint64_t memory_limit = UINT64_C(4) << 30;
 
 // A small file can unpack to a huge disk of useless data, which would fill the host's disk. Images
@@ -27,7 +30,9 @@ static const uint64_t growth_start = UINT64_C(256) << 20;
 
 struct conversion {
     struct image_report *report;
-    const struct convert_cancel *cancel;
+    const struct convert_request *request;
+    struct convert_extent whole; // the source, if it has no extents
+    char image[100];             // the source, for the option --image-opts of qemu-img
     int source, disk;
     off_t flushed;    // the write-back of the disk has begun up to here
     uint64_t allowed; // bytes that the disk may take in the store
@@ -62,7 +67,7 @@ static int convert_explain(const struct confined_program *program, const char *p
 {
     const char *name = strrchr(program->arguments[0], '/') + 1;
     if (r == -ENOENT)
-        return error_set(err, ENOENT, "it needs %s: install the package %s", name, package);
+        return error_set(err, ENOENT, "the file needs %s: install the package %s", name, package);
     // These programs exit with the same status for all faults, so only their text tells.
     if (r == -ENOSPC || strstr(program->complaint, "No space left"))
         return error_set(err, ENOSPC,
@@ -77,22 +82,31 @@ static int convert_explain(const struct confined_program *program, const char *p
 
 static int convert_check_needed(const struct conversion *c)
 {
-    return c->cancel && c->cancel->is_needless(c->cancel->opaque) ? -ECANCELED : 0;
+    return c->request->is_needless && c->request->is_needless(c->request->opaque) ? -ECANCELED : 0;
 }
 
 // ---- compressed files ----
 
 struct unpacker {
     enum image_format format;
-    const char *suffix, *package, *arguments[3];
+    const char *suffix, *package, *arguments[4];
     int warning; // exit status if all data are there, and something else was behind them
 };
 static const struct unpacker unpackers[] = {
     {IMAGE_FORMAT_XZ, ".xz", "xz-utils", {"/usr/bin/xz", "-dc", NULL}, 2},
     {IMAGE_FORMAT_GZIP, ".gz", "gzip", {"/usr/bin/gzip", "-dc", NULL}, 2},
-    {IMAGE_FORMAT_ZSTD, ".zst", "zstd", {"/usr/bin/zstd", "-dc", NULL}, 0},
+    {IMAGE_FORMAT_ZSTD, ".zst", "zstd", {"/usr/bin/zstd", "-dc", "--long=31", NULL}, 0},
+    {IMAGE_FORMAT_BZIP2, ".bz2", "bzip2", {"/usr/bin/bzip2", "-dc", NULL}, 0},
 };
 enum { UNPACKERS = sizeof(unpackers) / sizeof(unpackers[0]) };
+
+static const struct unpacker *convert_find_unpacker(enum image_format format)
+{
+    for (int i = 0; i < UNPACKERS; i++)
+        if (unpackers[i].format == format)
+            return &unpackers[i];
+    return NULL;
+}
 
 static int take_unpacked(const void *bytes, size_t length, void *opaque)
 {
@@ -128,6 +142,8 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
                                        .output = take_unpacked,
                                        .tick = report_unpacked,
                                        .opaque = c};
+    image_report_begin(c->report, IMAGE_STEP_UNPACK, c->report->progress.what);
+    image_report_update(c->report, 0, (uint64_t)lseek(c->source, 0, SEEK_END));
     lseek(c->source, 0, SEEK_SET);
     int r = fd < 0 ? error_set_errno(err, errno, "making a file") : 0;
     if (!r)
@@ -149,6 +165,45 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
         close(fd);
     work_box_close(work, box);
     return r;
+}
+
+struct convert_head {
+    uint8_t bytes[SECTOR];
+    size_t length;
+};
+
+static int convert_take_head(const void *bytes, size_t length, void *opaque)
+{
+    struct convert_head *head = opaque;
+    const size_t used = length < SECTOR - head->length ? length : SECTOR - head->length;
+    memcpy(head->bytes + head->length, bytes, used);
+    head->length += used;
+    return head->length == SECTOR ? -ECANCELED : 0;
+}
+
+// Errors show when the whole file is unpacked.
+bool convert_is_compressed_archive(const struct image_store *store, int fd)
+{
+    enum image_format format = image_format_of(fd);
+    const struct unpacker *unpacker = convert_find_unpacker(format);
+    struct convert_head head = {0};
+    struct image_work work;
+    if (!unpacker || image_work_open_new(store, &work, NULL) != 0)
+        return false;
+    auto_close int box = work_box_open(&work, NULL);
+    struct confined_program program = {.arguments = unpacker->arguments,
+                                       .directory = box,
+                                       .input = fd,
+                                       .memory = memory_limit,
+                                       .cpu_seconds = CPU_SECONDS,
+                                       .output = convert_take_head,
+                                       .opaque = &head};
+    lseek(fd, 0, SEEK_SET);
+    if (box >= 0)
+        confined_program_run(&program, NULL);
+    image_work_close(store, &work, true);
+    image_format_find(head.bytes, head.length, &(struct boot_disk){0}, &format, NULL);
+    return format == IMAGE_FORMAT_ARCHIVE;
 }
 
 // ---- disks in QEMU's formats ----
@@ -196,12 +251,22 @@ static bool refers_to_files(const json_t *value)
     return false;
 }
 
-// Asks qemu-img for the disk's size, and refuses a disk that needs other files.
-static int convert_examine(int box, const char *format, uint64_t limit, struct conversion *c,
-                           uint64_t *size, struct error *err)
+// A delta disk need not name its parent's file.
+static int convert_check_vmdk(const json_t *info, struct error *err)
 {
-    const char *const arguments[] = {QEMU_IMG, "info", "--output=json", "-f", format,
-                                     "source", NULL};
+    const json_t *vmdk = json_object_get(json_object_get(info, "format-specific"), "data");
+    const uint64_t parent = json_field_number(vmdk, "parent-cid");
+    if (parent && parent != UINT32_MAX)
+        return error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
+    return 0;
+}
+
+// Asks qemu-img for the disk's size, and refuses a disk that needs other files.
+static int convert_examine(int box, uint64_t limit, struct conversion *c, uint64_t *size,
+                           struct error *err)
+{
+    const char *const arguments[] = {QEMU_IMG,       "info",   "--output=json",
+                                     "--image-opts", c->image, NULL};
     struct confined_program program = qemu_img(box, arguments, c);
     program.output = convert_take_text;
     c->length = 0;
@@ -212,15 +277,72 @@ static int convert_examine(int box, const char *format, uint64_t limit, struct c
     json_int_t bytes = json_integer_value(json_object_get(info, "virtual-size"));
     *size = bytes > 0 ? (uint64_t)bytes : 0;
     if (!*size)
-        r = error_set(err, EINVAL, "qemu-img finds no disk in it");
-    else if (refers_to_files(info))
-        r = error_set(err, EINVAL,
-                      "it needs other files: merge them first (qemu-img convert -O qcow2)");
+        r = error_set(err, EINVAL, "qemu-img finds no disk in the file");
+    else if (!c->request->extent_count && refers_to_files(info))
+        r = error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
     else if (json_is_true(json_object_get(info, "encrypted")))
-        r = error_set(err, EINVAL, "it is encrypted");
+        r = error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
     else if (*size > limit)
         r = refuse_size(*size, limit, err);
+    else if (json_array_size(json_object_get(info, "snapshots")))
+        image_report_note(c->report, "not imported: the snapshots inside the qcow2 file");
+    return r ? r : convert_check_vmdk(info, err);
+}
+
+// qemu-img reads zeros behind the end of a file, so a conversion doesn't notice damage.
+static int convert_check_tables(int box, struct conversion *c, struct error *err)
+{
+    enum { ONLY_LEAKS = 3, NOT_SUPPORTED = 63 };
+    const char *const arguments[] = {QEMU_IMG, "check", "-q", "--image-opts", c->image, NULL};
+    struct confined_program program = qemu_img(box, arguments, c);
+    int r = confined_program_run(&program, err);
+    if (r == ONLY_LEAKS || r == NOT_SUPPORTED)
+        return 0;
+    return r <= 0 ? r
+                  : error_set(err, EINVAL, "the file is damaged or cut off: get it again (%s)",
+                              program.complaint);
+}
+
+// Whether the data of a line of `qemu-img map` are in their file. Compressed data have no offset,
+// and their conversion fails if they are missing.
+static bool convert_has_range(const struct conversion *c, const char *line)
+{
+    const struct convert_request *request = c->request;
+    json_auto_t *range = json_loads(line + (*line == '['), JSON_DISABLE_EOF_CHECK, NULL);
+    if (!json_is_true(json_object_get(range, "data")) || !json_object_get(range, "offset"))
+        return true;
+    const struct convert_extent *extent = &c->whole;
+    for (unsigned i = request->extent_count;
+         i && request->extents[i - 1].end > json_field_number(range, "start"); i--)
+        extent = &request->extents[i - 1];
+    return json_field_number(range, "offset") + json_field_number(range, "length") <=
+           extent->file_size;
+}
+
+static int convert_take_map(const void *bytes, size_t length, void *opaque)
+{
+    struct conversion *c = opaque;
+    int r = convert_take_text(bytes, length, c);
+    char *line = c->text;
+    c->text[c->length] = 0;
+    for (char *end; !r && (end = strchr(line, '\n')); line = end + 1)
+        r = convert_has_range(c, line) ? 0 : -ENODATA;
+    c->length -= (size_t)(line - c->text);
+    memmove(c->text, line, c->length);
     return r;
+}
+
+// `qemu-img check` doesn't support each format, and misses a part of the last block.
+static int convert_check_length(int box, struct conversion *c, struct error *err)
+{
+    const char *const arguments[] = {QEMU_IMG,       "map",    "--output=json",
+                                     "--image-opts", c->image, NULL};
+    struct confined_program program = qemu_img(box, arguments, c);
+    program.output = convert_take_map;
+    c->length = 0;
+    int r = confined_program_run(&program, err);
+    return r == -ENODATA ? error_set(err, EINVAL, "the file is cut off: get it again")
+                         : convert_explain(&program, "qemu-utils", r, err);
 }
 
 // Begins to write what qemu-img has made so far, so that little is left for the sync. Errors show
@@ -268,11 +390,10 @@ static int take_progress(const void *bytes, size_t length, void *opaque)
     return 0;
 }
 
-static int convert(int box, const char *format, struct conversion *c, uint64_t size,
-                   struct error *err)
+static int convert(int box, struct conversion *c, uint64_t size, struct error *err)
 {
-    const char *const arguments[] = {QEMU_IMG, "convert", "-p",     "-f",   format,
-                                     "-O",     "raw",     "source", "disk", NULL};
+    const char *const arguments[] = {QEMU_IMG,       "convert", "-p",   "-O", "raw",
+                                     "--image-opts", c->image,  "disk", NULL};
     struct confined_program program = qemu_img(box, arguments, c);
     program.output = take_progress;
     program.tick = report_converted;
@@ -286,18 +407,39 @@ static int convert(int box, const char *format, struct conversion *c, uint64_t s
     return r == -EOVERFLOW ? refuse_growth(err) : convert_explain(&program, "qemu-utils", r, err);
 }
 
-static int convert_in_box(const struct image_work *work, const char *format, uint64_t limit,
+static int convert_fill_box(const struct image_work *work, int box, enum image_format format,
+                            struct conversion *c, struct error *err)
+{
+    // By default, qemu-img rounds the size of many VHD disks down to whole cylinders.
+    snprintf(c->image, sizeof(c->image), "driver=%s,file.filename=source%s",
+             image_format_name(format),
+             format == IMAGE_FORMAT_VHD ? ",force_size_calc=current_size" : "");
+    c->whole.file_size = (uint64_t)lseek(c->source, 0, SEEK_END);
+    int r = renameat(work->fd, "source", box, "source");
+    for (unsigned i = 0; i < c->request->extent_count && !r; i++) {
+        char name[32];
+        snprintf(name, sizeof(name), CONVERT_EXTENT, i);
+        r = renameat(work->fd, name, box, name);
+    }
+    return r ? error_set_errno(err, errno, "converting") : 0;
+}
+
+static int convert_in_box(const struct image_work *work, enum image_format format, uint64_t limit,
                           struct conversion *c, uint64_t *size, struct error *err)
 {
     struct stat st;
     int box = work_box_open(work, err);
     if (box < 0)
         return box;
-    int r = renameat(work->fd, "source", box, "source") != 0
-                ? error_set_errno(err, errno, "converting")
-                : convert_examine(box, format, limit, c, size, err);
+    int r = convert_fill_box(work, box, format, c, err);
     if (!r)
-        r = convert(box, format, c, *size, err);
+        r = convert_examine(box, limit, c, size, err);
+    if (!r)
+        r = convert_check_tables(box, c, err);
+    if (!r)
+        r = convert_check_length(box, c, err);
+    if (!r)
+        r = convert(box, c, *size, err);
     // The name could lead elsewhere, if the image took control of the converter.
     if (!r && (fstatat(box, "disk", &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISREG(st.st_mode) ||
                st.st_nlink != 1 || (uint64_t)st.st_size != *size))
@@ -312,17 +454,60 @@ static int convert_in_box(const struct image_work *work, const char *format, uin
 
 // ---- all formats ----
 
-int convert_find_format(int fd, enum image_format *format, struct error *err)
+static bool convert_has_bytes(int fd, off_t offset, const char *bytes, size_t length)
+{
+    char found[8];
+    return pread(fd, found, length, offset) == (ssize_t)length && memcmp(found, bytes, length) == 0;
+}
+
+// The extents of a split disk have no descriptor of their own, or an empty one.
+static bool convert_is_vmdk_extent(int fd)
+{
+    enum { DESCRIPTOR_SECTOR = 28 };
+    uint8_t sector[4];
+    return pread(fd, sector, sizeof(sector), DESCRIPTOR_SECTOR) == sizeof(sector) &&
+           (!bytes_get_u32(sector) ||
+            convert_has_bytes(fd, (off_t)bytes_get_u32(sector) * SECTOR, "", 1));
+}
+
+// Returns why a file of this format can't be converted, or NULL.
+static const char *convert_find_refusal(int fd, enum image_format format)
+{
+    switch (format) {
+    case IMAGE_FORMAT_CDROM:
+        return "the file is a CD or an installer (ISO 9660), not an installed disk: start the "
+               "uncompressed file with `ferry run FILE`";
+    case IMAGE_FORMAT_KERNEL:
+        return "the file is a kernel, not a disk: start it with `ferry run FILE`";
+    case IMAGE_FORMAT_ARCHIVE:
+    case IMAGE_FORMAT_SPLIT_VMDK:
+    case IMAGE_FORMAT_XML:
+    case IMAGE_FORMAT_TORRENT:
+        return "the file is an archive or a description, not a disk: give the uncompressed file to "
+               "`ferry image import`";
+    case IMAGE_FORMAT_VMDK:
+        return convert_is_vmdk_extent(fd) ? "the file is only one extent of a split VMDK disk: "
+                                            "import the small .vmdk file that lists the extents"
+                                          : NULL;
+    case IMAGE_FORMAT_RAW:
+        return convert_has_bytes(fd, 0, "LUKS\xba\xbe", 6) ? IMAGE_FORMAT_IS_ENCRYPTED : NULL;
+    default:
+        return NULL;
+    }
+}
+
+int convert_find_format(int fd, bool has_any_content, enum image_format *format, struct error *err)
 {
     struct boot_disk disk;
-    int r = image_format_find_in_file(fd, &disk, format, err);
-    if (!r && *format == IMAGE_FORMAT_CDROM)
-        r = error_set(err, EINVAL,
-                      "it is a CD or an installer (ISO 9660), no installed disk: start it with "
-                      "ferry run FILE");
-    if (!r && *format == IMAGE_FORMAT_KERNEL)
-        r = error_set(err, EINVAL, "it is a kernel, no disk: start it with ferry run FILE");
-    return r;
+    struct error why = {0};
+    int r = image_format_find_in_file(fd, &disk, format, &why);
+    if (has_any_content && (!r || r == -ENODATA) && image_format_is_plain(*format) &&
+        lseek(fd, 0, SEEK_END) > 0) {
+        *format = IMAGE_FORMAT_RAW;
+        return 0;
+    }
+    const char *refusal = r ? why.message : convert_find_refusal(fd, *format);
+    return refusal ? error_set(err, r ? -r : EINVAL, "%s", refusal) : 0;
 }
 
 static int convert_open_source(const struct image_work *work, struct conversion *c,
@@ -332,7 +517,7 @@ static int convert_open_source(const struct image_work *work, struct conversion 
         close(c->source);
     c->source = openat(work->fd, "source", O_RDWR | O_NOFOLLOW | O_CLOEXEC);
     return c->source < 0 ? error_set_errno(err, errno, "reading the image")
-                         : convert_find_format(c->source, format, err);
+                         : convert_find_format(c->source, c->request->has_any_content, format, err);
 }
 
 // A raw disk only has to become sparse, and to end with a whole sector.
@@ -384,44 +569,111 @@ static void warn_of_missing_sandbox(void)
 static int unpack_source(const struct image_work *work, enum image_format *format, uint64_t limit,
                          struct conversion *c, struct error *err)
 {
-    const struct unpacker *unpacker = unpackers;
-    struct stat st;
-    while (unpacker->format != *format)
-        unpacker++;
-    image_report_begin(c->report, IMAGE_STEP_UNPACK, c->report->progress.what);
-    if (fstat(c->source, &st) == 0)
-        image_report_update(c->report, 0, (uint64_t)st.st_size);
-    int r = unpack(work, unpacker, limit, c, err);
+    int r = unpack(work, convert_find_unpacker(*format), limit, c, err);
     if (!r)
         r = convert_open_source(work, c, format, err);
     if (!r && image_format_is_compressed(*format))
-        r = error_set(err, EINVAL, "it is compressed more than once");
+        r = error_set(err, EINVAL, "the file is compressed more than once");
     return r;
 }
 
-int convert_source(const struct image_work *work, uint64_t limit, uint64_t packed_size,
-                   struct image_report *report, const struct convert_cancel *cancel, uint64_t *size,
-                   struct error *err)
+// Returns the bytes that a raw disk's partitions or its ext4 file system need, or 0.
+static uint64_t convert_needed_size(int fd)
 {
-    enum image_format format = IMAGE_FORMAT_RAW;
-    auto_free struct conversion *c = calloc(1, sizeof(*c));
+    enum { EXT_SUPERBLOCK = 1024, EXT_BLOCKS = 4, EXT_BLOCK_SHIFT = 24, EXT_MAGIC = 56 };
+    uint8_t ext[EXT_MAGIC + 2];
+    struct boot_disk disk;
+    if (boot_disk_probe_fd(&disk, fd) != 0 || disk.sector_size)
+        return disk.cdrom ? 0 : disk.used_sectors * disk.sector_size;
+    if (pread(fd, ext, sizeof(ext), EXT_SUPERBLOCK) != sizeof(ext) ||
+        bytes_get_u16(ext + EXT_MAGIC) != 0xef53 || bytes_get_u32(ext + EXT_BLOCK_SHIFT) > 6)
+        return 0;
+    return (uint64_t)bytes_get_u32(ext + EXT_BLOCKS) << (10 + ext[EXT_BLOCK_SHIFT]);
+}
+
+// Only the content shows that a raw file is cut off. Other formats have proved to be complete, so
+// their authors have made the disk like this.
+static int convert_check_content(const struct image_work *work, bool was_raw, uint64_t size,
+                                 const struct conversion *c, struct error *err)
+{
+    auto_close int fd = regular_file_open(work->fd, "disk");
+    const unsigned long long needed = convert_needed_size(fd);
+    if (needed <= size)
+        return 0;
+    if (was_raw)
+        return error_set(err, EINVAL,
+                         "the file is cut off before the end of a partition or file system: get it "
+                         "again. If the rest is unused, enlarge the file (truncate -s %llu)",
+                         needed);
+    image_report_note(
+        c->report,
+        "the disk may be cut off: a partition or file system needs %llu bytes (--disk-size)",
+        needed);
+    return 0;
+}
+
+static struct conversion *convert_begin(const struct convert_request *request)
+{
+    struct conversion *c = calloc(1, sizeof(*c));
     if (!c)
-        return error_set(err, ENOMEM, "out of memory");
-    c->report = report;
-    c->cancel = cancel;
+        return NULL;
+    c->request = request;
+    c->report = request->report;
     c->source = c->disk = -1;
+    c->allowed = growth_start + GROWTH * request->packed_size;
+    return c;
+}
+
+int convert_decompress(const struct image_work *work, int fd, const struct convert_request *request,
+                       struct error *err)
+{
+    const struct unpacker *unpacker = convert_find_unpacker(image_format_of(fd));
+    auto_free struct conversion *c = convert_begin(request);
+    if (!c || !unpacker)
+        return error_set_errno(err, c ? EINVAL : ENOMEM, "unpacking");
+    c->source = fd;
+    warn_of_missing_sandbox();
+    int r = unpack(work, unpacker, request->limit, c, err);
+    if (r)
+        return r;
+    int plain = regular_file_open(work->fd, "source");
+    unlinkat(work->fd, "source", 0);
+    return plain < 0 ? error_set_errno(err, -plain, "unpacking") : plain;
+}
+
+static int convert_file(const struct image_work *work, struct conversion *c, uint64_t *size,
+                        struct error *err)
+{
+    const uint64_t limit = c->request->limit, packed_size = c->request->packed_size;
+    enum image_format format = IMAGE_FORMAT_RAW;
     int r = convert_open_source(work, c, &format, err);
-    const uint64_t data = r ? 0 : sparse_data_size(c->source); // holes cost a stranger nothing
-    c->allowed = growth_start + GROWTH * (packed_size && packed_size < data ? packed_size : data);
-    if (!r && format != IMAGE_FORMAT_RAW)
+    if (r)
+        return r;
+    const bool was_raw = format == IMAGE_FORMAT_RAW;
+    const uint64_t data = sparse_data_size(c->source); // holes cost a stranger nothing
+    if (!packed_size || data < packed_size)
+        c->allowed = growth_start + GROWTH * data;
+    if (!was_raw)
         warn_of_missing_sandbox();
-    if (!r && image_format_is_compressed(format))
+    if (image_format_is_compressed(format))
         r = unpack_source(work, &format, limit, c, err);
     if (!r)
-        r = format == IMAGE_FORMAT_RAW
-                ? keep_raw(work, limit, c, size, err)
-                : convert_in_box(work, image_format_name(format), limit, c, size, err);
-    if (c->source >= 0)
-        close(c->source);
+        r = format == IMAGE_FORMAT_RAW ? keep_raw(work, limit, c, size, err)
+                                       : convert_in_box(work, format, limit, c, size, err);
+    return r ? r : convert_check_content(work, was_raw, *size, c, err);
+}
+
+int convert_source(const struct image_work *work, const struct convert_request *request,
+                   uint64_t *size, struct error *err)
+{
+    auto_free struct conversion *c = convert_begin(request);
+    if (!c)
+        return error_set(err, ENOMEM, "out of memory");
+    if (request->extent_count)
+        warn_of_missing_sandbox();
+    int r = request->extent_count
+                ? convert_in_box(work, IMAGE_FORMAT_VMDK, request->limit, c, size, err)
+                : convert_file(work, c, size, err);
+    cleanup_close(&c->source);
     return r;
 }

@@ -9,23 +9,42 @@
 // Checks before a download that the programs for this kind of file are installed. Returns 0, or
 // -ENOENT with a message.
 int convert_check_programs(const char *file, struct error *err);
-// Finds the format of a file, and refuses what is no disk. Returns 0 or -errno with a message.
-int convert_find_format(int fd, enum image_format *format, struct error *err);
+// Finds the format of a file, and refuses what is not a disk. `has_any_content` is as below.
+// Returns 0 or -errno with a message.
+int convert_find_format(int fd, bool has_any_content, enum image_format *format, struct error *err);
 
 // Returns 0, or -EFBIG with a message if `packed_size` bytes may not grow to `stored` bytes.
 int convert_check_growth(uint64_t packed_size, uint64_t stored, struct error *err);
 
-// Asked several times a second while a program unpacks or converts.
-struct convert_cancel {
-    bool (*is_needless)(void *opaque);
-    void *opaque;
+// A file with a part of a VMDK disk, in the work directory. CONVERT_EXTENT makes its name.
+#define CONVERT_EXTENT "extent%u"
+struct convert_extent {
+    uint64_t end; // bytes of the disk, up to the end of this part
+    uint64_t file_size;
 };
 
-// Converts the work directory's file "source" to "disk", and removes "source". `limit` is the
-// largest disk. `size` returns the size that the guest sees. Unpackers and converters are confined.
-// The disk's growth is limited by the source's data, or by `packed_size` if that is less and not 0:
-// the bytes that the source took in an archive. `cancel` may be NULL. Returns 0 or -errno with a
+struct convert_request {
+    uint64_t limit; // bytes of the largest disk
+    // The disk's growth is limited by the source's data, or by this if it is less and not 0: the
+    // bytes that the source took in an archive. With extents, only this counts.
+    uint64_t packed_size;
+    bool has_any_content; // a raw file need not look like a disk that boots
+    struct image_report *report;
+    // Optional. Asked several times a second while a program unpacks or converts.
+    bool (*is_needless)(void *opaque);
+    void *opaque;
+    const struct convert_extent *extents; // if the source is a VMDK descriptor that ferry wrote
+    unsigned extent_count;
+};
+
+// Checks the work directory's file "source" for damage, converts it to "disk", and removes
+// "source". `size` returns the size that the guest sees. Unpackers and converters are confined.
+// Returns 0 or -errno with a message.
+int convert_source(const struct image_work *work, const struct convert_request *request,
+                   uint64_t *size, struct error *err);
+// Whether the file is compressed, and unpacks to an archive.
+bool convert_is_compressed_archive(const struct image_store *store, int fd);
+// Unpacks a compressed file. Returns the descriptor of a file without a name, or -errno with a
 // message.
-int convert_source(const struct image_work *work, uint64_t limit, uint64_t packed_size,
-                   struct image_report *report, const struct convert_cancel *cancel, uint64_t *size,
-                   struct error *err);
+int convert_decompress(const struct image_work *work, int fd, const struct convert_request *request,
+                       struct error *err);

@@ -17,10 +17,11 @@ struct digest_job {
 // Shared with the helper.
 struct digest_task {
     struct image_worker worker;
-    bool of_data, wants_sha512;
+    bool of_data;
+    enum checksum_kind kind; // computed besides SHA-256
     atomic_bool is_ready;
-    gnutls_hash_hd_t hash256, hash512; // only in the process that computes
-    struct checksum sha256, sha512;
+    gnutls_hash_hd_t hash256, other_hash; // only in the process that computes
+    struct checksum sha256, other;
 };
 
 static void digest_finish(gnutls_hash_hd_t hash, size_t length, struct checksum *checksum)
@@ -34,7 +35,7 @@ static int digest_add(void *opaque, const void *bytes, size_t length)
 {
     const struct digest_task *task = opaque;
     return gnutls_hash(task->hash256, bytes, length) != 0 ||
-                   (task->hash512 && gnutls_hash(task->hash512, bytes, length) != 0)
+                   (task->other_hash && gnutls_hash(task->other_hash, bytes, length) != 0)
                ? -EIO
                : 0;
 }
@@ -48,8 +49,10 @@ static int digest_compute(void *arguments, struct error *err)
 {
     struct digest_task *task = arguments;
     struct image_worker *worker = &task->worker;
+    const bool is_sha1 = task->kind == CHECKSUM_SHA1;
     if (gnutls_hash_init(&task->hash256, GNUTLS_DIG_SHA256) != 0 ||
-        (task->wants_sha512 && gnutls_hash_init(&task->hash512, GNUTLS_DIG_SHA512) != 0))
+        (task->kind != CHECKSUM_SHA256 &&
+         gnutls_hash_init(&task->other_hash, is_sha1 ? GNUTLS_DIG_SHA1 : GNUTLS_DIG_SHA512) != 0))
         return error_set(err, EIO, "GnuTLS can't compute checksums");
     int r = digest_input_read(&(struct digest_input){.fd = HELPER_FIRST_FD,
                                                      .size = atomic_load(&worker->total),
@@ -58,8 +61,8 @@ static int digest_compute(void *arguments, struct error *err)
                                                      .opaque = task,
                                                      .done = &worker->done});
     digest_finish(task->hash256, 32, &task->sha256);
-    if (task->hash512)
-        digest_finish(task->hash512, 64, &task->sha512);
+    if (task->other_hash)
+        digest_finish(task->other_hash, is_sha1 ? 20 : 64, &task->other);
     atomic_store(&task->is_ready, true);
     return r ? error_set_errno(err, -r, "reading the file") : 0;
 }
@@ -77,8 +80,7 @@ int digest_start(const struct digest_request *request, struct digest_job **start
     job->checksum = request->checksum;
     const struct digest_task task = {.worker.total = (uint64_t)st.st_size,
                                      .of_data = request->of_data,
-                                     .wants_sha512 =
-                                         job->checksum && job->checksum->kind == CHECKSUM_SHA512};
+                                     .kind = job->checksum ? job->checksum->kind : CHECKSUM_SHA256};
     const struct helper_request helper = {.kind = &digest_helper,
                                           .arguments = &task,
                                           .size = sizeof(task),
@@ -111,7 +113,7 @@ int digest_wait(struct digest_job *job, char *digest, struct image_report *repor
     const struct checksum *checksum = job->checksum;
     const struct digest_task *task = job->child.shared;
     int r = image_worker_wait(&job->child, report, err);
-    const char *found = task->wants_sha512 ? task->sha512.digits : task->sha256.digits;
+    const char *found = task->kind != CHECKSUM_SHA256 ? task->other.digits : task->sha256.digits;
     if (!r && checksum && strcmp(found, checksum->digits) != 0)
         // The checksum that was found would tell about a file that the caller may not read.
         r = error_set(err, EBADMSG,

@@ -1,5 +1,6 @@
 #include "host/images/image_format.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,8 +15,9 @@ struct magic {
     const char *refusal; // why such files are refused; NULL for formats that are supported
 };
 
-// Kernels come first: a bzImage begins like a boot sector.
+// A tar archive begins with any name, and a bzImage like a boot sector. So these come first.
 static const struct magic magics[] = {
+    {257, 5, "ustar", IMAGE_FORMAT_ARCHIVE, NULL},
     {0x202, 4, "HdrS", IMAGE_FORMAT_KERNEL, NULL}, // Linux boot protocol
     {0, 4,
      "\x7f"
@@ -32,12 +34,16 @@ static const struct magic magics[] = {
      IMAGE_FORMAT_XZ, NULL},
     {0, 3, "\x1f\x8b\x08", IMAGE_FORMAT_GZIP, NULL},
     {0, 4, "\x28\xb5\x2f\xfd", IMAGE_FORMAT_ZSTD, NULL},
-    {0, 21, "# Disk DescriptorFile", 0,
-     "it only describes a VMDK disk whose data are in other files: use the file with the data, or "
-     "convert it first (qemu-img convert -O qcow2)"},
-    {257, 5, "ustar", 0, "it is an archive (tar): unpack it, and use the disk in it"},
-    {0, 4, "PK\x03\x04", 0, "it is a ZIP archive: unpack it, and use the disk in it"},
-    {0, 3, "BZh", 0, "it is compressed with bzip2: unpack it first (bunzip2)"},
+    {1, 3, "\x2a\x4d\x18", IMAGE_FORMAT_ZSTD, NULL}, // a skippable frame, with which pzstd begins
+    {0, 3, "BZh", IMAGE_FORMAT_BZIP2, NULL},
+    {0, 17, "# Disk Descriptor", IMAGE_FORMAT_SPLIT_VMDK, NULL},
+    {0, 4, "PK\x03\x04", IMAGE_FORMAT_ARCHIVE, NULL},
+    {0, 6, "7z\xbc\xaf\x27\x1c", IMAGE_FORMAT_ARCHIVE, NULL},
+    {0, 4, "COWD", 0, IMAGE_FORMAT_NEEDS_PARENT},
+    {0, 4, "Rar!", 0, "RAR archives are not supported: unpack the archive first"},
+    {0, 4, "\x04\x22\x4d\x18", 0, "LZ4 is not supported: unpack the file first (lz4 -d)"},
+    {0, 6, "Withou", 0,
+     "Parallels disks are not supported: convert the disk first (qemu-img convert)"},
     {0, 3, "QED", 0, "QED disks are not supported: convert it first (qemu-img convert)"},
 };
 
@@ -91,18 +97,51 @@ static int check_qcow2(const uint8_t *bytes, size_t length, struct error *err)
 {
     uint64_t version = length < QCOW2_FEATURES + 8 ? 0 : big_endian(bytes + QCOW2_VERSION, 4);
     if (version != 2 && version != 3)
-        return error_set(err, EINVAL, "it is damaged, or no qcow2 disk of version 2 or 3");
-    if (big_endian(bytes + QCOW2_BACKING, 8))
         return error_set(err, EINVAL,
-                         "it has only the changes to another file (a backing file): merge both "
-                         "first (qemu-img convert -O qcow2)");
+                         "the qcow2 header is damaged, or its version is neither 2 nor 3");
+    if (big_endian(bytes + QCOW2_BACKING, 8))
+        return error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
     if (version == 3 && big_endian(bytes + QCOW2_FEATURES, 8) & QCOW2_EXTERNAL_DATA)
         return error_set(err, EINVAL,
                          "its data are in another file: merge both first (qemu-img convert -O "
                          "qcow2)");
     if (big_endian(bytes + QCOW2_ENCRYPTION, 4))
-        return error_set(err, EINVAL, "it is encrypted");
+        return error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
     return 0;
+}
+
+// A VHD disk ends with a footer. A dynamic one also begins with a copy of the footer.
+enum { VHD_FOOTER = 512, VHD_TYPE = 60, VHD_FIXED = 2, VHD_DIFFERENCING = 4 };
+
+static bool image_format_is_fixed_vhd(int fd)
+{
+    uint8_t footer[VHD_FOOTER];
+    const off_t at = lseek(fd, 0, SEEK_END) - VHD_FOOTER;
+    return at > 0 && pread(fd, footer, sizeof(footer), at) == sizeof(footer) &&
+           memcmp(footer, "conectix", 8) == 0 && big_endian(footer + VHD_TYPE, 4) == VHD_FIXED;
+}
+
+// The text is in UTF-8 or UTF-16, with or without a byte order mark.
+static bool image_format_is_xml(const uint8_t *bytes, size_t length)
+{
+    size_t at = 0;
+    while (at < length && at < 3 && memchr("\xef\xbb\xbf\xfe\xff", bytes[at], 6))
+        at++;
+    while (at < length && isspace(bytes[at]))
+        at++;
+    if (at == length || bytes[at] != '<')
+        return false;
+    for (; at + 1 < length && at < 512; at++) // any data may begin with that character
+        if (bytes[at] ? iscntrl(bytes[at]) && !isspace(bytes[at]) : !bytes[at + 1])
+            return false;
+    return true;
+}
+
+// A torrent is a dictionary in bencoding, with the key "info".
+static bool image_format_is_torrent(const uint8_t *bytes, size_t length)
+{
+    return length > 2 && bytes[0] == 'd' && isdigit(bytes[1]) &&
+           memmem(bytes, length, "4:infod", 7);
 }
 
 // Programs that write a partition table leave what was there before. So an older mark doesn't count
@@ -124,23 +163,23 @@ int image_format_find(const uint8_t *bytes, size_t length, const struct boot_dis
         if (m->refusal)
             return error_set(err, EINVAL, "%s", m->refusal);
         *format = m->format;
+        // qemu-img would ignore the parent.
+        if (*format == IMAGE_FORMAT_VHD && length >= VHD_FOOTER &&
+            big_endian(bytes + VHD_TYPE, 4) == VHD_DIFFERENCING)
+            return error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
         return *format == IMAGE_FORMAT_QCOW2 ? check_qcow2(bytes, length, err) : 0;
     }
-    return disk->cdrom || disk->sector_size || is_disk(bytes, length)
-               ? 0
-               : error_set(err, ENODATA,
-                           "it is no disk: it has neither a partition table nor a file system");
-}
-
-bool image_format_is_appliance(int fd)
-{
-    enum { TAR_NAME = 100, TAR_MAGIC = 257 };
-    char header[512];
-    if (pread(fd, header, sizeof(header), 0) != sizeof(header) ||
-        memcmp(header + TAR_MAGIC, "ustar", 5) != 0)
-        return false;
-    size_t length = strnlen(header, TAR_NAME);
-    return length > 4 && strncasecmp(header + length - 4, ".ovf", 4) == 0;
+    if (disk->cdrom || disk->sector_size)
+        return 0;
+    if (image_format_is_torrent(bytes, length))
+        *format = IMAGE_FORMAT_TORRENT;
+    else if (image_format_is_xml(bytes, length))
+        *format = IMAGE_FORMAT_XML;
+    else if (!is_disk(bytes, length))
+        return error_set(
+            err, ENODATA,
+            "the file is not a disk: it has neither a partition table nor a file system");
+    return 0;
 }
 
 int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format *format,
@@ -151,23 +190,54 @@ int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format 
         return error_set(err, ENOMEM, "out of memory");
     ssize_t n = pread(fd, bytes, IMAGE_FORMAT_BYTES, 0);
     int r = n < 0 ? -errno : boot_disk_probe_fd(disk, fd);
-    return r ? error_set_errno(err, -r, "reading it")
-             : image_format_find(bytes, (size_t)n, disk, format, err);
+    if (r)
+        return error_set_errno(err, -r, "reading the file");
+    r = image_format_find(bytes, (size_t)n, disk, format, err);
+    if (r == -EINVAL || !image_format_is_plain(*format) || !image_format_is_fixed_vhd(fd))
+        return r;
+    *format = IMAGE_FORMAT_VHD;
+    if (err)
+        err->code = 0;
+    return 0;
+}
+
+enum image_format image_format_of(int fd)
+{
+    struct boot_disk disk;
+    enum image_format format = IMAGE_FORMAT_RAW;
+    image_format_find_in_file(fd, &disk, &format, NULL);
+    return format;
+}
+
+bool image_format_is_plain(enum image_format format)
+{
+    return format == IMAGE_FORMAT_RAW || format == IMAGE_FORMAT_CDROM ||
+           format == IMAGE_FORMAT_KERNEL;
 }
 
 const char *image_format_name(enum image_format format)
 {
-    static const char *const names[] = {
-        [IMAGE_FORMAT_RAW] = "raw",      [IMAGE_FORMAT_QCOW2] = "qcow2",
-        [IMAGE_FORMAT_VMDK] = "vmdk",    [IMAGE_FORMAT_VHDX] = "vhdx",
-        [IMAGE_FORMAT_VDI] = "vdi",      [IMAGE_FORMAT_VHD] = "vpc",
-        [IMAGE_FORMAT_XZ] = "xz",        [IMAGE_FORMAT_GZIP] = "gzip",
-        [IMAGE_FORMAT_ZSTD] = "zstd",    [IMAGE_FORMAT_CDROM] = "ISO 9660",
-        [IMAGE_FORMAT_KERNEL] = "kernel"};
+    static const char *const names[] = {[IMAGE_FORMAT_RAW] = "raw",
+                                        [IMAGE_FORMAT_QCOW2] = "qcow2",
+                                        [IMAGE_FORMAT_VMDK] = "vmdk",
+                                        [IMAGE_FORMAT_VHDX] = "vhdx",
+                                        [IMAGE_FORMAT_VDI] = "vdi",
+                                        [IMAGE_FORMAT_VHD] = "vpc",
+                                        [IMAGE_FORMAT_XZ] = "xz",
+                                        [IMAGE_FORMAT_GZIP] = "gzip",
+                                        [IMAGE_FORMAT_ZSTD] = "zstd",
+                                        [IMAGE_FORMAT_CDROM] = "ISO 9660",
+                                        [IMAGE_FORMAT_KERNEL] = "kernel",
+                                        [IMAGE_FORMAT_BZIP2] = "bzip2",
+                                        [IMAGE_FORMAT_ARCHIVE] = "tar, ZIP or 7z",
+                                        [IMAGE_FORMAT_SPLIT_VMDK] = "vmdk",
+                                        [IMAGE_FORMAT_XML] = "XML",
+                                        [IMAGE_FORMAT_TORRENT] = "BitTorrent"};
     return names[format];
 }
 
 bool image_format_is_compressed(enum image_format format)
 {
-    return format == IMAGE_FORMAT_XZ || format == IMAGE_FORMAT_GZIP || format == IMAGE_FORMAT_ZSTD;
+    return format == IMAGE_FORMAT_XZ || format == IMAGE_FORMAT_GZIP ||
+           format == IMAGE_FORMAT_ZSTD || format == IMAGE_FORMAT_BZIP2;
 }

@@ -21,6 +21,12 @@ enum image_format {
     IMAGE_FORMAT_XZ,
     IMAGE_FORMAT_GZIP,
     IMAGE_FORMAT_ZSTD,
+    IMAGE_FORMAT_BZIP2,
+    // Files that contain or name other files.
+    IMAGE_FORMAT_ARCHIVE, // tar, ZIP or 7z
+    IMAGE_FORMAT_SPLIT_VMDK,
+    IMAGE_FORMAT_XML,
+    IMAGE_FORMAT_TORRENT,
     // No disks, but `ferry run` starts them.
     IMAGE_FORMAT_CDROM, // ISO 9660
     IMAGE_FORMAT_KERNEL,
@@ -28,10 +34,15 @@ enum image_format {
 
 enum { IMAGE_FORMAT_BYTES = 68 * 1024 }; // how much of a file is read
 
+#define IMAGE_FORMAT_NEEDS_PARENT                                                                  \
+    "the disk has only the changes to another file, its parent or backing file: merge both "       \
+    "first, for example with qemu-img convert -O qcow2"
+#define IMAGE_FORMAT_IS_ENCRYPTED "the disk is encrypted: decrypt it first (qemu-img convert)"
+
 // Finds the format by a file's first bytes, and by what boot_disk_probe() has found. Returns 0, or
-// a message and one of these errors: -EINVAL if the file is something else, such as an archive, or
-// refers to other files; -ENODATA if nothing in it is known. That may still be the disk of a guest
-// that uses it without a file system.
+// a message and one of these errors: -EINVAL if the format isn't supported, or if the disk needs a
+// parent; -ENODATA if nothing in the file is known. That may still be the disk of a guest that uses
+// it without a file system.
 int image_format_find(const uint8_t *bytes, size_t length, const struct boot_disk *disk,
                       enum image_format *format, struct error *err);
 // The same for an open file. `disk` returns what boot_disk_probe_fd() has found.
@@ -39,6 +50,8 @@ int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format 
                               struct error *err);
 // The format's name. For disks, it is the one that qemu-img uses.
 const char *image_format_name(enum image_format format);
-// Whether the file is an OVA archive: tar, and its first file is an OVF description.
-bool image_format_is_appliance(int fd);
+// Returns an open file's format without checks: IMAGE_FORMAT_RAW if nothing in the file is known.
+enum image_format image_format_of(int fd);
+// Whether the bytes of such a file need no conversion.
+bool image_format_is_plain(enum image_format format);
 bool image_format_is_compressed(enum image_format format);

@@ -40,7 +40,7 @@ enum {
     IMAGE_SHORTEST_DIGEST = 8, // digits that stand for a digest
     IMAGE_NAME_SIZE = 65,
     IMAGE_USER_SIZE = 33,
-    IMAGE_MACHINE_SIZE = 1024,
+    IMAGE_MACHINE_SIZE = 16 << 10,
     ADDRESS_SIZE = 1024,
     CHECKSUM_SIZE = 136, // "sha512:" and the digits
 };
@@ -110,11 +110,14 @@ struct image_progress {
 struct image_pull_options {
     // Called when a step begins, and then several times a second; may be NULL.
     void (*progress)(const struct image_progress *progress, void *opaque);
+    // Gets a sentence about something that the image has lost. NULL: it is logged.
+    void (*note)(const char *text, void *opaque);
     void *opaque;
     bool allow_http;     // also for addresses that need not be https
     uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
-    // An import reads the files that a description names only with the user's consent: they are in
-    // this list, which ends with NULL, or ask() returns true for their paths. Both may be NULL.
+    // An import reads the files that a description names only with the user's consent: they or
+    // their directory are in this list, which ends with NULL, or ask() returns true for their
+    // paths. Both may be NULL.
     const char *const *allowed_files;
     bool (*ask)(const char *const *paths, unsigned count);
 };
@@ -148,13 +151,13 @@ int image_store_pull_version(const struct image_store *store, const struct image
                              const struct image_pull_options *options, struct image *image,
                              struct error *err);
 // Copies a disk image in any supported format into the store. `name` may be NULL. The file can also
-// be a machine of another system: an OVA archive, or a description in OVF or of libvirt. Its first
-// disk then is the image. A failed import leaves no image.
+// be an archive, a torrent, or a description in OVF or of libvirt. A machine's boot disk then is
+// the image. A failed import leaves no image.
 int image_store_import(const struct image_store *store, const char *file, const char *name,
                        const struct image_pull_options *options, struct image *image,
                        struct error *err);
 
-// Returns what else an imported machine had (import.c), or NULL. That belongs to the import and to
+// Returns what else an imported machine had, or NULL. That belongs to the import and to
 // its name: anybody can put a trusted disk into an archive. So the same image has none of it if it
 // was found by another name, or by its digest.
 json_t *image_read_machine(const struct image *image);
@@ -172,6 +175,9 @@ int image_store_use_for_file(const struct image_store *store, const struct image
 int image_store_list(const struct image_store *store,
                      int (*visit)(const struct image *image, void *opaque), void *opaque,
                      struct error *err);
+// Returns all names of an image in alphabetical order, with NULL at the end; or NULL after an
+// error. One free() releases the list.
+char **image_store_list_names(const struct image_store *store, const char *digest);
 // Removes an image, or only the name if the image has others. Returns -EBUSY if a machine uses it;
 // with a message.
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err);

@@ -157,8 +157,8 @@ static int store_disk(struct pull *pull, struct image_record *record, struct ima
                       struct error *err)
 {
     const struct published_image *published = pull->published;
-    int r =
-        convert_source(&pull->work, pull->limit, 0, &pull->report, NULL, &record->image.size, err);
+    const struct convert_request request = {.limit = pull->limit, .report = &pull->report};
+    int r = convert_source(&pull->work, &request, &record->image.size, err);
     if (r)
         return error_prefix(err, "converting '%s'", file_name(published->url));
     return image_store_add(pull->store, &pull->work, record, pull->name, image, err);

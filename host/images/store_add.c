@@ -11,6 +11,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/replace_file.h"
+#include "base/json_fields.h"
 #include "devices/block/block_base.h"
 #include "host/images/store_internal.h"
 #include "vmm/boot/boot_disk.h"
@@ -30,6 +31,8 @@ static int store_add_write_record(int dir, const struct image_record *record)
                                   (json_int_t)image->size, "added", (json_int_t)image->added);
     if (record->checksum)
         json_object_set_new(json, "checksum", json_string(record->checksum));
+    if (record->torrent)
+        json_object_set_new(json, "torrent", json_string(record->torrent));
     if (record->source)
         json_object_set_new(json, "source", json_string(record->source));
     auto_free char *text = json_dumps(json, JSON_INDENT(2));
@@ -159,7 +162,9 @@ static int check_image(const char *entry, void *opaque)
         image_store_open_image(search->store, entry, search->image, &json, NULL) != 0)
         return 0;
     const char *checksum = json_string_value(json_object_get(json, "checksum"));
+    const char *torrent = search->record->torrent;
     bool found =
+        (torrent && strcmp(torrent, json_field_text(json, "torrent")) == 0) ||
         strcmp(entry, search->record->image.digest) == 0 ||
         (checksum && search->record->checksum && strcmp(checksum, search->record->checksum) == 0);
     json_decref(json);

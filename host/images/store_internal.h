@@ -71,6 +71,9 @@ struct image_work {
 // calls waiting(), which may be NULL, and waits. Returns 0 or -errno with a message.
 int image_work_open(const struct image_store *store, const char *key, struct image_work *work,
                     void (*waiting)(void *opaque), void *opaque, struct error *err);
+// The same for a new directory with a random key.
+int image_work_open_new(const struct image_store *store, struct image_work *work,
+                        struct error *err);
 // Whether a process has the directory for `key`. `store` is the store's directory.
 bool image_work_is_open(int store, const char *key);
 // Closes the directory. Removes it with all files if `remove` is set.
@@ -85,8 +88,11 @@ struct image_record {
     struct image image;   // without its path, name and lock
     const char *checksum; // as published: "sha512:..."; or NULL
     const char *source;   // the address or the file it came from
-    json_t *machine;      // for the name: the hardware of an imported machine (import.c), or NULL
-    uint64_t packed_size; // for convert_source()
+    json_t *machine;      // for the name: the hardware of an imported machine, or NULL
+    const char *torrent;  // the digest of the torrent that it came from, or NULL
+    // For struct convert_request.
+    uint64_t packed_size;
+    bool has_any_content;
 };
 // Makes the work directory's file "disk" an image of the store. If the store already has an image
 // with this digest, that one stays. `name` becomes its name, unless it is empty. `image` returns
@@ -94,7 +100,7 @@ struct image_record {
 int image_store_add(const struct image_store *store, struct image_work *work,
                     struct image_record *record, const char *name, struct image *image,
                     struct error *err);
-// Finds the image that was made from the same file, by its digest or its published checksum, and
+// Finds the image that was made from the same file, by its digest, checksum or torrent, and
 // gives it the name, unless that is empty. Returns -ENOENT without a message if there is none.
 int image_store_adopt(const struct image_store *store, const struct image_record *record,
                       const char *name, struct image *image, struct error *err);

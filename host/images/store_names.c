@@ -131,8 +131,7 @@ int image_store_set_name(const struct image_store *store, const char *name, cons
 
 // ---- the names of an image ----
 
-// Returns them in alphabetical order, as directory_names() does.
-static char **store_names_of(const struct image_store *store, const char *digest)
+char **image_store_list_names(const struct image_store *store, const char *digest)
 {
     char **names = directory_names(store->fd, "names"), **kept = names;
     struct name_link link;
@@ -147,7 +146,7 @@ static char **store_names_of(const struct image_store *store, const char *digest
 
 void image_store_find_name(const struct image_store *store, const char *digest, char *out)
 {
-    auto_free char **names = store_names_of(store, digest);
+    auto_free char **names = image_store_list_names(store, digest);
     const char *found = names && *names ? *names : "";
     struct name_link link;
     for (char **name = names; name && *name; name++) {
@@ -161,7 +160,7 @@ void image_store_find_name(const struct image_store *store, const char *digest, 
 
 void image_store_remove_names(const struct image_store *store, const char *digest)
 {
-    auto_free char **names = store_names_of(store, digest);
+    auto_free char **names = image_store_list_names(store, digest);
     struct name_link link;
     for (char **name = names; name && *name; name++)
         if (name_link_read(store, *name, &link))
@@ -172,7 +171,7 @@ bool image_store_remove_alias(const struct image_store *store, const char *name)
 {
     struct name_link link;
     auto_free char **names =
-        name_link_read(store, name, &link) ? store_names_of(store, link.digest) : NULL;
+        name_link_read(store, name, &link) ? image_store_list_names(store, link.digest) : NULL;
     return names && names[0] && names[1] && unlinkat(store->fd, link.path, 0) == 0;
 }
 
@@ -190,6 +189,11 @@ void image_set_machine(struct image *image, const json_t *machine)
     json_dumpb(machine, image->machine, sizeof(image->machine) - 1, JSON_COMPACT);
     if (json_is_true(json_object_get(machine, "uefi")))
         image->firmware = FIRMWARE_UEFI;
+    // A BIOS is the default of descriptions, also of those whose authors forgot to ask for UEFI.
+    if (json_is_true(json_object_get(machine, "bios"))) {
+        auto_close int disk = regular_file_open(image->lock, "disk");
+        image->firmware = boot_disk_choose_firmware(disk, FIRMWARE_BIOS);
+    }
 }
 
 json_t *image_read_machine(const struct image *image)
@@ -247,7 +251,7 @@ int image_store_upgrade_machine(const struct image_store *store, struct image *i
     json_t *machine = json_object_get(record, "machine");
     if (!machine)
         return 0;
-    auto_free char **names = store_names_of(store, image->digest);
+    auto_free char **names = image_store_list_names(store, image->digest);
     auto_close int disk = regular_file_open(image->lock, "disk");
     if (!names || disk < 0)
         return error_set(err, EIO, "image '%.12s' can't be read", image->digest);

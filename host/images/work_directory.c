@@ -10,6 +10,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
+#include "base/ids.h"
 #include "host/images/store_internal.h"
 
 int image_remove_tree(int dir, const char *path)
@@ -72,6 +73,17 @@ int image_work_open(const struct image_store *store, const char *key, struct ima
     if (r)
         return error_set_errno(err, -r, "making '%s/work/%s'", store->path, key);
     return 0;
+}
+
+int image_work_open_new(const struct image_store *store, struct image_work *work, struct error *err)
+{
+    struct uuid id;
+    char key[IMAGE_WORK_KEY_SIZE] = "import-";
+    int r = uuid_generate_random(&id);
+    if (r)
+        return error_set_errno(err, -r, "getrandom() failed");
+    uuid_format(&id, key + strlen(key));
+    return image_work_open(store, key, work, NULL, NULL, err);
 }
 
 bool image_work_is_open(int store, const char *key)

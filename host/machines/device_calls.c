@@ -52,6 +52,7 @@ int device_create_disks(const char *runtime_dir, struct machine_config *config, 
                              "'.epoch' file says",
                              config->disks[i].path);
     int r = image_check_disks(config, err);
+    image_check_sizes(config);
     if (!r)
         r = saved_machine_root(runtime_dir, root, err);
     if (!r)

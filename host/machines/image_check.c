@@ -73,6 +73,13 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
 static int refuse_format(const struct disk_config *disk, enum image_format format,
                          struct error *err)
 {
+    if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
+        format == IMAGE_FORMAT_TORRENT)
+        return error_set(err, EINVAL,
+                         "disk image '%s' is not a disk, but %s: `ferry run FILE` imports it. If "
+                         "it is the guest's data, add ,format=raw",
+                         disk->path,
+                         format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a description");
     return error_set(err, EINVAL,
                      "disk image '%s' is a %s image, and disks must be raw: convert it with "
                      "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
@@ -136,4 +143,23 @@ int image_check_disks(struct machine_config *config, struct error *err)
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         r = image_check_disk(&config->disks[i], err);
     return r;
+}
+
+void image_check_sizes(struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        const unsigned sector = disk->sector_size ? disk->sector_size : BOOT_DISK_SECTOR;
+        struct stat st;
+        if (disk->base || stat(disk->path, &st) != 0 || !S_ISREG(st.st_mode))
+            continue;
+        const uint64_t size = (uint64_t)st.st_size;
+        const unsigned rest = (unsigned)(size % sector);
+        if (rest && disk->read_only)
+            log_warning("the guest can't read the last %u bytes of '%s', which are not a whole "
+                        "sector: pad the file (truncate -s %%%u)",
+                        rest, disk->path, sector);
+        else if (rest && disk->size < size)
+            disk->size = size - rest + sector;
+    }
 }

@@ -15,3 +15,6 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
 // own contents, and could destroy them. Gives the guest the sectors in which a disk's partition
 // table counts, unless the description names others. Returns 0 or -EINVAL with a message.
 int image_check_disks(struct machine_config *config, struct error *err);
+// For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so a
+// writable file gets the size that completes its last sector. Logs a warning for a read-only file.
+void image_check_sizes(struct machine_config *config);

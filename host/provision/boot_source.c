@@ -16,10 +16,6 @@ static int recognise_content(int fd, bool is_device, const char *path, enum boot
 {
     struct boot_disk disk;
     enum image_format format;
-    if (image_format_is_appliance(fd)) {
-        *source = BOOT_SOURCE_FORMAT;
-        return 0;
-    }
     int r = image_format_find_in_file(fd, &disk, &format, err);
     if (r == -ENODATA && is_device) {
         err->code = r = 0;

@@ -1,18 +1,23 @@
 #include "host/provision/new_machine.h"
 
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/data_dir.h"
+#include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
+#include "host/images/image_format.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
+#include "host/provision/imported_machine.h"
 #include "vmm/machine.h"
 
 const char *const new_machine_agent_names[] = {"auto", "on", "off", NULL};
@@ -51,6 +56,38 @@ void new_machine_set_agent(const struct new_machine_options *options, struct mac
         options->agent == AGENT_AUTO ? !config->kernel : options->agent == AGENT_ON;
 }
 
+enum { NOT_CHOSEN = 100 };
+
+void new_machine_begin_options(struct machine_config *config)
+{
+    free(config->cpu_model);
+    config->cpu_model = NULL;
+    config->on_reboot = (enum on_reboot)NOT_CHOSEN;
+    config->on_triple_fault = (enum on_triple_fault)NOT_CHOSEN;
+    config->on_panic = (enum on_panic)NOT_CHOSEN;
+}
+
+int new_machine_end_options(struct new_machine *machine, struct machine_config *config)
+{
+    auto_config struct machine_config usual = {0};
+    int r = machine_config_init(&usual);
+    machine->chosen =
+        (struct new_machine_choices){.nets = config->net_count != 0,
+                                     .cpu = config->cpu_model != NULL,
+                                     .on_reboot = (int)config->on_reboot != NOT_CHOSEN,
+                                     .on_triple_fault = (int)config->on_triple_fault != NOT_CHOSEN,
+                                     .on_panic = (int)config->on_panic != NOT_CHOSEN};
+    if (!machine->chosen.on_reboot)
+        config->on_reboot = usual.on_reboot;
+    if (!machine->chosen.on_triple_fault)
+        config->on_triple_fault = usual.on_triple_fault;
+    if (!machine->chosen.on_panic)
+        config->on_panic = usual.on_panic;
+    return r || machine->chosen.cpu
+               ? r
+               : machine_option_set_text(&config->cpu_model, usual.cpu_model, NULL);
+}
+
 // ---- images ----
 
 static int refuse_name(const char *name, struct error *err)
@@ -74,7 +111,7 @@ static int check_catalogue(const char *what, struct error *err)
 }
 
 // The rest of the description comes from the image.
-static int check_description(struct machine_config *config, struct error *err)
+static int check_description(struct machine_config *config, bool is_file, struct error *err)
 {
     int r = image_check_disks(config, err);
     struct machine_config whole = *config;
@@ -84,6 +121,10 @@ static int check_description(struct machine_config *config, struct error *err)
         whole.memory = NEW_MACHINE_IMAGE_MEMORY;
     if (!whole.cpus)
         whole.cpus = 1;
+    if (is_file)
+        whole.boot_count = 0;
+    if (is_file && !whole.kernel && !whole.firmware && !whole.firmware_vars)
+        whole.kernel = whole.name; // an imported machine may bring a kernel
     if (!whole.kernel && !whole.firmware)
         whole.firmware = FIRMWARE_UEFI;
     return r ? r : machine_config_check(&whole, err);
@@ -91,9 +132,9 @@ static int check_description(struct machine_config *config, struct error *err)
 
 // A download can take long. So this reports before it what would fail after it.
 static int check_before_download(const struct new_machine *machine, struct machine_config *config,
-                                 struct error *err)
+                                 bool is_file, struct error *err)
 {
-    int described = check_description(config, err);
+    int described = check_description(config, is_file, err);
     if (described)
         return described;
     if (*config->name && saved_machine_has_directory(machine->runtime_dir, config->name))
@@ -116,7 +157,7 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     }
     r = is_file ? 0 : check_catalogue(what, err);
     if (!r)
-        r = check_before_download(machine, config, err);
+        r = check_before_download(machine, config, is_file, err);
     if (r)
         return r;
     err->code = 0;
@@ -142,47 +183,56 @@ static int find_boot_files(struct new_machine *machine, const struct machine_con
     return r;
 }
 
-// An imported machine keeps its size and its network cards, unless the user has chosen others.
-static int take_hardware(struct new_machine *machine, struct machine_config *config,
-                         bool chose_nets, struct error *err)
+static int new_machine_add_installer(struct new_machine *machine, struct machine_config *config,
+                                     const char *path, struct error *err)
 {
-    int r = 0;
-    json_auto_t *hardware = image_read_machine(&machine->image);
-    json_int_t cpus = json_integer_value(json_object_get(hardware, "cpus"));
-    json_int_t nets = json_integer_value(json_object_get(hardware, "nets"));
-    if (!config->cpus && cpus > 0)
-        config->cpus = cpus < MACHINE_CPUS_LIMIT ? (unsigned)cpus : MACHINE_CPUS_LIMIT;
-    if (!config->memory)
-        config->memory =
-            (uint64_t)json_integer_value(json_object_get(hardware, "memory")) >> 20 << 20;
-    for (json_int_t i = 1; i < nets && i < MACHINE_NETS_LIMIT && !chose_nets && !r; i++)
-        r = machine_option_add_net(config, "user", err);
-    machine->further_disks = json_incref(json_object_get(hardware, "disks"));
-    return r;
+    machine->from_iso = true;
+    config->screen |= !machine->options.no_screen; // most installers need one
+    // It comes after the other disks. So an installer starts while they are empty, and the
+    // installed system afterwards.
+    return machine_option_add_disk_path(config, path, ",ro", false, err);
+}
+
+// A torrent can bring an installer into the store. The inventory of disks protects that image.
+static int new_machine_use_installer_image(struct new_machine *machine,
+                                           struct machine_config *config, struct error *err)
+{
+    image_release(&machine->image);
+    image_store_close(&machine->store);
+    if (login_is_wanted(&machine->options.login) || machine->options.disk_size)
+        return error_set(err, EINVAL,
+                         "--user, --ssh-key, --user-data and --disk-size have no effect on an "
+                         "installer: give the machine a disk with --disk FILE,size=20G");
+    return new_machine_add_installer(machine, config, machine->image.path, err);
+}
+
+static bool new_machine_is_installer(const struct image *image)
+{
+    auto_close int fd = *image->machine ? -1 : open(image->path, O_RDONLY | O_CLOEXEC);
+    return fd >= 0 && image_format_of(fd) == IMAGE_FORMAT_CDROM;
 }
 
 static int new_machine_prepare_image(struct new_machine *machine, struct machine_config *config,
                                      const char *what, bool is_file, struct error *err)
 {
-    bool chose_nets = config->net_count;
-    int r = chose_nets ? 0 : machine_option_add_net(config, "user", err);
+    int r = config->net_count ? 0 : machine_option_add_net(config, "user", err);
     if (!r)
         r = new_machine_get_image(machine, config, what, is_file, err);
     if (r)
         return r;
+    if (new_machine_is_installer(&machine->image))
+        return new_machine_use_installer_image(machine, config, err);
     machine->from_image = true;
-    r = take_hardware(machine, config, chose_nets, err);
-    if (r)
-        return r;
-    if (!config->firmware && !config->kernel) {
-        config->firmware = machine->image.firmware;
-        r = find_boot_files(machine, config, err);
-        if (r)
-            return r;
-    }
+    machine->imported = image_read_machine(&machine->image);
+    machine->from_export = json_object_get(machine->imported, "export") != NULL;
     // Memory that the guest doesn't use returns to the host.
-    config->balloon = true;
-    return 0;
+    config->balloon |= !machine->from_export;
+    if (machine->imported)
+        return imported_machine_describe(machine, config, err);
+    if (config->firmware || config->kernel)
+        return 0;
+    config->firmware = machine->image.firmware;
+    return find_boot_files(machine, config, err);
 }
 
 // The name of a known image means that image, whatever files the current directory has.
@@ -233,11 +283,7 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
     case BOOT_SOURCE_DISK:
         return machine_option_add_disk_path(config, what, "", true, err);
     case BOOT_SOURCE_CDROM:
-        machine->from_iso = true;
-        config->screen |= !machine->options.no_screen; // most installers need one
-        // It comes after the other disks. So an installer starts while they are empty, and the
-        // installed system afterwards.
-        return machine_option_add_disk_path(config, what, ",ro", false, err);
+        return new_machine_add_installer(machine, config, what, err);
     case BOOT_SOURCE_FORMAT:
         return new_machine_prepare_image(machine, config, what, true, err);
     case BOOT_SOURCE_IMAGE:
@@ -251,6 +297,9 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
 void new_machine_choose_name(struct new_machine *machine, struct machine_config *config)
 {
     const char *base = *machine->image.distribution ? machine->image.distribution : "vm";
+    const char *exported = json_field_text(json_object_get(machine->imported, "export"), "name");
+    if (name_is_free(exported))
+        base = exported;
     snprintf(config->name, sizeof(config->name), "%.30s", base);
     for (unsigned i = 2; saved_machine_has_directory(machine->runtime_dir, config->name); i++)
         snprintf(config->name, sizeof(config->name), "%.30s-%u", base, i);
@@ -316,7 +365,7 @@ static int add_further_disks(const struct new_machine *machine, struct machine_c
 {
     json_t *digest;
     size_t i;
-    json_array_foreach (machine->further_disks, i, digest) {
+    json_array_foreach (json_object_get(machine->imported, "disks"), i, digest) {
         struct image image;
         char file[32];
         snprintf(file, sizeof(file), "disk%zu", i + 1);
@@ -332,12 +381,19 @@ static int add_further_disks(const struct new_machine *machine, struct machine_c
     return 0;
 }
 
+static bool new_machine_needs_seed(const struct new_machine *machine)
+{
+    return !machine->from_export || login_is_wanted(&machine->options.login) ||
+           json_object_get(json_object_get(machine->imported, "export"), "seed");
+}
+
 int new_machine_create(struct new_machine *machine, struct machine_config *config,
                        struct error *err)
 {
     if (!machine->from_image)
         return 0;
-    if (config->disk_count + json_array_size(machine->further_disks) >= MACHINE_DISKS_LIMIT)
+    const json_t *further = json_object_get(machine->imported, "disks");
+    if (config->disk_count + json_array_size(further) >= MACHINE_DISKS_LIMIT)
         return error_set(err, EINVAL, "a machine has at most %d disks", MACHINE_DISKS_LIMIT);
     uint64_t size = 0;
     int chosen = new_machine_choose_size(&machine->image, machine->options.disk_size, &size, err);
@@ -355,6 +411,8 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     if (!r)
         r = add_further_disks(machine, config, err);
     if (!r)
+        r = imported_machine_create_files(machine, config, err);
+    if (!r)
         r = image_check_disks(config, err);
     char path[PATH_MAX];
     if (!r && config->firmware == FIRMWARE_UEFI && !config->firmware_vars) {
@@ -365,7 +423,10 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     if (r)
         return r;
     machine_config_choose_macs(config); // the guest's settings name them
-    return login_create(config, machine->directory, &machine->options.login, err);
+    const bool has_seed = new_machine_needs_seed(machine);
+    r = has_seed ? login_create(config, machine->directory, &machine->options.login, err) : 0;
+    return r || !machine->imported ? r
+                                   : imported_machine_arrange_disks(machine, config, has_seed, err);
 }
 
 void new_machine_end(struct new_machine *machine, const struct machine_config *config, bool started)
@@ -375,7 +436,7 @@ void new_machine_end(struct new_machine *machine, const struct machine_config *c
     if (machine->created && !started)
         saved_machine_remove(machine->runtime_dir, config->name, NULL);
     login_keys_free(&machine->options.login.keys);
-    json_decref(machine->further_disks);
+    json_decref(machine->imported);
     if (machine->from_image) {
         image_release(&machine->image);
         if (!started)

@@ -69,16 +69,23 @@ int new_machine_publish(const struct new_machine_options *options, struct machin
 void new_machine_set_agent(const struct new_machine_options *options,
                            struct machine_config *config);
 
+// The settings that options have chosen, although they may have their default values.
+struct new_machine_choices {
+    bool nets, cpu, on_reboot, on_triple_fault, on_panic;
+};
+
 struct new_machine {
     const char *runtime_dir; // the command's option; may be NULL
     struct new_machine_options options;
     struct image_pull_options transfer; // of the image: how its progress is shown
+    struct new_machine_choices chosen;
     // Set by new_machine_prepare().
     bool from_iso;
     bool from_image;
+    bool from_export; // the image is an exported snapshot, whose guest may have no login
     struct image_store store;
     struct image image;        // held until new_machine_end()
-    json_t *further_disks;     // of an imported machine: the digests of their images, or NULL
+    json_t *imported;          // the record of an imported machine, or NULL
     char boot_files[PATH_MAX]; // with which it starts without firmware; "" for none
     char directory[PATH_MAX];
     bool created;    // `directory` is this command's work
@@ -87,6 +94,10 @@ struct new_machine {
     bool chose_name; // another name would do as well
 };
 
+// Call these before and after options change a new `config`, which is invalid in between. They fill
+// in machine->chosen. The second function returns 0 or -ENOMEM.
+void new_machine_begin_options(struct machine_config *config);
+int new_machine_end_options(struct new_machine *machine, struct machine_config *config);
 // Adds what `what` names to the description. Downloads or imports the image if the store does not
 // have it. Returns 0 or -errno with a message.
 int new_machine_prepare(struct new_machine *machine, struct machine_config *config,

@@ -89,8 +89,8 @@ static int disk_export_to_file(void *file, struct block_reader *disk, struct err
     return disk_export_reader(disk, file, err);
 }
 
-static int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink,
-                                  void *opaque, struct error *err)
+int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,
+                           struct error *err)
 {
     struct disk_config reading = {
         .path = disk->path, .base = disk->base, .no_links = disk->no_links, .read_only = true};

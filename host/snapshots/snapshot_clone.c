@@ -46,19 +46,6 @@ static int clone_use_image(const struct clone *c, const char *base, struct error
     return r;
 }
 
-// Whether ferry has made this disk as the first machine's seed. A migration gives the file another
-// name, so its contents decide: the label of the ISO 9660 volume, and the machine's UUID.
-static bool clone_is_seed(const struct clone *c, const struct disk_config *disk)
-{
-    enum { LABEL_AT = 16 * 2048 + 40, HEAD = 64 << 10 };
-    char uuid[UUID_TEXT_SIZE];
-    auto_free char *head = calloc(1, HEAD);
-    auto_close int fd = open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
-    uuid_format(&c->source.present.uuid, uuid);
-    return head && file_range_read(fd, head, HEAD, 0) > 0 &&
-           memcmp(head + LABEL_AT, "CIDATA", 6) == 0 && memmem(head, HEAD, uuid, strlen(uuid));
-}
-
 // Whether a file is in the first machine's directory, and so is removed with that machine.
 static bool clone_is_of_first(const struct clone *c, const char *path)
 {
@@ -95,7 +82,7 @@ static int clone_take_disk(struct clone *c, const struct disk_config *then, stru
 {
     const struct disk_config *from =
         then->read_only ? snapshot_source_find_disk(&c->source, then) : then;
-    bool is_seed = from && then->read_only && clone_is_seed(c, from);
+    bool is_seed = from && then->read_only && snapshot_source_is_seed(&c->source, from);
     c->had_seed |= is_seed;
     if (!from || is_seed)
         return 0;

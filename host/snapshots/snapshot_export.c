@@ -1,27 +1,34 @@
 #include "host/snapshots/snapshot_export.h"
 
 #include <fcntl.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
 #include "base/process/run_program.h"
-#include "host/images/appliance.h"
+#include "base/text/text_list.h"
+#include "host/images/digest.h"
 #include "host/images/store_internal.h"
+#include "host/machines/login.h"
+#include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
+#include "host/snapshots/snapshot_ovf.h"
 #include "host/snapshots/snapshot_source.h"
+#include "vmm/config/guest_hardware.h"
+#include "vmm/config/machine_limits.h"
 
-struct export
-{
+#define DESCRIPTION "vm.ovf"
+#define MANIFEST    "vm.mf"
+
+struct snapshot_archive {
     struct snapshot_source source;
-    char folder[PATH_MAX]; // beside the file, with what goes into it
-    unsigned disk_count;
-    uint64_t sizes[APPLIANCE_DISKS_LIMIT];
+    char folder[PATH_MAX];    // beside the file, with what goes into it
+    char path[PATH_MAX + 32]; // the result of export_path()
+    struct snapshot_ovf ovf;
+    json_t *settings;
+    char *omitted;
 };
 
 static int export_fail(const char *path, struct error *err)
@@ -29,121 +36,245 @@ static int export_fail(const char *path, struct error *err)
     return error_set_errno(err, errno, "exporting '%s'", path);
 }
 
-static int export_disk(struct export *e, const struct disk_config *disk, struct error *err)
+static const char *export_path(struct snapshot_archive *e, const char *name)
 {
-    char packed[PATH_MAX + 32];
+    snprintf(e->path, sizeof(e->path), "%s/%.30s", e->folder, name);
+    return e->path;
+}
+
+// Returns the path to which the caller writes the file.
+static const char *export_add_file(struct snapshot_archive *e, const char *name, uint64_t capacity)
+{
+    struct snapshot_ovf_file *file = &e->ovf.files[e->ovf.file_count++];
+    snprintf(file->name, sizeof(file->name), "%s", name);
+    file->capacity = capacity;
+    return export_path(e, name);
+}
+
+// ---- disks and other files ----
+
+static int export_write_disk(void *opaque, struct block_reader *disk, struct error *err)
+{
+    struct snapshot_archive *e = opaque;
+    char name[24];
+    snprintf(name, sizeof(name), "disk%u.vmdk", e->ovf.file_count);
+    return disk_export_reader(disk, export_add_file(e, name, disk->size), err);
+}
+
+// Snapshots don't contain read-only disks, so these come from the machine. The seed has the guest's
+// private SSH key, and the importer makes a new one.
+static int export_disk(struct snapshot_archive *e, unsigned index, struct error *err)
+{
+    const struct disk_config *then = &e->source.then.disks[index];
+    const struct disk_config *now = snapshot_source_find_disk(&e->source, then);
+    if (then->read_only && !json_object_get(e->settings, "seed") &&
+        snapshot_source_is_seed(&e->source, now)) {
+        json_object_set_new(e->settings, "seed", json_integer(index));
+        return 0;
+    }
+    if (then->read_only)
+        return disk_export_open_files(now, export_write_disk, e, err);
     struct block_reader reader = {0};
-    if (e->disk_count == APPLIANCE_DISKS_LIMIT)
-        return error_set(err, E2BIG, "an archive has at most %d disks", APPLIANCE_DISKS_LIMIT);
-    snprintf(packed, sizeof(packed), "%s/disk%u.vmdk", e->folder, e->disk_count);
-    int r = snapshot_source_open_disk(&e->source, disk, true, &reader, err);
+    int r = snapshot_source_open_disk(&e->source, then, true, &reader, err);
     if (!r)
-        r = disk_export_reader(&reader, packed, err);
-    e->sizes[e->disk_count++] = reader.size;
+        r = export_write_disk(e, &reader, err);
     block_reader_close(&reader);
     return r;
 }
 
-// ---- the description ----
-
-static void export_item(FILE *out, int type, const char *name, const char *rest)
+static int export_disks(struct snapshot_archive *e, struct error *err)
 {
-    static unsigned id;
-    fprintf(out,
-            "<Item><rasd:ElementName>%s</rasd:ElementName><rasd:InstanceID>%u</rasd:InstanceID>"
-            "<rasd:ResourceType>%d</rasd:ResourceType>%s</Item>\n",
-            name, ++id, type, rest);
+    struct machine_config *then = &e->source.then;
+    int r = 0;
+    for (unsigned i = 0; i < then->disk_count && !r;) {
+        const struct disk_config *now = snapshot_source_find_disk(&e->source, &then->disks[i]);
+        if (!then->disks[i].read_only || (now && access(now->path, F_OK) == 0)) {
+            r = export_disk(e, i++, err);
+            continue;
+        }
+        text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ", "the read-only disk%u",
+                      then->disks[i].number);
+        machine_config_remove_disk(then, i);
+    }
+    return r || e->ovf.file_count
+               ? r
+               : error_set(err, EINVAL, "'%s' has no disk to export", e->source.home.machine);
 }
 
-static void export_describe(const struct export *e, FILE *out)
+// Only paths that this host has checked are read.
+static int export_boot_files(struct snapshot_archive *e, struct error *err)
 {
-    char text[200];
-    fputs("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n"
-          "<Envelope xmlns=\"http://schemas.dmtf.org/ovf/envelope/1\" "
-          "xmlns:ovf=\"http://schemas.dmtf.org/ovf/envelope/1\" "
-          "xmlns:rasd=\"http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/"
-          "CIM_ResourceAllocationSettingData\" "
-          "xmlns:vmw=\"http://www.vmware.com/schema/ovf\">\n<References>\n",
-          out);
-    for (unsigned i = 0; i < e->disk_count; i++)
-        fprintf(out, "<File ovf:id=\"file%u\" ovf:href=\"disk%u.vmdk\"/>\n", i, i);
-    fputs("</References>\n<DiskSection><Info>Disks</Info>\n", out);
-    for (unsigned i = 0; i < e->disk_count; i++)
-        fprintf(out,
-                "<Disk ovf:diskId=\"disk%u\" ovf:fileRef=\"file%u\" ovf:capacity=\"%llu\" "
-                "ovf:format=\"http://www.vmware.com/interfaces/specifications/vmdk.html"
-                "#streamOptimized\"/>\n",
-                i, i, (unsigned long long)e->sizes[i]);
-    fprintf(out,
-            "</DiskSection>\n<VirtualSystem ovf:id=\"%s\"><Info>A machine</Info>\n"
-            "<VirtualHardwareSection><Info>Hardware</Info>\n",
-            e->source.home.machine);
-    snprintf(text, sizeof(text), "<rasd:VirtualQuantity>%u</rasd:VirtualQuantity>",
-             e->source.then.cpus);
-    export_item(out, 3, "CPUs", text);
-    snprintf(text, sizeof(text),
-             "<rasd:AllocationUnits>byte * 2^20</rasd:AllocationUnits>"
-             "<rasd:VirtualQuantity>%llu</rasd:VirtualQuantity>",
-             (unsigned long long)(e->source.then.memory >> 20));
-    export_item(out, 4, "Memory", text);
-    export_item(out, 6, "Controller", "");
-    for (unsigned i = 0; i < e->disk_count; i++) {
-        snprintf(text, sizeof(text), "<rasd:HostResource>ovf:/disk/disk%u</rasd:HostResource>", i);
-        export_item(out, 17, "Disk", text);
+    const struct snapshot_source *source = &e->source;
+    const struct machine_config *checked = source->has_own_paths ? &source->then : &source->present;
+    const char *const paths[] = {
+        [APPLIANCE_KERNEL] = checked->kernel, [APPLIANCE_INITRD] = checked->initrd};
+    if (source->then.kernel && !checked->kernel)
+        return error_set(err, ENOENT, "the machine no longer has the kernel of this snapshot");
+    int r = 0;
+    for (unsigned i = 0; i <= APPLIANCE_INITRD && source->then.kernel && !r; i++)
+        if (paths[i])
+            r = snapshot_copy_file(paths[i], export_add_file(e, appliance_file_names[i], 0), err);
+    if (r || !snapshot_source_has_variables(source))
+        return r;
+    const char *to = export_add_file(e, appliance_file_names[APPLIANCE_VARIABLES], 0);
+    return snapshot_source_copy_file(source, source->then.firmware_vars, to, err);
+}
+
+// ---- the description ----
+
+// An importer takes nothing from an archive that a host gives to a machine.
+static void export_list_host_settings(const struct snapshot_archive *e, const json_t *description)
+{
+    const struct machine_config *then = &e->source.then;
+    bool networks = false, ports = false, limits = false, caches = false;
+    for (unsigned i = 0; i < then->net_count; i++) {
+        const struct net_config *net = &then->nets[i];
+        networks |= (net->kind != NET_USER && net->kind != NET_NONE) || net->allow;
+        ports |= net->forwards != NULL;
+        limits |= !machine_limits_are_none(&net->limits);
     }
-    for (unsigned i = 0; i < e->source.then.net_count; i++)
-        if (e->source.then.nets[i].kind != NET_NONE)
-            export_item(out, 10, "Network", "");
-    if (e->source.then.firmware == FIRMWARE_UEFI)
-        fputs("<vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n", out);
-    fputs("</VirtualHardwareSection></VirtualSystem></Envelope>\n", out);
+    for (unsigned i = 0; i < then->disk_count; i++) {
+        limits |= !machine_limits_are_none(&then->disks[i].limits);
+        caches |= then->disks[i].cache != BLOCK_CACHE_WRITEBACK;
+    }
+    const char *const settings[] = {networks ? "the networks of the cards (--net)" : NULL,
+                                    ports ? "published ports" : NULL,
+                                    limits ? "I/O limits" : NULL,
+                                    caches ? "cache modes" : NULL,
+                                    json_object_get(description, "cpu_time") ? "CPU time settings"
+                                                                             : NULL,
+                                    then->share_count ? "shared folders" : NULL,
+                                    then->vsock.socket ? "the vsock device" : NULL,
+                                    then->restart != RESTART_NO ? "the restart policy" : NULL};
+    for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)
+        if (settings[i])
+            text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ", "%s", settings[i]);
+}
+
+static int export_add_hardware(struct snapshot_archive *e, struct error *err)
+{
+    struct machine_config *then = &e->source.then;
+    for (unsigned i = 0; i < then->net_count; i++) {
+        uint8_t mac[6] = {0};
+        if (then->nets[i].kind != NET_NONE)
+            machine_config_net_mac(then, i, mac);
+        memcpy(then->nets[i].mac, mac, sizeof(mac));
+    }
+    json_auto_t *description = machine_config_to_json(then);
+    auto_hardware struct guest_hardware hardware;
+    int r = guest_hardware_read(&hardware, description, err);
+    if (r)
+        return r;
+    json_t *disks = json_array();
+    json_t *nets = hardware.has_net_none ? json_pack("[{s:s}]", "kind", "none") : json_array();
+    for (unsigned i = 0; i < hardware.disk_count; i++)
+        json_array_append_new(disks, guest_disk_to_json(&hardware.disks[i]));
+    for (unsigned i = 0; i < hardware.card_count; i++) {
+        hardware.cards[i].has_offloads = false;
+        json_array_append_new(nets, guest_card_to_json(&hardware.cards[i]));
+    }
+    json_object_set_new(hardware.settings, "disks", disks);
+    json_object_set_new(hardware.settings, "nets", nets);
+    json_object_set(e->settings, "hardware", hardware.settings);
+    export_list_host_settings(e, description);
+    return 0;
+}
+
+static void export_add_login(struct snapshot_archive *e, const char *runtime_dir)
+{
+    char directory[PATH_MAX], user[LOGIN_USER_SIZE];
+    const bool has_seed = json_object_get(e->settings, "seed") != NULL;
+    const bool has_user =
+        saved_machine_path(runtime_dir, e->source.home.machine, NULL, directory, NULL) == 0 &&
+        login_read_user(directory, user, NULL) == 0;
+    if (has_user)
+        json_object_set_new(e->settings, "user", json_string(user));
+    if (!has_user && !has_seed)
+        return;
+    machine_config_clear_oem_strings(&e->source.then); // they have the keys, too
+    text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ",
+                  "the SSH keys and user data of the seed");
+}
+
+static int export_describe(struct snapshot_archive *e, struct error *err)
+{
+    auto_free char *settings = json_dumps(e->settings, JSON_COMPACT | JSON_ENSURE_ASCII);
+    if (!settings || strlen(settings) >= APPLIANCE_SETTINGS_SIZE)
+        return error_set(err, E2BIG, "the command line and the SMBIOS strings are too long");
+    FILE *out = fopen(export_path(e, DESCRIPTION), "we");
+    if (!out)
+        return export_fail(e->path, err);
+    struct snapshot_ovf ovf = e->ovf;
+    ovf.config = &e->source.then;
+    ovf.settings = settings;
+    ovf.omitted = e->omitted;
+    snapshot_ovf_write(&ovf, out);
+    const bool failed = ferror(out);
+    return fclose(out) != 0 || failed ? export_fail(e->path, err) : 0;
 }
 
 // ---- the archive ----
 
-static int export_pack(const struct export *e, const char *file, struct error *err)
+static int export_write_manifest(struct snapshot_archive *e, struct error *err)
 {
-    char description[PATH_MAX + 16], archive[PATH_MAX + 16], names[APPLIANCE_DISKS_LIMIT][24];
-    const char *pack[APPLIANCE_DISKS_LIMIT + 8] = {"tar", "-C",    e->folder,
-                                                   "-cf", archive, "vm.ovf"};
-    snprintf(description, sizeof(description), "%s/vm.ovf", e->folder);
-    snprintf(archive, sizeof(archive), "%s/archive", e->folder);
-    for (unsigned i = 0; i < e->disk_count; i++) {
-        snprintf(names[i], sizeof(names[i]), "disk%u.vmdk", i);
-        pack[6 + i] = names[i];
+    auto_close int out = open(export_path(e, MANIFEST), O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+    int r = out < 0 ? export_fail(e->path, err) : 0;
+    for (unsigned i = 0; i <= e->ovf.file_count && !r; i++) {
+        const char *name = i ? e->ovf.files[i - 1].name : DESCRIPTION;
+        char digest[IMAGE_DIGEST_SIZE] = "";
+        auto_close int fd = open(export_path(e, name), O_RDONLY | O_CLOEXEC);
+        r = fd < 0 ? export_fail(e->path, err)
+                   : digest_file(&(struct digest_request){.fd = fd}, digest,
+                                 &(struct image_report){0}, err);
+        if (!r && dprintf(out, "SHA256(%s)= %s\n", name, digest) < 0)
+            r = export_fail(MANIFEST, err);
     }
-    FILE *out = fopen(description, "we");
-    if (!out)
-        return export_fail(description, err);
-    export_describe(e, out);
-    if (fclose(out) != 0)
-        return export_fail(description, err);
+    return r;
+}
+
+static int export_pack(struct snapshot_archive *e, const char *file, struct error *err)
+{
+    enum { FIXED = 8 };
+    const char *archive = export_path(e, "archive");
+    const char *pack[FIXED + MACHINE_DISKS_LIMIT + APPLIANCE_FILES + 1] = {
+        "tar", "--force-local", "-C", e->folder, "-cf", archive, DESCRIPTION, MANIFEST};
+    for (unsigned i = 0; i < e->ovf.file_count; i++)
+        pack[FIXED + i] = e->ovf.files[i].name;
     int r = run_program(pack, "tar", err);
-    int fd = r ? -1 : open(archive, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = r ? -1 : open(archive, O_RDONLY | O_CLOEXEC);
     if (!r && (fd < 0 || fchmod(fd, 0600) != 0 || fsync(fd) != 0 || rename(archive, file) != 0))
         r = export_fail(file, err);
-    if (fd >= 0)
-        close(fd);
     return r ? r : sync_directory_of(file);
 }
 
-int snapshot_export(const char *runtime_dir, const char *machine, const char *snapshot,
-                    const char *file, struct error *err)
+static int export_fill_folder(struct snapshot_archive *e, const char *runtime_dir,
+                              struct error *err)
 {
-    struct export e = {0};
+    int r = export_disks(e, err);
+    export_add_login(e, runtime_dir);
+    if (!r)
+        r = export_boot_files(e, err);
+    if (!r)
+        r = export_add_hardware(e, err);
+    if (!r)
+        r = export_describe(e, err);
+    return r ? r : export_write_manifest(e, err);
+}
+
+int snapshot_export(const char *runtime_dir, const char *machine, const char *snapshot,
+                    const char *file, char omitted[SNAPSHOT_OMITTED_SIZE], struct error *err)
+{
+    json_auto_t *settings = json_pack("{s:s}", "name", machine);
+    struct snapshot_archive e = {.settings = settings, .omitted = omitted};
+    *omitted = 0;
     if (snprintf(e.folder, sizeof(e.folder), "%s.XXXXXX", file) >= (int)sizeof(e.folder))
         return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
     int r = snapshot_source_open(&e.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
     if (!r) // a tar archive begins with the name of its first member
-        r = whole_file_check_kind(file, "vm.ovf", "exported snapshot", err);
+        r = whole_file_check_kind(file, DESCRIPTION, "exported snapshot", err);
     bool has_folder = !r && mkdtemp(e.folder);
-    if (!r && !has_folder)
-        r = export_fail(file, err);
-    for (unsigned i = 0; i < e.source.then.disk_count && !r; i++)
-        if (!e.source.then.disks[i].read_only)
-            r = export_disk(&e, &e.source.then.disks[i], err);
-    if (!r && !e.disk_count)
-        r = error_set(err, EINVAL, "'%s' has no disk that could travel", machine);
+    if (!r)
+        r = has_folder ? export_fill_folder(&e, runtime_dir, err) : export_fail(file, err);
     if (!r)
         r = export_pack(&e, file, err);
     if (has_folder)

@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "devices/block/block_overlay.h"
@@ -70,6 +71,19 @@ bool snapshot_source_has_variables(const struct snapshot_source *source)
 {
     const char *path = source->then.firmware_vars;
     return path && snapshot_find_file(source->record, path, NULL) >= 0;
+}
+
+// A migration gives the file another name, so its contents decide: the label of the ISO 9660
+// volume, and the machine's UUID.
+bool snapshot_source_is_seed(const struct snapshot_source *source, const struct disk_config *disk)
+{
+    enum { LABEL_AT = 16 * 2048 + 40, HEAD = 64 << 10 };
+    char uuid[UUID_TEXT_SIZE];
+    auto_free char *head = calloc(1, HEAD);
+    auto_close int fd = open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    uuid_format(&source->present.uuid, uuid);
+    return head && file_range_read(fd, head, HEAD, 0) > 0 &&
+           memcmp(head + LABEL_AT, "CIDATA", 6) == 0 && memmem(head, HEAD, uuid, strlen(uuid));
 }
 
 // ---- files ----

@@ -1,11 +1,12 @@
 // What comes from the network or from users and is read by ferry itself: checksum files, the first
-// bytes of images, armoured keys, and catalogues. The first byte chooses.
+// bytes of images, armoured keys, catalogues, and descriptions of machines. The first byte chooses.
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
+#include "host/images/import/appliance.h"
 #include "host/images/verify/armour.h"
 #include "host/images/verify/checksum_file.h"
 
@@ -25,6 +26,13 @@ static void read_format(const uint8_t *bytes, size_t size)
     const struct boot_disk disk = {.sector_size = size % 2 ? 512 : 0, .cdrom = size % 4 > 1};
     if (image_format_find(bytes, size, &disk, &format, &err) == 0)
         assert(image_format_name(format));
+}
+
+static void read_description(const char *text, size_t size)
+{
+    static struct appliance a;
+    if (appliance_parse(text, size, &a, NULL) == 0)
+        assert(a.cpus <= MACHINE_CPUS_LIMIT && (!a.boot_disk || a.boot_disk < a.disk_count));
 }
 
 static void read_key(const char *text, size_t size)
@@ -55,7 +63,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size < 2)
         return 0;
     const char *text = (const char *)data + 1;
-    switch (data[0] % 4) {
+    switch (data[0] % 5) {
     case 0:
         read_checksums(text, size - 1);
         break;
@@ -67,6 +75,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         break;
     case 3:
         read_catalogue(text, size - 1);
+        break;
+    case 4:
+        read_description(text, size - 1);
         break;
     }
     return 0;

@@ -63,7 +63,7 @@ STARTS_PROGRAMS = {
     "cluster/heartbeat/heartbeat_link.c": "HEARTBEAT_PROGRAM",
     "cluster/images/image_driver.c": "WORKER_PROGRAM",
     "host/images/convert.c": "qemu-img, and programs that unpack",
-    "host/images/import.c": "tar",
+    "host/images/import/torrent.c": "aria2c",
     "host/images/verify/signature.c": "gpgv",
     "host/disks/disk_guard_test.c": "a script of the tests",
     "host/machines/keeper.c": "MACHINE_PROGRAM",

@@ -76,6 +76,7 @@ struct partitions {
     // Installers have such tables, to boot from USB sticks, too.
     bool has_volume;
     uint32_t sector_size; // 0: there is no valid table
+    uint64_t used_sectors;
 };
 
 // Whether a partition that begins here, in bytes, is a CD's own. A disk's first one begins later,
@@ -102,6 +103,8 @@ static int read_gpt_entries(const struct probe *p, uint32_t sector, const uint8_
         if (bytes_are_zero(entry, sizeof(efi_system_partition)))
             continue;
         uint64_t first = bytes_get_u64(entry + GPT_FIRST_LBA);
+        if (bytes_get_u64(entry + GPT_LAST_LBA) >= found->used_sectors)
+            found->used_sectors = bytes_get_u64(entry + GPT_LAST_LBA) + 1;
         if (!found->efi.number && memcmp(entry, efi_system_partition, 16) == 0) {
             found->efi = (struct boot_disk_partition){
                 .number = i + 1, .first = first, .last = bytes_get_u64(entry + GPT_LAST_LBA)};
@@ -125,6 +128,7 @@ static int probe_gpt(const struct probe *p, uint32_t sector, uint64_t at, struct
         entry < GPT_ENTRY_SIZE_LEAST || entry > GPT_ENTRY_SIZE_MOST)
         return 0;
     found->sector_size = sector;
+    found->used_sectors = 0;
     return read_gpt_entries(p, sector, header, found);
 }
 
@@ -174,6 +178,9 @@ static int probe_partitions(const struct probe *p, struct boot_disk *result,
         if (!entry[MBR_ENTRY_TYPE])
             continue;
         partitions = true;
+        const uint64_t end = start + bytes_get_u32(entry + MBR_ENTRY_LENGTH);
+        if (entry[MBR_ENTRY_TYPE] != MBR_TYPE_PROTECTIVE && end > found->used_sectors)
+            found->used_sectors = end;
         protective |= entry[MBR_ENTRY_TYPE] == MBR_TYPE_PROTECTIVE;
         result->uefi |= entry[MBR_ENTRY_TYPE] == MBR_TYPE_EFI_SYSTEM;
     }
@@ -261,6 +268,7 @@ int boot_disk_probe(struct boot_disk *result, uint64_t size, boot_disk_read read
         r = probe_iso(&p, &found, result);
     result->sector_size = found.sector_size;
     result->efi = found.efi;
+    result->used_sectors = found.used_sectors;
     return r < 0 ? r : 0;
 }
 

@@ -21,7 +21,8 @@ struct boot_disk {
     // It is a CD or an installer (ISO 9660). Not set for a disk that once was one, and has got
     // partitions since.
     bool cdrom;
-    uint32_t sector_size; // in which its partition table counts: 512 or 4096; 0: it has no table
+    uint32_t sector_size;  // in which its partition table counts: 512 or 4096; 0: it has no table
+    uint64_t used_sectors; // up to the end of its last partition
     struct boot_disk_partition efi; // the first EFI system partition, if it has a GPT
 };
 

@@ -5,11 +5,12 @@
 
 #include "base/error.h"
 
-enum checksum_kind { CHECKSUM_SHA256, CHECKSUM_SHA512 };
+// Only the manifests of OVF may use SHA-1.
+enum checksum_kind { CHECKSUM_SHA256, CHECKSUM_SHA512, CHECKSUM_SHA1 };
 
 struct checksum {
     enum checksum_kind kind;
-    char digits[129]; // 64 or 128 hexadecimal digits in lower case
+    char digits[129]; // hexadecimal digits in lower case
 };
 
 // Parses "sha256:DIGITS" or "sha512:DIGITS". Returns 0 or -EINVAL.

@@ -30,13 +30,13 @@ tar -C "$work/vm" -cf "$work/vm.ova" vm.ovf disk1.vmdk disk2.vmdk
 import_beside() { ferry image import -q --allow-file "$work/vm/disk1.vmdk" --allow-file "$work/vm/disk2.vmdk" "$@" </dev/null; }
 
 tar -C "$work/vm" -cf "$work/half.ova" vm.ovf disk1.vmdk
-says "an archive that lacks a disk" 1 "*tar reports*" ferry image import -q "$work/half.ova"
+says "an archive that lacks a disk" 1 "*lacks the file 'disk2.vmdk'" ferry image import -q "$work/half.ova"
 says "leaves no image" 0 0 images
 fails_to_start() { ferry run "$work/vm.ova" --kernel "$GUEST" --net none --disk "$work/nowhere/disk,size=1M"; }
 says "a machine that fails to start" 1 "*nowhere*" fails_to_start
 says "leaves none either" 0 0 images
 
-says "what ferry doesn't have is named" 0 "*'*vm.ova' also had what ferry doesn't have: sound card*" \
+says "what ferry doesn't have is named" 0 "*not imported: the device 'sound card'*" \
     ferry image import -q "$work/vm.ova" --name shop
 check "its first disk is the image" is_image shop "$work/disk2.qcow2"
 ferry image inspect shop >"$work/shop"
@@ -69,40 +69,51 @@ ferry kill web small >/dev/null
     item 17 "HostResource>ovf:/disk/d1" "ElementName>disk"
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/sizes.ovf"
-says "settings that ferry doesn't have are named" 0 "*doesn't have: settings for the guest (OVF properties), usb*" \
+says "settings that ferry doesn't have are named" 0 "*(OVF properties)*the device 'usb'*" \
     import_beside "$work/vm/sizes.ovf" --name sizes
 ferry image inspect sizes >"$work/sizes"
 check "of several sizes, it has the default one" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576' "$work/sizes"
 check "and its firmware" grep -i uefi "$work/sizes"
 
-# Disks without a file: one that ferry makes, one whose size is a property, and one that no host could have.
+# Disks without a file: one with a size, and one whose size is a property.
 {
     sed -n '1,/<.References>/p' "$work/vm/vm.ovf"
     # shellcheck disable=SC2016 # a property of OVF
     echo '<Disk ovf:diskId="d1" ovf:fileRef="file1"/>
 <Disk ovf:diskId="data" ovf:capacity="5" ovf:capacityAllocationUnits="byte * 2^30"/>
-<Disk ovf:diskId="asked" ovf:capacity="${size}"/><Disk ovf:diskId="huge" ovf:capacity="18446744073709551615"/>
-</DiskSection><VirtualSystem ovf:id="empty">'
-    for id in d1 data asked huge data; do
+<Disk ovf:diskId="asked" ovf:capacity="${size}"/>
+</DiskSection><VirtualSystem ovf:id="empty"><Property ovf:key="size" ovf:value="1048576"/>'
+    for id in d1 data asked data; do
         item 17 "HostResource>ovf:/disk/$id" "ElementName>disk"
     done
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/empty.ovf"
-says "empty disks that ferry can't make are named" 0 "*an empty disk above the limit*doesn't have: an empty disk*" \
-    import_beside "$work/vm/empty.ovf" --name empty
+says "an empty disk above the limit isn't dropped" 1 "*an empty disk has 5120 MiB*" import_beside "$work/vm/empty.ovf" --max-size 1G
+check "empty disks" import_beside "$work/vm/empty.ovf" --name empty
 ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
-says "the others have their size" 0 "5368709120 5368709120" \
+says "have their size" 0 "5368709120 1048576 5368709120" \
     sh -c 'ferry inspect roomy | jq -r ".disks[] | select(.read_only | not) | .path" | tail -n +2 | xargs stat -c %s | xargs'
 ferry kill roomy >/dev/null
 
-domain() { # PATH
+domain() { # PATH [ELEMENTS]
     echo "<domain><name>old</name><memory unit='KiB'>131072</memory><vcpu>3</vcpu><devices>
 <disk type='file' device='disk'><source file='$1'/></disk><interface><mac/></interface><hostdev/></devices>
-<os><kernel>/boot/linux</kernel></os></domain>"
+${2:-}</domain>"
 }
 domain "$work/vm/disk1.vmdk" >"$work/vm/old.xml"
-says "a domain of libvirt" 0 "*ferry doesn't have: its MAC addresses, hostdev, a kernel outside its disks*" import_beside "$work/vm/old.xml" --name old
+says "a domain of libvirt" 0 "*not imported: <hostdev>*" import_beside "$work/vm/old.xml" --name old
 says "its size" 0 "3 134217728" sh -c 'ferry image inspect old | jq -r "\"\(.machine.cpus) \(.machine.memory)\""'
+
+says "and its BIOS" 0 bios sh -c 'ferry image inspect old | jq -r .firmware'
+domain disk1.vmdk "<os><kernel>$(realpath "$GUEST")</kernel><cmdline>test=idle</cmdline></os>" |
+    sed "s|</disk>|<readonly/>&<disk><source file='disk2.vmdk'/><boot order='1'/></disk>|" >"$work/vm/second.xml"
+check "a domain with a kernel, whose second disk boots" import_beside "$work/vm/second.xml" --name second --allow-file "$(realpath "$GUEST")"
+check "starts" ferry run second --name second --no-wait --net none --disk "$work/own,size=1M"
+ferry inspect second >"$work/second.json"
+check "with its disks in their order" jq -e '.boot == ["disk1"] and .disks[0].read_only and (.disks[2].path | endswith("own"))' "$work/second.json"
+ferry kill second >/dev/null
+sed "s|</disk>|<driver type='raw'/>&|" "$work/vm/old.xml" >"$work/vm/raw.xml"
+says "the header of a raw disk isn't believed" 1 "*should be raw*" import_beside "$work/vm/raw.xml"
 
 # ---- hostile ones ----
 domain /etc/passwd >"$work/vm/far.xml"
@@ -113,6 +124,17 @@ domain "$work/vm/link" >"$work/vm/link.xml"
 says "a link that leads there" 1 "*  /etc/passwd*" import_beside "$work/vm/link.xml" --allow-file "$work/vm/link"
 says "disks beside a description are listed, and not read" 1 "*/vm/disk2.vmdk*/vm/disk1.vmdk*--allow-file*" \
     ferry image import -q "$work/vm/vm.ovf" </dev/null
+# A test's folder may be below a private one.
+public=$(mktemp -d /tmp/ferry-public.XXXXXX)
+at_exit 'rm -r "$public"'
+install -m 644 "$work/vm/disk1.vmdk" "$public/disk"
+import_public() { domain "$@" >"$public/a.xml" && ferry image import -q "$public/a.xml" </dev/null; }
+says "a single disk in a private folder needs consent" 1 "*--allow-file*" import_public disk
+chmod 755 "$public"
+check "but not if all users can read it" import_public disk
+says "unless the description brings a kernel" 1 "*--allow-file*" import_public disk "<os><kernel>a.xml</kernel></os>"
+chmod 640 "$public/disk" "$work/vm/disk1.vmdk"
+says "a private disk needs consent" 1 "*--allow-file*" import_public disk
 answer() { echo "$1" | script -qec "ferry image import -q $work/vm/old.xml --name asked" /dev/null; }
 says "on a terminal, the user can refuse" 1 "*/vm/disk1.vmdk*Continue?*" answer n
 check "or agree" answer y
@@ -151,11 +173,11 @@ tar -C "$work" --sparse -cf "$work/sparse.ova" stranger.ovf public.qcow2
 says "a sparse member doesn't lift the limit of growth" 1 "*more than 100 times its size*" ferry image import -q "$work/sparse.ova"
 sed 's/disk1.vmdk/--to-command=id/' "$work/vm/vm.ovf" >"$work/option.ovf"
 tar -C "$work" -cf "$work/option.ova" option.ovf
-says "a disk that looks like an option" 1 "*tar reports: *" ferry image import -q "$work/option.ova"
+says "a disk that looks like an option" 1 "*the archive lacks*" ferry image import -q "$work/option.ova"
 echo '<?xml version="1.0"?><a/>' >"$work/other.xml"
-says "other XML" 1 "*it is XML, but neither OVF nor a domain of libvirt" ferry image import -q "$work/other.xml"
+says "other XML" 1 "*is XML, but neither OVF nor a libvirt domain" ferry image import -q "$work/other.xml"
 echo '<?xml version="1.0"?><domain><a>' >"$work/half.xml"
-says "XML that ends early" 1 "*line * of its description: *" ferry image import -q "$work/half.xml"
+says "XML that ends early" 1 "*line * of the description: *" ferry image import -q "$work/half.xml"
 python3 -c 'print("<?xml version=\"1.0\"?><domain>" + "<a>" * 100 + "</a>" * 100 + "</domain>")' >"$work/deep.xml"
-says "XML with many levels" 1 "*it has too many levels" ferry image import -q "$work/deep.xml"
+says "XML with many levels" 1 "*too many elements or levels" ferry image import -q "$work/deep.xml"
 finish

@@ -29,9 +29,10 @@ WAIT_SECONDS = 120
 Kind = collections.namedtuple("Kind", "sockets files variables capable own_user", defaults=(1, (), (), False, False))
 PLACES = ("FERRY_DATA_DIR", "HOME")
 KINDS = {
+    "ferry-archive": Kind(2, files=(".ova",), own_user=True),
     "ferry-base-hash": Kind(files=("/base", "/disk")),
     "ferry-connect": Kind(),
-    "ferry-digest": Kind(files=("/base", " (deleted)")),
+    "ferry-digest": Kind(files=("/base", "/members/1")),
     "ferry-download": Kind(files=("/source",), variables=("http_proxy",), own_user=True),
     "ferry-front": Kind(2, own_user=True),
     "ferry-key": Kind(files=(".pem", ".key")),

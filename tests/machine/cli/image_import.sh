@@ -28,9 +28,9 @@ check "qcow2, with xz" imports "$work/disk.qcow2.xz" --name both
 check "both: the same disk" is_image both "$work/disk.qcow2"
 says "inspect" 0 "*\"name\": \"vmdk\"*\"path\": *" ferry image inspect vmdk
 head -c 100000 /dev/urandom | base64 >"$work/text"
-says "a text is no disk" 1 "*it is no disk*" imports "$work/text"
+says "a text is no disk" 1 "*is not a disk*" imports "$work/text"
 xz -k "$work/text"
-says "nor is it one when it is compressed" 1 "*it is no disk*" imports "$work/text.xz"
+says "nor is it one when it is compressed" 1 "*is not a disk*" imports "$work/text.xz"
 cp --sparse=never "$work/disk.raw" "$work/full.raw"
 check "raw" imports "$work/full.raw" --name raw
 check "raw: the same disk" is_image raw "$work/disk.qcow2"
@@ -50,15 +50,14 @@ says "and stored under the catalogue's" 0 "debian:12" ferry image rm debian:12
 
 # ---- refused ----
 qemu-img create -q -f qcow2 -F qcow2 -b disk.qcow2 "$work/overlay.qcow2"
-says "a backing file" 1 "*it has only the changes to another file*" imports "$work/overlay.qcow2"
+says "a backing file" 1 "*has only the changes to another file*" imports "$work/overlay.qcow2"
 qemu-img create -q -f qcow2 -o data_file="$work/data" "$work/external.qcow2" 1M
 says "data in another file" 1 "*its data are in another file*" imports "$work/external.qcow2"
 qemu-img create -q -f vmdk -o subformat=monolithicFlat "$work/flat.vmdk" 1M
-says "a VMDK disk in another file" 1 "*it only describes a VMDK disk*" imports "$work/flat.vmdk"
+says "a VMDK disk in another file" 1 "*flat-flat.vmdk*--allow-file*" imports "$work/flat.vmdk" </dev/null
 qemu-img convert -O vmdk "$work/disk.qcow2" "$work/parent.vmdk"
 qemu-img create -q -f vmdk -F vmdk -b parent.vmdk "$work/child.vmdk"
-says "a VMDK disk with a parent" 1 "*it needs other files*" imports "$work/child.vmdk"
-says "an archive" 1 "*it is an archive*" sh -c 'tar -C "$1" -cf "$1/disk.tar" disk.raw; ferry image import "$1/disk.tar"' - "$work"
+says "a VMDK disk with a parent" 1 "*has only the changes*" imports "$work/child.vmdk"
 says "a damaged image" 1 "*qemu-img reports: *" sh -c 'head -c 200000 "$1/disk.qcow2" >"$1/cut.qcow2"
     printf "\377\377\377\377" | dd of="$1/cut.qcow2" bs=1 seek=36 conv=notrunc 2>/dev/null; ferry image import -q "$1/cut.qcow2"' - "$work"
 xz -c "$work/disk.xz" >"$work/twice.xz"
@@ -89,7 +88,10 @@ with open(sys.argv[1], "r+b") as file:
     file.seek(table)
     file.write(struct.pack(">Q", entry) * 8192)
 END
-says "a disk that repeats one cluster" 1 "*it unpacks to more than 100 times its size*" imports "$work/same.qcow2"
+says "a disk that repeats one cluster" 1 "*is damaged*" imports "$work/same.qcow2"
+qemu-img create -q -f qcow2 -o cluster_size=512k,compression_type=zstd "$work/packed.qcow2" 1G
+for at in 0 1 2 3 4 5 6 7; do echo "write -c -P 1 $((at * 100))M 100M"; done | qemu-io -f qcow2 "$work/packed.qcow2" >/dev/null
+says "a compressed disk that would fill the host's" 1 "*it unpacks to more than 100 times its size*" imports "$work/packed.qcow2"
 
 # ---- wrong sizes ----
 # size NAME BYTES: a qcow2 disk whose header gives this size, in hexadecimal bytes with \x before each.
@@ -112,7 +114,7 @@ check "nothing is left of the others" [ -z "$(ls "$FERRY_IMAGE_DIR/work")" ]
 # ---- a disk that once was an installer ----
 truncate -s 8M "$work/server"
 printf '\1CD001\1' | dd of="$work/server" bs=2048 seek=16 conv=notrunc 2>/dev/null
-says "a CD is no disk" 1 "*it is a CD or an installer*" imports "$work/server"
+says "a CD is no disk" 1 "*is a CD or an installer*" imports "$work/server"
 printf 'label: gpt\nstart=2048, size=2048, type=U\n' | PATH=$PATH:/usr/sbin sfdisk -q "$work/server"
 check "it is one with partitions" imports "$work/server" --name server
 

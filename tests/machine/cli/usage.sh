@@ -79,9 +79,8 @@ echo "# A text" >"$work/README.md"
 says "a text is nothing that runs" 2 "ferry: run: '*/README.md' is neither a disk, an installer nor a kernel*" \
     ferry run "$work/README.md"
 python3 -m zipfile -c "$work/disk.zip" "$work/README.md"
-says "nor is an archive" 2 "ferry: run: '*/disk.zip': it is a ZIP archive*" ferry run "$work/disk.zip"
 says "nor is it a disk" 2 "ferry: run: disk image '*/README.md' is no disk*" ferry run --kernel nowhere --disk "$work/README.md"
-says "nor is the archive" 2 "ferry: run: disk image '*/disk.zip'*: it is a ZIP archive*" ferry run --kernel nowhere --disk "$work/disk.zip"
+says "nor is an archive" 2 "ferry: run: disk image '*/disk.zip' is not a disk, but an archive*" ferry run --kernel nowhere --disk "$work/disk.zip"
 # A partition table that counts in sectors of 4096 bytes: the protective entry of its MBR, and the header of its GPT.
 truncate -s 1M "$work/4k.img"
 printf '\0\0\2\0\356\377\377\377\1\0\0\0\377' | dd of="$work/4k.img" bs=1 seek=446 conv=notrunc 2>/dev/null

@@ -1,0 +1,261 @@
+#include "host/images/import/import_machine.h"
+
+#include <fcntl.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "host/images/image_format.h"
+#include "host/images/import/split_vmdk.h"
+#include "host/images/import/stored_file.h"
+#include "vmm/config/guest_hardware.h"
+
+// The paths of the disks come first, and then those of enum appliance_file.
+enum { FIRST_FILE = MACHINE_DISKS_LIMIT, PATHS = FIRST_FILE + APPLIANCE_FILES };
+
+struct machine_import {
+    struct import_files *files;
+    struct appliance *appliance;
+    char paths[PATHS][PATH_MAX]; // "" for none
+    struct image parts[PATHS];   // held, so that nobody removes them before the import ends
+};
+
+// ---- single files ----
+
+static int import_store_file(const struct import_files *files, int fd,
+                             const struct import_target *target, struct error *err)
+{
+    struct image_record record = target->record;
+    record.packed_size = files->packed_size;
+    return image_store_import_file(files->store, fd, target->name, files->limit, files->report,
+                                   &record, target->image, err);
+}
+
+// A guest can write any header to its raw disk, which must not be interpreted. Nor may such a file
+// be stored as it is: its digest stands for the disk that the header describes.
+static int import_check_raw(int fd, struct error *err)
+{
+    const enum image_format format = image_format_of(fd);
+    return image_format_is_plain(format)
+               ? 0
+               : error_set(err, EINVAL,
+                           "the disk should be raw, but looks like %s: correct the description, or "
+                           "convert the disk first (qemu-img convert -f raw -O qcow2)",
+                           image_format_name(format));
+}
+
+int import_disk(struct import_files *files, const char *path, bool is_raw,
+                const struct import_target *target, struct error *err)
+{
+    auto_close int fd = import_files_open(files, path, err);
+    if (fd >= 0 && !is_raw && image_format_of(fd) == IMAGE_FORMAT_SPLIT_VMDK) {
+        close(fd);
+        fd = split_vmdk_join(files, path, err);
+        is_raw = true;
+    }
+    int r = fd < 0 ? fd : is_raw ? import_check_raw(fd, err) : 0;
+    return r ? r : import_store_file(files, fd, target, err);
+}
+
+static int import_empty_disk(const struct import_files *files, uint64_t size,
+                             const struct import_target *target, struct error *err)
+{
+    if (size > files->limit)
+        return error_set(err, EFBIG,
+                         "an empty disk has %llu MiB, more than the limit of %llu MiB (--max-size)",
+                         (unsigned long long)size >> 20, (unsigned long long)files->limit >> 20);
+    auto_close int fd = openat(files->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    return fd < 0 || ftruncate(fd, (off_t)size) != 0
+               ? error_set_errno(err, errno, "making a file in '%s'", files->store->path)
+               : import_store_file(files, fd, target, err);
+}
+
+static int import_boot_file(struct import_files *files, const char *path,
+                            const struct import_target *target, struct error *err)
+{
+    auto_close int from = import_files_open(files, path, err);
+    if (from < 0)
+        return from;
+    auto_close int to = openat(files->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    int r = to < 0 ? -errno : stored_file_pack(from, to);
+    return r ? error_set_errno(err, -r, "copying '%s'", path)
+             : import_store_file(files, to, target, err);
+}
+
+// Many descriptions have wrong sizes, so a difference is no proof of damage.
+static int import_machine_disk(struct machine_import *m, unsigned index,
+                               const struct import_target *target, struct error *err)
+{
+    const struct appliance_disk *disk = &m->appliance->disks[index];
+    if (!*disk->path)
+        return import_empty_disk(m->files, disk->capacity, target, err);
+    int r = import_disk(m->files, m->paths[index], disk->is_raw, target, err);
+    if (r) {
+        error_prefix(err, "the disk '%s'", disk->path);
+        return r;
+    }
+    auto_close int fd = import_files_peek(m->files, m->paths[index], NULL);
+    if (target->image->size < disk->capacity || (uint64_t)lseek(fd, 0, SEEK_END) < disk->file_size)
+        appliance_report(m->appliance,
+                         "the disk '%.200s' is smaller than the description says, and may be "
+                         "incomplete",
+                         disk->path);
+    return 0;
+}
+
+// ---- the record ----
+
+// Returns the guest's part of a machine description.
+static json_t *import_describe_hardware(const struct appliance *a)
+{
+    json_t *disks = json_array(), *nets = json_array();
+    for (unsigned i = 0; i < a->disk_count; i++) {
+        const struct guest_disk disk = {.number = i,
+                                        .read_only = a->disks[i].read_only,
+                                        .sector_size = a->disks[i].sector_size};
+        json_array_append_new(disks, guest_disk_to_json(&disk));
+    }
+    for (unsigned i = 0; i < a->card_count; i++) {
+        struct guest_card card = {.number = i};
+        memcpy(card.mac, a->macs[i], sizeof(card.mac));
+        json_array_append_new(nets, guest_card_to_json(&card));
+    }
+    return json_pack("{s:o*, s:s*, s:b, s:o*, s:o*, s:o, s:o}", "memory",
+                     a->memory ? json_integer((json_int_t)a->memory) : NULL, "append",
+                     *a->append ? a->append : NULL, "screen", a->screen, "guest_agent",
+                     a->guest_agent ? json_true() : NULL, "boot",
+                     a->boot_disk ? json_pack("[o]", json_sprintf("disk%u", a->boot_disk)) : NULL,
+                     "disks", disks, "nets", nets);
+}
+
+// Adds "hardware" to the record, and "export" for a machine of ferry.
+static int import_add_hardware(const struct appliance *a, json_t *record, struct error *err)
+{
+    json_auto_t *export = *a->settings ? json_loads(a->settings, 0, NULL) : NULL;
+    json_auto_t *description = *a->settings ? json_incref(json_object_get(export, "hardware"))
+                                            : import_describe_hardware(a);
+    auto_hardware struct guest_hardware hardware;
+    int r = guest_hardware_read(&hardware, description, err);
+    if (r)
+        return r;
+    const bool has_seed = json_object_get(export, "seed") != NULL;
+    if (hardware.disk_count != a->disk_count + has_seed ||
+        json_field_number(export, "seed") >= hardware.disk_count)
+        return error_set(err, EINVAL, "the disks of <FerrySection> don't match those of the OVF");
+    if (!export && a->disk_count == MACHINE_DISKS_LIMIT)
+        return error_set(err, ENOTSUP, "the machine has more than %d disks, which is ferry's limit",
+                         MACHINE_DISKS_LIMIT - 1);
+    json_object_del(export, "hardware");
+    json_object_set(record, "export", export);
+    json_object_set(record, "hardware", description);
+    return 0;
+}
+
+// ---- the machine ----
+
+// If a description names nothing but the disk that boots, its author has no code in the guest that
+// could read another machine's data. docs/reference/threat-model.md has the other conditions.
+static bool import_needs_no_consent(const struct machine_import *m, const char *description)
+{
+    const struct appliance *a = m->appliance;
+    for (unsigned i = 1; i < PATHS; i++)
+        if (*m->paths[i])
+            return false;
+    return !m->files->members && a->disk_count == 1 && !*a->settings && !*a->append &&
+           import_files_is_public_sibling(description, m->paths[0]);
+}
+
+static int import_find_files(struct machine_import *m, const char *description, struct error *err)
+{
+    const struct appliance *a = m->appliance;
+    for (unsigned i = 0; i < PATHS; i++) {
+        const char *name = i < FIRST_FILE ? a->disks[i].path : a->files[i - FIRST_FILE];
+        int r = *name ? import_files_find(m->files, description, name, m->paths[i], err) : 0;
+        if (r)
+            return r;
+    }
+    return import_needs_no_consent(m, description)
+               ? 0
+               : import_files_get_consent(m->files, m->paths, PATHS, err);
+}
+
+// The boot disk comes last, because its record names the other images.
+static int import_parts(struct machine_import *m, const struct import_target *target,
+                        json_t *record, struct error *err)
+{
+    const struct appliance *a = m->appliance;
+    struct import_target part = {.name = "",
+                                 .record = {.source = target->record.source,
+                                            .image.added = target->record.image.added,
+                                            .has_any_content = true}};
+    int r = 0;
+    for (unsigned i = 0; i < PATHS && !r; i++) {
+        part.image = &m->parts[i];
+        if (i < a->disk_count && i != a->boot_disk) {
+            r = import_machine_disk(m, i, &part, err);
+            json_array_append_new(json_object_get(record, "disks"),
+                                  json_string(part.image->digest));
+        } else if (i >= FIRST_FILE && *m->paths[i]) {
+            r = import_boot_file(m->files, m->paths[i], &part, err);
+            json_object_set_new(record, appliance_file_names[i - FIRST_FILE],
+                                json_string(part.image->digest));
+        }
+    }
+    if (!r && json_dumpb(record, NULL, 0, JSON_COMPACT) >= IMAGE_MACHINE_SIZE)
+        return error_set(err, E2BIG, "the machine's settings have more than %d bytes",
+                         IMAGE_MACHINE_SIZE);
+    part = *target;
+    part.record.machine = record;
+    part.record.torrent = NULL; // the disk alone doesn't stand for the download
+    part.record.has_any_content = *a->files[APPLIANCE_KERNEL] || *a->settings;
+    return r ? r : import_machine_disk(m, a->boot_disk, &part, err);
+}
+
+static void import_report_losses(const struct machine_import *m, const struct image *image)
+{
+    struct appliance *a = m->appliance;
+    if (a->firmware == FIRMWARE_BIOS && image->firmware != FIRMWARE_BIOS && !*a->settings &&
+        !*a->files[APPLIANCE_KERNEL])
+        appliance_report(a, "the machine gets UEFI, because its disk has no boot code for a BIOS");
+    for (char *rest = a->reported; rest && *rest;)
+        image_report_note(m->files->report, "%s", strsep(&rest, "\n"));
+}
+
+int import_machine(struct import_files *files, const char *path, struct appliance *a,
+                   const struct import_target *target, struct error *err)
+{
+    if (!a->disk_count)
+        return error_set(err, EINVAL, "the machine has no hard disk");
+    if (!*a->disks[a->boot_disk].path)
+        return error_set(err, EINVAL, "the disk from which the machine boots is empty");
+    auto_free struct machine_import *m = calloc(1, sizeof(*m));
+    json_auto_t *record = json_pack(
+        "{s:i, s:I, s:i, s:b, s:b, s:i, s:[]}", "cpus", (int)a->cpus, "memory",
+        (json_int_t)a->memory, "nets", (int)a->card_count, "uefi", a->firmware == FIRMWARE_UEFI,
+        "bios", a->firmware == FIRMWARE_BIOS, "position", (int)a->boot_disk, "disks");
+    if (!m || !record)
+        return error_set(err, ENOMEM, "out of memory");
+    m->files = files;
+    m->appliance = a;
+    for (unsigned i = 0; i < PATHS; i++)
+        m->parts[i].lock = -1;
+    int r = import_add_hardware(a, record, err);
+    if (!r)
+        r = import_find_files(m, path, err);
+    if (!r)
+        r = import_parts(m, target, record, err);
+    if (!r)
+        import_report_losses(m, target->image);
+    for (unsigned i = 0; i < PATHS; i++)
+        image_release(&m->parts[i]);
+    return r;
+}
+
+int import_read_description(struct import_files *files, const char *path, struct appliance *a,
+                            struct error *err)
+{
+    auto_free char *text = NULL;
+    size_t length = 0;
+    int r = import_files_read(files, path, &text, &length, err);
+    return r ? r : appliance_read(text, length, a, err);
+}

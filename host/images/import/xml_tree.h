@@ -1,0 +1,37 @@
+// Reads an XML document into a tree, with expat.
+//
+// Names lose the prefix of their namespace. An attribute is a child whose name begins with "@".
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/error.h"
+
+struct xml_node {
+    struct xml_node *parent, *children, *last_child, *next;
+    char *text; // without white space around it; never NULL
+    size_t length;
+    char name[];
+};
+
+// Loads expat, which a process must do before it enters a sandbox. Returns 0, or -ENOSYS with a
+// message.
+int xml_tree_load_library(struct error *err);
+// Parses a hostile document. Returns 0, or -errno with a message. The caller frees *root with
+// xml_tree_free(), also after a failure.
+int xml_tree_parse(const char *text, size_t length, struct xml_node **root, struct error *err);
+void xml_tree_free(struct xml_node *root);
+
+// Returns the first node at a path such as "target/@bus", or NULL. The empty path is `node` itself,
+// which may be NULL.
+const struct xml_node *xml_find(const struct xml_node *node, const char *path);
+// Returns the text of that node, or "" if there is no such node.
+const char *xml_text(const struct xml_node *node, const char *path);
+// Whether that text matches one of the shell patterns in a list such as "pc|pc-*", in any case.
+bool xml_is(const struct xml_node *node, const char *path, const char *patterns);
+// Whether the node's path ends with `patterns`, which has such a list for each level:
+// "disk|interface/alias".
+bool xml_is_at(const struct xml_node *node, const char *patterns);
+// Returns the next node of the document after `node` for which xml_is_at() holds, or NULL.
+const struct xml_node *xml_next(const struct xml_node *node, const char *patterns);

@@ -1,0 +1,220 @@
+#include "host/provision/imported_machine.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "host/images/import/appliance.h"
+#include "host/images/import/stored_file.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/saved_machine.h"
+#include "vmm/config/guest_hardware.h"
+
+// Stands for the path of a file until the machine has its directory.
+#define IMPORTED_FILE "/(imported)"
+
+// The records of version 0.2.0 have no "hardware".
+static int imported_read_hardware(const struct new_machine *machine,
+                                  struct guest_hardware *hardware, struct error *err)
+{
+    const json_t *description = json_object_get(machine->imported, "hardware");
+    json_auto_t *none = json_object();
+    return guest_hardware_read(hardware, description ? description : none, err);
+}
+
+static char **imported_path_of(struct machine_config *config, enum appliance_file file)
+{
+    return file == APPLIANCE_KERNEL   ? &config->kernel
+           : file == APPLIANCE_INITRD ? &config->initrd
+                                      : &config->firmware_vars;
+}
+
+// ---- the description ----
+
+static int imported_use_file(const struct new_machine *machine, struct machine_config *config,
+                             enum appliance_file file, struct error *err)
+{
+    char **path = imported_path_of(config, file);
+    return *path || !json_object_get(machine->imported, appliance_file_names[file])
+               ? 0
+               : machine_option_set_text(path, IMPORTED_FILE, err);
+}
+
+static int imported_choose_boot(const struct new_machine *machine, struct machine_config *config,
+                                const struct guest_hardware *hardware, struct error *err)
+{
+    if (!config->kernel && !config->firmware) {
+        int r = imported_use_file(machine, config, APPLIANCE_KERNEL, err);
+        if (r || config->kernel)
+            return r ? r : imported_use_file(machine, config, APPLIANCE_INITRD, err);
+        config->firmware = hardware->firmware ? hardware->firmware : machine->image.firmware;
+    }
+    return config->firmware == FIRMWARE_UEFI
+               ? imported_use_file(machine, config, APPLIANCE_VARIABLES, err)
+               : 0;
+}
+
+static int imported_apply_settings(struct new_machine *machine, struct machine_config *config,
+                                   json_t *settings, struct error *err)
+{
+    const struct new_machine_choices *chosen = &machine->chosen;
+    const json_t *agent = json_object_get(settings, "guest_agent");
+    const struct {
+        const char *key;
+        bool is_decided;
+    } members[] = {{"cpus", true},
+                   {"firmware", true},
+                   {"boot", true},
+                   {"memory", config->memory != 0},
+                   {"append", *config->append || !config->kernel},
+                   {"screen", config->screen || machine->options.no_screen},
+                   {"balloon", config->balloon},
+                   {"debug_exit", config->debug_exit},
+                   {"cpu", chosen->cpu},
+                   {"on_reboot", chosen->on_reboot},
+                   {"on_triple_fault", chosen->on_triple_fault},
+                   {"on_panic", chosen->on_panic}};
+    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++)
+        if (members[i].is_decided)
+            json_object_del(settings, members[i].key);
+    if (agent && machine->options.agent == AGENT_AUTO)
+        machine->options.agent = json_is_true(agent) ? AGENT_ON : AGENT_OFF;
+    return machine_config_from_json(config, settings, err);
+}
+
+// Each card has a passt of its own, so several machines can have the same MAC address. A guest that
+// had no network stays without one.
+static int imported_add_cards(const struct new_machine *machine, struct machine_config *config,
+                              const struct guest_hardware *hardware, struct error *err)
+{
+    const bool is_exact = json_object_get(machine->imported, "hardware") != NULL;
+    const uint64_t count =
+        is_exact ? hardware->card_count : json_field_number(machine->imported, "nets");
+    if (is_exact && !count && !config->nets[0].forwards) {
+        machine_config_remove_net(config, 0);
+        return hardware->has_net_none ? machine_option_add_net(config, "none", err) : 0;
+    }
+    int r = 0;
+    while (config->net_count < count && config->net_count < MACHINE_NETS_LIMIT && !r)
+        r = machine_option_add_net(config, "user", err);
+    for (unsigned i = 0; i < hardware->card_count && !r; i++) {
+        config->nets[i].number = hardware->cards[i].number;
+        config->nets[i].slot = hardware->cards[i].slot;
+        memcpy(config->nets[i].mac, hardware->cards[i].mac, sizeof(config->nets[i].mac));
+    }
+    return r;
+}
+
+int imported_machine_describe(struct new_machine *machine, struct machine_config *config,
+                              struct error *err)
+{
+    const uint64_t cpus = json_field_number(machine->imported, "cpus");
+    const char *user = json_field_text(json_object_get(machine->imported, "export"), "user");
+    auto_hardware struct guest_hardware hardware;
+    int r = imported_read_hardware(machine, &hardware, err);
+    if (!r)
+        r = imported_choose_boot(machine, config, &hardware, err);
+    if (!r)
+        r = imported_apply_settings(machine, config, hardware.settings, err);
+    if (!config->cpus)
+        config->cpus = cpus < MACHINE_CPUS_LIMIT ? (unsigned)cpus : MACHINE_CPUS_LIMIT;
+    if (!config->memory)
+        config->memory = json_field_number(machine->imported, "memory") >> 20 << 20;
+    if (!machine->options.disk_size)
+        machine->options.disk_size = machine->image.size;
+    if (!machine->options.login.user && seed_user_is_valid(user))
+        machine->options.login.user = user;
+    return r || machine->chosen.nets ? r : imported_add_cards(machine, config, &hardware, err);
+}
+
+// ---- files ----
+
+static int imported_create_file(const struct new_machine *machine, const char *name,
+                                const char *path, struct error *err)
+{
+    struct image image;
+    if (image_store_find(&machine->store, json_field_text(machine->imported, name), &image, err))
+        return error_prefix(err, "the %s of the imported machine", name);
+    int r = stored_file_unpack(image.path, path);
+    // The next machine from the same name needs the image, too.
+    r = r ? error_set_errno(err, -r, "writing '%s'", path)
+          : image_store_use(&machine->store, &image, machine->directory, err);
+    image_release(&image);
+    return r;
+}
+
+int imported_machine_create_files(const struct new_machine *machine, struct machine_config *config,
+                                  struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < APPLIANCE_FILES && !r; i++) {
+        char path[PATH_MAX], **member = imported_path_of(config, i);
+        const char *name = appliance_file_names[i];
+        if (!*member || strcmp(*member, IMPORTED_FILE) != 0)
+            continue;
+        r = saved_machine_path(machine->runtime_dir, config->name, name, path, err);
+        if (!r)
+            r = imported_create_file(machine, name, path, err);
+        if (!r)
+            r = machine_option_set_text(member, path, err);
+    }
+    return r;
+}
+
+// ---- disks ----
+
+static void imported_move_disk(struct machine_config *config, unsigned from, unsigned to)
+{
+    const struct disk_config disk = config->disks[from];
+    for (; from < to; from++)
+        config->disks[from] = config->disks[from + 1];
+    for (; from > to; from--)
+        config->disks[from] = config->disks[from - 1];
+    config->disks[to] = disk;
+}
+
+static void imported_restore_disk(struct disk_config *disk, const struct guest_disk *original)
+{
+    disk->number = original->number;
+    disk->slot = original->slot;
+    if (original->sector_size)
+        disk->sector_size = original->sector_size;
+    if (!original->read_only || !disk->base)
+        return;
+    // The guest reads the image itself.
+    free(disk->path);
+    disk->path = disk->base;
+    disk->base = NULL;
+    disk->size = 0;
+    disk->read_only = disk->is_raw = true;
+}
+
+int imported_machine_arrange_disks(const struct new_machine *machine, struct machine_config *config,
+                                   bool has_seed, struct error *err)
+{
+    const json_t *record = machine->imported, *export = json_object_get(record, "export");
+    const unsigned further = (unsigned)json_array_size(json_object_get(record, "disks"));
+    const uint64_t position = json_field_number(record, "position");
+    const uint64_t seed = json_field_number(export, "seed");
+    auto_hardware struct guest_hardware hardware;
+    int r = imported_read_hardware(machine, &hardware, err);
+    if (r)
+        return r;
+    if (position > further || seed >= config->disk_count)
+        return error_set(err, EINVAL, "the record of the imported machine is damaged");
+    for (unsigned i = 0; i < further; i++)
+        imported_move_disk(config, config->disk_count - has_seed - further + i, 1 + i);
+    imported_move_disk(config, 0, (unsigned)position);
+    if (json_object_get(export, "seed"))
+        imported_move_disk(config, config->disk_count - 1, (unsigned)seed);
+    for (unsigned i = 0, unused = 0; i < config->disk_count; i++) {
+        config->disks[i].number = unused;
+        if (i < hardware.disk_count)
+            imported_restore_disk(&config->disks[i], &hardware.disks[i]);
+        if (config->disks[i].number >= unused)
+            unused = config->disks[i].number + 1;
+    }
+    json_auto_t *boot = json_pack("{s:O*}", "boot", json_object_get(hardware.settings, "boot"));
+    r = config->boot_count ? 0 : machine_config_from_json(config, boot, err);
+    return r ? r : machine_config_check(config, err);
+}
