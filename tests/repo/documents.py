@@ -109,7 +109,7 @@ def check_options():
 
 
 def check_messages():
-    text = "".join(path.read_text(errors="replace") for path in ROOT.rglob("*.c")
+    text = "".join(path.read_text(errors="replace") for path in ROOT.rglob("*.[ch]")
                    if path.relative_to(ROOT).parts[0] not in ("tests", "bench", "build"))
     text = re.sub(r'"\s*\n\s*"', "", text)  # literals over several lines
     page = ROOT / "docs/guide/troubleshooting.md"
