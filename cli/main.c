@@ -49,6 +49,7 @@ static const struct subcommand *const commands[] = {
     &command_restore,
     &command_migrate,
     &command_receive,
+    &command_unforward,
 
     &command_net,
     &command_disk,

@@ -199,17 +199,16 @@ static int migrate_watch(struct control_client *client, json_t **end, struct err
     return r;
 }
 
-// Warns about connections of the guest that the migration will break.
+// Warns about connections of the guest that the migration has broken.
 static void warn_of_networks(const char *name, const json_t *status)
 {
     size_t i;
     json_t *id;
     json_array_foreach (json_object_get(status, "breaks_connections_of"), i, id)
-        fprintf(
-            stderr,
-            "ferry: migrate: %s: connections through %s break at the migration: it is a network of "
-            "kind 'user', whose passt is a process of this host\n",
-            name, output_text(id));
+        fprintf(stderr,
+                "ferry: migrate: %s: connections through %s have broken: `ferry logs --vmm %s` "
+                "says why\n",
+                name, output_text(id), name);
 }
 
 static void warn_of_snapshots(const struct migrate_options *o, const char *name)
@@ -253,7 +252,6 @@ static int migrate_send_start(struct control_client *client, const char *name,
                               struct error *err)
 {
     int fds[MIGRATION_FDS_LIMIT];
-    json_t *status = NULL;
     unsigned fd_count = 0;
     json_t *params = json_pack(
         "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
@@ -277,10 +275,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
         migration_snapshots_add(client, params, helper, fds, &fd_count);
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
-                                ACCESS_TIMEOUT_MS, &status, err);
-    if (!o->vm.offline)
-        warn_of_networks(name, status);
-    json_decref(status);
+                                ACCESS_TIMEOUT_MS, NULL, err);
     json_decref(params);
     for (unsigned i = 0; i < fd_count; i++)
         close(fds[i]);
@@ -416,6 +411,8 @@ static int migrate_finish(struct control_client *client, const char *name, int p
         await_process(pid_fd);
     if (has_phase(end, "completed") && !json_is_true(json_object_get(end, "snapshots_sent")))
         warn_of_snapshots(o, name);
+    if (has_phase(end, "completed") && !o->vm.offline)
+        warn_of_networks(name, end);
     int status = print_end(name, end, o->vm.common.format);
     json_decref(end);
     *err = (struct error){0}; // the error has been printed already

@@ -15,6 +15,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/keeper.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -112,6 +113,33 @@ static int visit_saved(const char *name, void *opaque)
     return 0;
 }
 
+// A machine that has migrated away is listed for as long as this host forwards to it.
+static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
+{
+    json_auto_t *cards = forwarding_list(dir->path, NULL);
+    const json_t *card;
+    size_t i;
+    json_array_foreach (cards, i, card) {
+        const char *name = json_field_text(card, "name");
+        json_t *machine = json_list_find(list, "name", name);
+        if (!machine) {
+            machine = json_pack("{s:s, s:s, s:s, s:s}", "name", name, "state", "ended", "reason",
+                                "migrated", "target", json_field_text(card, "target"));
+            json_array_append_new(list, machine);
+        }
+        if (*json_field_text(card, "cluster_name"))
+            json_object_set(machine, "cluster_name", json_object_get(card, "cluster_name"));
+        if (!json_object_get(machine, "forwarding"))
+            json_object_set_new(machine, "forwarding", json_array());
+        json_array_append_new(
+            json_object_get(machine, "forwarding"),
+            json_pack("{s:o, s:O, s:O}", "id",
+                      json_sprintf("net%" PRIu64, json_field_number(card, "card")), "ports",
+                      json_object_get(card, "ports"), "connections",
+                      json_object_get(card, "connections")));
+    }
+}
+
 static const char *format_uptime(json_int_t ms, char *out, size_t size)
 {
     long long s = ms / 1000;
@@ -138,6 +166,7 @@ static const struct table_column columns[] = {
     {.title = "UPTIME", .right = true},
     {.title = "PID", .right = true},
     {.title = "ADDRESS", .optional = true, .least = 15}, // only guests with an agent have one
+    {.title = "FORWARDING", .optional = true, .least = 24},
     {.title = "UUID", .wide = true},
     {0},
 };
@@ -146,6 +175,8 @@ static const struct table_column columns[] = {
 static const char *ps_name_of(const json_t *machine)
 {
     const char *name = output_text_of(json_object_get(machine, "lease"), "name");
+    if (!name[0]) // a machine that has left has no lease here
+        name = output_text_of(machine, "cluster_name");
     return name[0] ? name : output_text_of(machine, "name");
 }
 
@@ -166,6 +197,25 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     return out;
 }
 
+static void ps_add_forwarding_cell(struct table *table, const json_t *cards)
+{
+    char ports[200] = "";
+    uint64_t connections = 0;
+    const json_t *card, *port;
+    size_t i, j;
+    json_array_foreach (cards, i, card) {
+        connections += json_field_number(card, "connections");
+        json_array_foreach (json_object_get(card, "ports"), j, port)
+            snprintf(ports + strlen(ports), sizeof(ports) - strlen(ports), ", %s",
+                     output_text(port));
+    }
+    if (cards)
+        table_add(table, "%" PRIu64 " connection%s%s", connections, connections == 1 ? "" : "s",
+                  ports);
+    else
+        table_add(table, "%s", "");
+}
+
 static void ps_add_row(struct table *table, const json_t *machine)
 {
     char memory[32] = "-", uptime[32] = "-", state[112];
@@ -182,6 +232,7 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, "%s", uptime);
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "pid"));
     table_add(table, "%s", address_of(machine));
+    ps_add_forwarding_cell(table, json_object_get(machine, "forwarding"));
     table_add(table, "%s", output_text_of(machine, "uuid"));
 }
 
@@ -247,6 +298,8 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         r = saved_machine_list(o->common.runtime_dir, visit_saved, o, err);
     if (!r)
         agent_access_add_addresses(&dir, o->list);
+    if (!r && !o->quiet)
+        ps_add_forwarding(&dir, o->list);
     if (!r && o->quiet)
         ps_print_names(o->list);
     else if (!r)

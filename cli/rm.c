@@ -11,6 +11,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
 
@@ -154,6 +155,8 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
                 why.message);
     if (!r)
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
+    if (!r)
+        r = forwarding_end(dir->path, name, err);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;
@@ -202,6 +205,13 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
         return 0;
     if (saved_machine_has_files(runtime_dir, name)) {
         fprintf(stderr, "ferry: rm: '%s' stays, because it has a disk: remove it by its name\n",
+                name);
+        return 0;
+    }
+    json_auto_t *forwarded = forwarding_list(removal->dir->path, name);
+    if (json_array_size(forwarded)) {
+        fprintf(stderr,
+                "ferry: rm: '%s' stays, because this host forwards to it: remove it by its name\n",
                 name);
         return 0;
     }

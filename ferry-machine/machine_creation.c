@@ -18,6 +18,7 @@
 #include "ferry-machine/snapshot_receiver.h"
 #include "host/disks/disk_guard.h"
 #include "host/disks/managed_disks.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/image_check.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/keeper.h"
@@ -51,6 +52,8 @@ int machine_creation_claim(struct process *p, struct error *err)
         p->machine_lock = machine_lock_take(lease->host, &lease->uuid, err);
     if (lease && lease->host[0] && p->machine_lock < 0)
         return p->machine_lock;
+    if (p->request->incoming)
+        p->saving.former_ssh_port = forwarding_login_port(p->dir.path, p->config);
     if (getenv(KEEPER_RESTARTS))
         log_info("started again by its policy (restart %s)", getenv(KEEPER_RESTARTS));
     return 0;
@@ -188,7 +191,8 @@ static int enter_sandbox(struct process *p, struct error *err)
 // Opens what a machine from another host may use of this one.
 static int open_granted(struct process *p, struct error *err)
 {
-    return arrival_open_files(&p->arrival, p->config, p->request->own_images, &p->files, err);
+    return arrival_open_files(&p->arrival, p->config, p->place.path, p->request->own_images,
+                              &p->files, err);
 }
 
 static int start_keeper(struct process *p, unsigned new_disks, struct error *err)
@@ -248,7 +252,9 @@ static int create_incoming(struct process *p, struct error *err)
     struct arrival *arrival = &p->arrival;
     *arrival = p->request->arrival;
     // A source on this host holds the machine's ports until the migration has ended.
-    int r = migration_target_has_local_peer(target) ? 0 : incoming_check_ports(p->config, err);
+    int r = migration_target_has_local_peer(target)
+                ? 0
+                : incoming_check_ports(p->request->runtime_dir, p->config, err);
     if (!r)
         r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
     if (r)
@@ -320,6 +326,8 @@ static int activate_disks(const struct process *p, struct error *err)
 int machine_creation_machine(struct process *p, struct error *err)
 {
     int prepared = activate_disks(p, err);
+    if (p->request->lease)
+        p->ssh_port = p->saving.former_ssh_port;
     if (!prepared && p->request->lease)
         prepared = login_add_own_port(p->config, &p->ssh_port, err);
     if (prepared)
@@ -350,8 +358,9 @@ int machine_creation_machine(struct process *p, struct error *err)
     firmware_choose(p->config);
     // A managed machine may have to wait for its disks, so they aren't locked yet. Its ports
     // must be free now, because nothing would report that it waits for one.
-    r = p->request->lease ? machine_files_open_unlocked(&p->files, p->config, true, err)
-                          : machine_files_open(&p->files, p->config, err);
+    r = p->request->lease
+            ? machine_files_open_unlocked(&p->files, p->config, p->place.path, true, err)
+            : machine_files_open(&p->files, p->config, p->place.path, err);
     if (r)
         return r;
     if (p->request->boot_files)

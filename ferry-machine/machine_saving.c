@@ -36,7 +36,9 @@ static int take_login(const struct machine_saving *saving, struct error *err)
     char directory[PATH_MAX];
     int r =
         login ? saved_machine_path(saving->request->runtime_dir, name, NULL, directory, err) : 0;
-    return r || !login ? r : login_import(saving->config, directory, login, err);
+    return r || !login
+               ? r
+               : login_import(saving->config, directory, login, saving->former_ssh_port, err);
 }
 
 static bool machine_saving_has_same_disks(const struct machine_config *old,

@@ -9,10 +9,11 @@
 struct machine_saving {
     struct machine_config *config;
     const struct start_request *request;
-    int migration_fd; // the record of its migrations; -1 for none. The caller closes it
-    bool is_new;      // the description in the data directory is that of this process
-    bool is_next;     // it replaces that of an old copy when the machine runs here
-    bool is_arriving; // the record says that the disks are incomplete
+    int migration_fd;         // the record of its migrations; -1 for none. The caller closes it
+    bool is_new;              // the description in the data directory is that of this process
+    bool is_next;             // it replaces that of an old copy when the machine runs here
+    bool is_arriving;         // the record says that the disks are incomplete
+    uint16_t former_ssh_port; // that this host still forwards to a returning machine, or 0
 };
 
 // Call this when the machine has its name, so that no other process can start it.

@@ -23,7 +23,7 @@ bool migrate_hello_decode(struct migrate_hello *hello, const void *data, size_t 
     hello->index = byte_reader_u16(&r);
     byte_reader_string(&r, hello->token, sizeof(hello->token));
     // Later minor versions may append fields, which are ignored.
-    return magic && !r.failed && hello->role <= MIGRATE_ROLE_QUERY;
+    return magic && !r.failed && hello->role <= MIGRATE_ROLE_NETWORK;
 }
 
 const char *migrate_frame_name(uint32_t type)
@@ -56,6 +56,7 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_DISK_COMPARE] = "DISK_COMPARE",
         [MIGRATE_DISK_MISSING] = "DISK_MISSING",
         [MIGRATE_SNAPSHOTS] = "SNAPSHOTS",
+        [MIGRATE_NETWORK_KEY] = "NETWORK_KEY",
     };
     return type < sizeof(names) / sizeof(names[0]) && names[type] ? names[type]
                                                                   : "an unknown frame";

@@ -15,6 +15,8 @@
 //                               <-      DISK_SUMS
 //   SNAPSHOTS...                <->                             if READY has offered that
 //   HELLO (data) each           ->                              no answer
+//   HELLO (network) each        ->                              for each card of a `user` network;
+//                               <-      NETWORK_KEY             then the relays get the connection
 //   DISK_COMPARE...             ->                              of new disks that don't begin empty
 //                               <-      DISK_MISSING
 //   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
@@ -46,12 +48,13 @@ enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
     // A newer minor version only adds what the older side can do without. One exception: a machine
     // with disks needs the disk frames on both sides.
-    MIGRATE_VERSION_MINOR = 4,
-    MIGRATE_MINOR_COMING = 1, // of a target that knows COMING
-    MIGRATE_MINOR_DISKS = 2,  // of sides that know the frames of disks
-    MIGRATE_MINOR_PAUSED = 2, // of a target that knows PAUSED
-    MIGRATE_MINOR_COPIES = 3, // of a target that can receive disks
-    MIGRATE_MINOR_REPLY = 4,  // of a target that replies to a disk's mark with one of its own
+    MIGRATE_VERSION_MINOR = 5,
+    MIGRATE_MINOR_COMING = 1,   // of a target that knows COMING
+    MIGRATE_MINOR_DISKS = 2,    // of sides that know the frames of disks
+    MIGRATE_MINOR_PAUSED = 2,   // of a target that knows PAUSED
+    MIGRATE_MINOR_COPIES = 3,   // of a target that can receive disks
+    MIGRATE_MINOR_REPLY = 4,    // of a target that replies to a disk's mark with one of its own
+    MIGRATE_MINOR_NETWORKS = 5, // of a target that links the relays of `user` networks
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
     MIGRATE_TEXT_LIMIT = 600, // a message of struct error
@@ -104,6 +107,7 @@ enum migrate_frame {
     MIGRATE_DISK_COMPARE = 25,
     MIGRATE_DISK_MISSING = 26, // one bit for each of these clusters: it must be sent
     MIGRATE_SNAPSHOTS = 27,    // snapshot_relay.h
+    MIGRATE_NETWORK_KEY = 28,  // 32 bytes; the last frame of its connection
 };
 
 enum migrate_disk_state {
@@ -113,13 +117,18 @@ enum migrate_disk_state {
     MIGRATE_DISK_SIMILAR, // the same, but this host may have some of the contents already
 };
 
-enum migrate_role { MIGRATE_ROLE_CONTROL = 0, MIGRATE_ROLE_DATA = 1, MIGRATE_ROLE_QUERY = 2 };
+enum migrate_role {
+    MIGRATE_ROLE_CONTROL = 0,
+    MIGRATE_ROLE_DATA = 1,
+    MIGRATE_ROLE_QUERY = 2,
+    MIGRATE_ROLE_NETWORK = 3,
+};
 
 struct migrate_hello {
     uint16_t major, minor;
     uint8_t role; // enum migrate_role
     uint8_t id[MIGRATE_ID_SIZE];
-    uint16_t index;                 // of a data connection
+    uint16_t index;                 // of a data connection; or a card's number
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
 };
 

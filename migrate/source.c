@@ -57,6 +57,7 @@ static void cut_connections(struct migration_source *s)
 {
     send_rate_cancel(&s->snapshot_rate);
     channel_shutdown(&s->control);
+    channel_shutdown(&s->network);
     for (unsigned i = 0; i < s->params.streams; i++)
         channel_shutdown(&s->data[i]);
 }
@@ -346,6 +347,7 @@ static void settle_on_main(void *opaque)
 {
     struct migration_source *s = opaque;
     struct error err = {0};
+    source_networks_settle(s);
     if (s->result == 0) {
         machine_disks_disown(s->machine, s->new_disks | s->equal_disks);
         machine_migrated(s->machine);
@@ -489,7 +491,8 @@ int migration_source_start(struct migration_source **source, struct machine *mac
     s->loop = loop;
     s->params = *params;
     s->listener = *listener;
-    s->control.fd = -1;
+    s->control.fd = s->network.fd = -1;
+    source_networks_list(s);
     for (unsigned i = 0; i < MIGRATE_STREAMS_LIMIT; i++)
         s->data[i].fd = -1;
     s->started_ns = clock_monotonic_ns();

@@ -59,6 +59,9 @@ struct migration_source {
     struct channel control;
     uint16_t target_minor; // version, from WELCOME
     struct channel data[MIGRATE_STREAMS_LIMIT];
+    struct channel network;                                   // until a relay has it
+    unsigned user_cards[MACHINE_NETS_LIMIT], user_card_count; // numbers of those with passt
+    atomic_uint broken_cards; // one bit for each of these whose connections break
     struct send_rate snapshot_rate;
     atomic_bool has_sent_snapshots;
     struct ram_sender *sender;
@@ -126,6 +129,13 @@ int source_check_disks(struct migration_source *s, struct error *err);
 int source_find_difference(struct migration_source *s, struct error *err);
 // Checks the remaining disks when the guest is frozen.
 int source_check_frozen_disks(struct migration_source *s, struct error *err);
+
+// source_networks.c: finds the cards of `user` networks. Main thread.
+void source_networks_list(struct migration_source *s);
+// Links their relays with those of the target.
+void source_networks_link(struct migration_source *s);
+// Tells the relays how the migration has ended. Main thread.
+void source_networks_settle(struct migration_source *s);
 
 // Passes the machine to the target; it is frozen, flushed and unlocked. 0 when it runs there.
 // -EOWNERDEAD if the outcome is unknown: it stays paused. After any other failure it continues

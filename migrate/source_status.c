@@ -4,16 +4,15 @@
 #include "migrate/source_internal.h"
 #include "vmm/machine_migration.h"
 
-// The networks whose connections a migration breaks: those through passt, which is a process of
-// this host.
-static json_t *broken_networks(const struct machine_config *config)
+// The networks whose connections break, because their relays could not be linked.
+static json_t *broken_networks(const struct migration_source *s)
 {
     json_t *ids = json_array();
-    for (unsigned i = 0; i < config->net_count; i++) {
+    for (unsigned i = 0; i < s->user_card_count; i++) {
         char id[16];
-        if (config->nets[i].kind != NET_USER)
+        if (!(atomic_load(&s->broken_cards) & 1u << i))
             continue;
-        snprintf(id, sizeof(id), "net%u", config->nets[i].number);
+        snprintf(id, sizeof(id), "net%u", s->user_cards[i]);
         json_array_append_new(ids, json_string(id));
     }
     return ids;
@@ -89,8 +88,7 @@ json_t *migration_source_status(struct migration_source *s)
                       s->convergence.expected_downtime_ns / NSEC_PER_USEC);
     source_status_set(status, "downtime_us", s->downtime_ns / NSEC_PER_USEC);
     source_status_set(status, "throttle", s->throttle);
-    json_object_set_new(status, "breaks_connections_of",
-                        broken_networks(machine_config(s->machine)));
+    json_object_set_new(status, "breaks_connections_of", broken_networks(s));
     if (s->phase >= PHASE_FAILED)
         json_object_set_new(status, "error", json_string(s->err.message));
     pthread_mutex_unlock(&s->lock);

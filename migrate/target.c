@@ -162,6 +162,8 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
             &fresh,
             0); // a round may take long; the control connection shows whether the source is alive
         t->data[hello.index] = fresh;
+    } else if (hello.role == MIGRATE_ROLE_NETWORK && ours && !t->loaded) {
+        target_networks_link(t, &fresh, hello.index);
     } else {
         if (hello.role == MIGRATE_ROLE_CONTROL)
             target_send_text(&fresh, MIGRATE_REFUSE, "another machine is being received here");

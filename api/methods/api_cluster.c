@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "api/methods.h"
 #include "api/methods/api_lease.h"
@@ -545,14 +546,18 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     uint64_t stopping = stops ? host->status.incarnation : 0;
     // The operator's drain doesn't end with a boot.
     bool lasts = host->host.draining && !host->host.drain_incarnation;
-    if (host->host.draining == draining && host->host.stop_incarnation == stopping &&
-        (until_boot || lasts || !draining))
+    uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
+    if (json_object_get(call->params, "forward_ns")) // 0 is the record's default
+        forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
+    if (host->host.draining == draining && host->host.drain_forward_ns == forward_ns &&
+        host->host.stop_incarnation == stopping && (until_boot || lasts || !draining))
         return 1;
     change_compare(change, RECORD_HOST, name, host->host.mod);
     struct host_record *new = &change_put(change, RECORD_HOST, name)->host;
     *new = host->host;
     new->draining = draining;
     new->drain_incarnation = until_boot && !lasts ? host->status.incarnation : 0;
+    new->drain_forward_ns = forward_ns;
     new->stop_incarnation = stopping;
     json_decref(call->result);
     call->result =

@@ -87,6 +87,9 @@
     X(gnutls_priority_set_direct)                                                                  \
     X(gnutls_psk_allocate_client_credentials)                                                      \
     X(gnutls_psk_free_client_credentials)                                                          \
+    X(gnutls_psk_allocate_server_credentials)                                                      \
+    X(gnutls_psk_free_server_credentials)                                                          \
+    X(gnutls_psk_set_server_credentials_function)                                                  \
     X(gnutls_psk_set_client_credentials)                                                           \
     X(gnutls_transport_set_push_function)                                                          \
     X(gnutls_load_file)                                                                            \
@@ -254,4 +257,8 @@ int gnutls_library_load(struct error *err);
 #define gnutls_x509_privkey_get_key_id         gnutls_library.gnutls_x509_privkey_get_key_id
 #define gnutls_x509_privkey_import             gnutls_library.gnutls_x509_privkey_import
 #define gnutls_x509_privkey_init               gnutls_library.gnutls_x509_privkey_init
+#define gnutls_psk_allocate_server_credentials gnutls_library.gnutls_psk_allocate_server_credentials
+#define gnutls_psk_free_server_credentials     gnutls_library.gnutls_psk_free_server_credentials
+#define gnutls_psk_set_server_credentials_function                                                 \
+    gnutls_library.gnutls_psk_set_server_credentials_function
 #endif

@@ -15,6 +15,7 @@
 struct drain_options {
     struct common_options common;
     uint64_t timeout;
+    uint64_t forward_ns; // UINT64_MAX: not given
     bool wait;
 };
 
@@ -269,6 +270,9 @@ static const struct option_spec drain_options[] = {
                 "return when no machine is left, or none that can migrate", .letter = 'w'),
     TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout, "how long to wait (no limit)",
                    .implies = "wait"),
+    DURATION_OPTION(
+        "forward-for", "TIME", struct drain_options, forward_ns,
+        "how long the host forwards connections and ports to a machine that has left (10m)"),
     OPTIONS_COMMON,
     {0},
 };
@@ -348,8 +352,10 @@ static int drain(const struct subcommand *command, void *values, struct error *e
     const struct drain_options *o = values;
     const char *host = o->common.arguments[0];
     json_auto_t *result = NULL;
-    int r =
-        daemon_call(&o->common, "cluster.drain", json_pack("{s:s}", "host", host), &result, err);
+    json_t *params = json_pack("{s:s}", "host", host);
+    if (o->forward_ns != UINT64_MAX)
+        json_object_set_new(params, "forward_ns", json_integer((json_int_t)o->forward_ns));
+    int r = daemon_call(&o->common, "cluster.drain", params, &result, err);
     uint64_t disks = output_number_of(result, "disk_bytes");
     if (!r && o->common.format == OUTPUT_JSON)
         output_json(result);
@@ -366,7 +372,7 @@ static const struct subcommand cluster_drain = {
                "--wait it returns\nwhen none is left, or fails with the reasons when the others "
                "can't leave. Disks in local pools are\ncopied, also those of stopped machines.",
     .options = drain_options,
-    OPTION_VALUES(struct drain_options),
+    OPTION_VALUES(struct drain_options, .forward_ns = UINT64_MAX),
     .act = drain,
 };
 

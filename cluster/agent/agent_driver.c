@@ -5,6 +5,7 @@
 #include "cluster/agent/lease_targets.h"
 #include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
+#include "host/machines/forwarding.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -666,6 +667,20 @@ static bool agent_finds_socket(struct agent_driver *driver, const struct agent_s
     return local_control_path(&driver->local, slot->uuid, path) == 0 && access(path, F_OK) == 0;
 }
 
+// A drained host forwards to the machines that have left only for a while.
+static void agent_limit_forwarding(struct agent_driver *driver)
+{
+    const uint64_t default_ns = 600 * NSEC_PER_SEC;
+    const struct host_entry *self = record_view_host(&driver->view, driver->host);
+    const bool drains = self && self->host.draining;
+    if (drains)
+        forwarding_limit(driver->local.dir.path,
+                         self->host.drain_forward_ns ? self->host.drain_forward_ns : default_ns);
+    else if (!driver->forwards_without_limit)
+        forwarding_limit(driver->local.dir.path, 0);
+    driver->forwards_without_limit = !drains;
+}
+
 static void agent_poll(struct agent_driver *driver)
 {
     struct agent_self self;
@@ -714,6 +729,7 @@ static void agent_poll(struct agent_driver *driver)
     lease_targets_publish(driver, &self);
     if (!atomic_load(&driver->thread.stop)) // else some machines have had no step
         restore_report_poll(driver);
+    agent_limit_forwarding(driver);
     forget_unseen(driver);
 }
 

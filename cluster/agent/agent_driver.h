@@ -42,7 +42,8 @@ struct agent_driver {
     _Atomic(struct agent_options *) next_options; // the thread takes them before its next poll
     struct sleeping_thread thread;
     // Only for the thread.
-    bool busy; // something is under way, so it polls
+    bool busy;                   // something is under way, so it polls
+    bool forwards_without_limit; // the helpers that forward know that the host isn't drained
     struct agent_options *options;
     struct record_view view; // the part of the shared one that concerns this host
     struct agent_slot *slots;

@@ -53,6 +53,7 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
     if (known && !has_booted) {
         host->draining = entry->host.draining;
         host->drain_incarnation = entry->host.drain_incarnation;
+        host->drain_forward_ns = entry->host.drain_forward_ns;
         host->stop_incarnation = entry->host.stop_incarnation;
     }
     if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)

@@ -120,6 +120,7 @@ static const struct field host_fields[] = {
     FIELD("memory", host_record, memory, FIELD_NUMBER, false),
     FIELD("draining", host_record, draining, FIELD_BOOL, true),
     FIELD("drain_incarnation", host_record, drain_incarnation, FIELD_NUMBER, true),
+    FIELD("drain_forward_ns", host_record, drain_forward_ns, FIELD_NUMBER, true),
     FIELD("stop_incarnation", host_record, stop_incarnation, FIELD_NUMBER, true),
     FIELD("client", host_record, client, FIELD_BOOL, true),
     FIELD("certificate", host_record, certificate, FIELD_TEXT, true),

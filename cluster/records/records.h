@@ -127,6 +127,8 @@ struct host_record {
     // The drain ends when the host registers with a larger incarnation, as after a boot. 0: only
     // operators end it.
     uint64_t drain_incarnation;
+    // How long the drained host forwards to a machine that has left; 0: the default.
+    uint64_t drain_forward_ns;
     // In this incarnation the host shuts down: its agent stops the machines that are left, and
     // others may start them.
     uint64_t stop_incarnation;

@@ -36,6 +36,8 @@ struct net_backend_ops {
     // does not fit is truncated.
     ssize_t (*receive)(struct net_backend *backend, unsigned queue, const struct iovec *iov,
                        unsigned count);
+    // Makes the frame that receive() has just returned the next one again; NULL if it can't.
+    void (*put_back)(struct net_backend *backend);
     // Sends one frame with its header: bytes, or -errno.
     ssize_t (*send)(struct net_backend *backend, unsigned queue, const struct iovec *iov,
                     unsigned count);

@@ -6,10 +6,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "base/control/descriptor_message.h"
+#include "base/files/file_range.h"
 #include "base/log.h"
 
 enum {
@@ -23,12 +25,14 @@ struct net_stream {
     struct net_backend backend; // first
     struct connection_state connection;
     char name[24];
-    int epoll_fd;              // contains both sockets; virtio-net watches it
-    int control_fd, stream_fd; // -1 without a helper, without a connection
-    bool waits_to_write;
+    int epoll_fd; // contains both sockets; virtio-net watches it
+    int control_fd;
+    int stream_fd; // -1 without a connection
+    bool has_lost_helper, waits_to_write;
     uint8_t *input; // INPUT_SIZE: bytes from input_start up to input_end
     uint32_t input_start, input_end;
-    uint8_t *output; // FRAME_SIZE: the rest of a frame that was sent in part
+    uint32_t last_size; // of the frame before input_start; 0 if the input no longer has it
+    uint8_t *output;    // FRAME_SIZE: the rest of a frame that was sent in part
     uint32_t output_start, output_end;
 };
 
@@ -43,16 +47,22 @@ static void net_stream_watch(struct net_stream *s, int fd, int operation, uint32
     epoll_ctl(s->epoll_fd, operation, fd, &event);
 }
 
-static void drop_connection(struct net_stream *s)
+static void net_stream_forget_connection(struct net_stream *s)
 {
     if (s->stream_fd < 0)
         return;
     net_stream_watch(s, s->stream_fd, EPOLL_CTL_DEL, 0);
-    shutdown(s->stream_fd, SHUT_RDWR); // the helper has a copy of the socket and must see its end
     close(s->stream_fd);
     s->stream_fd = -1;
-    s->input_start = s->input_end = s->output_start = s->output_end = 0;
+    s->input_start = s->input_end = s->last_size = s->output_start = s->output_end = 0;
     s->waits_to_write = false;
+}
+
+static void drop_connection(struct net_stream *s)
+{
+    if (s->stream_fd >= 0) // the helper has a copy of the socket and must see its end
+        shutdown(s->stream_fd, SHUT_RDWR);
+    net_stream_forget_connection(s);
 }
 
 static void lose_connection(struct net_stream *s, const char *why)
@@ -88,15 +98,15 @@ static void net_stream_take_control(struct net_stream *s)
 {
     char text[NET_STREAM_TEXT];
     int fd;
-    if (s->control_fd < 0)
+    if (s->has_lost_helper)
         return;
     ssize_t n =
         descriptor_message_receive(s->control_fd, text, sizeof(text) - 1, &fd, MSG_DONTWAIT);
     if (n < 0)
         return;
     if (n == 0) { // no other connection will arrive
-        close(s->control_fd);
-        s->control_fd = -1;
+        net_stream_watch(s, s->control_fd, EPOLL_CTL_DEL, 0);
+        s->has_lost_helper = true;
         log_warning("%s: its helper process is gone: it stays without a network once this "
                     "connection ends",
                     s->name);
@@ -148,7 +158,7 @@ static bool net_stream_fill(struct net_stream *s)
         return false;
     memmove(s->input, s->input + s->input_start, s->input_end - s->input_start);
     s->input_end -= s->input_start;
-    s->input_start = 0;
+    s->input_start = s->last_size = 0;
     ssize_t n;
     do
         n = recv(s->stream_fd, s->input + s->input_end, INPUT_SIZE - s->input_end, MSG_DONTWAIT);
@@ -191,8 +201,16 @@ static ssize_t stream_receive(struct net_backend *backend, unsigned queue, const
             done += piece;
         }
     }
-    s->input_start += LENGTH_SIZE + length;
+    s->last_size = LENGTH_SIZE + length;
+    s->input_start += s->last_size;
     return (ssize_t)done;
+}
+
+static void net_stream_put_back(struct net_backend *backend)
+{
+    struct net_stream *s = net_stream_from_backend(backend);
+    s->input_start -= s->last_size;
+    s->last_size = 0;
 }
 
 // Stores the rest of a frame whose first `gone` bytes were sent.
@@ -216,6 +234,8 @@ static ssize_t stream_send(struct net_backend *backend, unsigned queue, const st
     struct iovec parts[300];
     uint8_t bytes[LENGTH_SIZE];
     size_t length = 0;
+    if (s->stream_fd < 0) // after a migration, the guest may send before anything is received
+        net_stream_take_control(s);
     if (!net_stream_flush(s))
         return -EAGAIN;
     if (count > sizeof(parts) / sizeof(parts[0]) || iov[0].iov_len != NET_HEADER_SIZE)
@@ -253,8 +273,7 @@ static void stream_destroy(struct net_backend *backend)
 {
     struct net_stream *s = net_stream_from_backend(backend);
     drop_connection(s);
-    if (s->control_fd >= 0)
-        close(s->control_fd);
+    close(s->control_fd);
     close(s->epoll_fd);
     connection_state_destroy(&s->connection);
     free(s->input);
@@ -265,6 +284,7 @@ static void stream_destroy(struct net_backend *backend)
 static const struct net_backend_ops stream_ops = {
     .receive_fd = stream_receive_fd,
     .receive = stream_receive,
+    .put_back = net_stream_put_back,
     .send = stream_send,
     .set_receive_offloads = stream_set_receive_offloads,
     .destroy = stream_destroy,
@@ -309,4 +329,22 @@ int net_stream_create(struct net_backend **backend, int control_fd, const char *
     net_stream_watch(s, control_fd, EPOLL_CTL_ADD, EPOLLIN);
     *backend = &s->backend;
     return 0;
+}
+
+int net_stream_tell_helper(struct net_backend *backend, const void *message, size_t length, int fd)
+{
+    ssize_t n = descriptor_message_send(net_stream_from_backend(backend)->control_fd, message,
+                                        length, &fd, fd >= 0, MSG_DONTWAIT);
+    return n < 0 ? (int)n : 0;
+}
+
+int net_stream_detach(struct net_backend *backend)
+{
+    struct net_stream *s = net_stream_from_backend(backend);
+    net_stream_flush(s);
+    int file = memfd_create("frames", MFD_CLOEXEC);
+    if (file >= 0) // a failure only loses frames
+        file_range_write(file, s->input + s->input_start, s->input_end - s->input_start, 0);
+    net_stream_forget_connection(s);
+    return file;
 }

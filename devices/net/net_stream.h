@@ -16,3 +16,9 @@ enum { NET_STREAM_TEXT = 200 }; // a message's limit, with its terminating zero
 // for the log.
 int net_stream_create(struct net_backend **backend, int control_fd, const char *name,
                       struct error *err);
+// Sends a message to the helper, with a descriptor that stays the caller's (-1 for none). Any
+// thread. Doesn't wait. Returns 0 or -errno.
+int net_stream_tell_helper(struct net_backend *backend, const void *message, size_t length, int fd);
+// Gives up the connection without ending it. Returns a file in memory with the bytes that were read
+// from the connection but not delivered, or -1. The device must be quiesced.
+int net_stream_detach(struct net_backend *backend);

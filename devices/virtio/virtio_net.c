@@ -545,6 +545,11 @@ void virtio_net_announce_for_guest(struct device *device)
     virtio_device_call(&net->virtio, send_rarp, net);
 }
 
+struct net_backend *virtio_net_backend(struct device *device)
+{
+    return virtio_net_from_device(device)->backend;
+}
+
 void virtio_net_drops(const struct device *device, struct virtio_net_drops *drops)
 {
     const struct virtio_net *net = virtio_net_from_device(device);

@@ -18,6 +18,8 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
 void virtio_net_set_link(struct device *device, bool up);
 // Whether the cable is plugged in. On the main thread.
 bool virtio_net_link_is_up(struct device *device);
+// The backend, which the device owns.
+struct net_backend *virtio_net_backend(struct device *device);
 // NULL where the backend needs none. As long as the device lives.
 struct connection_state *virtio_net_connection(struct device *device);
 // Asks the guest's driver to announce its addresses after a migration. On the main thread. False if

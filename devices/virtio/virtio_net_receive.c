@@ -1,6 +1,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/bytes.h"
 #include "devices/virtio/virtio_net_parts.h"
@@ -60,7 +61,8 @@ static bool net_receive_refill(struct net_receiver *r)
 {
     struct virtqueue *ring = &queue_of(r)->ring;
     struct virtqueue_chain *chain = &r->net->chain;
-    size_t wanted = largest_frame(r);
+    // A held frame can be larger than expected: passt offers the guest an MTU of 65520 by DHCP.
+    size_t wanted = MAX(largest_frame(r), r->held);
     while (r->bytes < wanted && r->buffer_count < NET_RECEIVE_BUFFERS &&
            r->segment_count + VIRTQUEUE_CHAIN_LIMIT <= NET_RECEIVE_SEGMENTS) {
         int popped = virtqueue_pop(ring, chain);
@@ -156,10 +158,10 @@ static void net_receive_deliver(struct net_receiver *r, size_t length)
 // Whether a frame may wait until the driver adds buffers. That needs a queue that can hold two
 // frames of the largest size. A driver may refill only when half of its buffers are used. If that
 // half is too small for the frame, both sides would wait for each other.
-static bool may_hold(struct net_receiver *r)
+static bool may_hold(struct net_receiver *r, size_t length)
 {
     size_t average = r->bytes / r->buffer_count;
-    return is_mergeable(r) && queue_of(r)->ring.size * average >= 2 * largest_frame(r);
+    return is_mergeable(r) && queue_of(r)->ring.size * average >= 2 * MAX(largest_frame(r), length);
 }
 
 // Accesses a byte of a frame that was read into the first `capacity` bytes of the buffers and into
@@ -215,7 +217,7 @@ static void net_receive_place(struct net_receiver *r, size_t length, size_t capa
         count_drop(r);
     } else if (length <= capacity) {
         net_receive_deliver(r, length);
-    } else if (length - capacity < sizeof(r->spill) && may_hold(r)) {
+    } else if (length - capacity < sizeof(r->spill) && may_hold(r, length)) {
         r->held = length;
         r->held_in_buffers = capacity;
     } else {
@@ -348,6 +350,8 @@ void net_receiver_stop(struct net_receiver *r)
 {
     io_thread_unwatch(r->watch);
     r->watch = NULL;
+    if (r->held && r->net->backend->ops->put_back)
+        r->net->backend->ops->put_back(r->net->backend);
     drop_held(r);
     virtqueue_rewind(&queue_of(r)->ring, (uint16_t)r->buffer_count);
     r->buffer_count = r->segment_count = 0;

@@ -154,6 +154,36 @@ static void icmp_answer(struct inet *inet, const uint8_t *request, uint32_t size
     net_kick(inet->net);
 }
 
+// An echo server without state. Each segment goes back with its own numbers, so the other end
+// acknowledges, orders and repeats for both sides.
+static void tcp_mirror(struct inet *inet, const uint8_t *request, uint32_t size)
+{
+    enum { SYN = 2, ACK = 16 };
+    uint8_t *frame = size <= ECHO_SIZE_MAX ? net_frame_begin(inet->net) : NULL;
+    if (!frame)
+        return;
+    uint8_t *tcp = frame + AT_INNER;
+    memcpy(frame, request, size);
+    if (tcp[13] == SYN) {
+        put32(tcp + 8, get32(tcp + 4) + 1);
+        tcp[12] = 0x60;
+        tcp[13] = SYN | ACK;
+        memcpy(tcp + 20, "\x02\x04\x05\xb4", 4); // the only option: segments of 1460 bytes
+        size = INET_TCP_HEADERS + 4;
+    }
+    ethernet_put(inet, frame, request + 6, TYPE_IPV4);
+    ipv4_put(inet, frame, get32(request + AT_IPV4 + 12), INET_TCP, size - ETHERNET);
+    put16(tcp + 2, get16(tcp));
+    put16(tcp, inet->mirror_port);
+    put16(tcp + 14, 0xffff);
+    put16(tcp + 16, 0);
+    uint32_t sum = checksum_add(INET_TCP + size - AT_INNER, frame + AT_IPV4 + 12, 8);
+    put16(tcp + 16, (uint16_t)~checksum_fold(checksum_add(sum, tcp, size - AT_INNER)));
+    net_send(inet->net, frame, size, 0); // without padding, which older versions of passt refuse
+    inet->sent++;
+    net_kick(inet->net);
+}
+
 static void ipv4_handle(struct inet *inet, const struct net_frame *frame)
 {
     const uint8_t *ip = frame->bytes + AT_IPV4, *inner = frame->bytes + AT_INNER;
@@ -171,6 +201,10 @@ static void ipv4_handle(struct inet *inet, const struct net_frame *frame)
         return;
     }
     uint32_t headers = ip[9] == INET_TCP ? INET_TCP_HEADERS : INET_UDP_HEADERS;
+    if (ip[9] == INET_TCP && length >= headers && get16(inner + 2) == inet->mirror_port) {
+        tcp_mirror(inet, frame->bytes, length);
+        return;
+    }
     if (!inet->datagram || length < headers)
         return;
     struct inet_datagram datagram = {

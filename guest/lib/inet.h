@@ -30,7 +30,8 @@ struct inet {
     uint32_t address, mask, gateway, name_server; // host order; 0: not known
     void (*datagram)(struct inet *inet, const struct inet_datagram *datagram, void *argument);
     void *argument;
-    uint32_t resolving; // the address that inet_resolve waits for
+    uint16_t mirror_port; // TCP connections to this port get their own data back; 0: none
+    uint32_t resolving;   // the address that inet_resolve waits for
     uint8_t resolved[6];
     bool has_resolved;
     uint64_t received, sent; // numbers of frames

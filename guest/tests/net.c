@@ -1,5 +1,5 @@
 // net: a virtio network card with the address ip= (10.0.2.15). mode=echo (default) answers ARP,
-// ICMP echo and UDP. mode=send and mode=receive are the two ends of a bulk transfer. mode=rtt
+// ICMP echo, UDP and TCP. mode=send and mode=receive are the two ends of a bulk transfer. mode=rtt
 // measures round trips to an echo server. See docs/internals/guest.md.
 #include "guest/drivers/virtio_net.h"
 
@@ -63,6 +63,7 @@ static bool net_echo(void)
     struct echo echo = {0};
     inet.datagram = echo_datagram;
     inet.argument = &echo;
+    inet.mirror_port = (uint16_t)option_number("port", PORT_ECHO);
     uint64_t end = test_end(), next = time_tsc() + time_tsc_hz(), last = 0;
     while (time_left(end)) {
         inet_poll(&inet);

@@ -674,7 +674,8 @@ int arrival_create_disks(struct arrival *arrival, struct migration_target *targe
 }
 
 int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
-                       bool own_images, struct machine_files *files, struct error *err)
+                       const char *machine_path, bool own_images, struct machine_files *files,
+                       struct error *err)
 {
     struct machine_config present = *config;
     auto_free char *paths = malloc((size_t)MACHINE_DISKS_LIMIT * PATH_MAX);
@@ -683,8 +684,8 @@ int arrival_open_files(const struct arrival *arrival, const struct machine_confi
     for (size_t i = 0; i < config->disk_count; i++)
         present.disks[i].path =
             (char *)incoming_disks_path(&arrival->disks, config, (unsigned)i, paths + i * PATH_MAX);
-    return own_images ? machine_files_open_unlocked(files, &present, false, err)
-                      : machine_files_open_incoming(files, &present, err);
+    return own_images ? machine_files_open_unlocked(files, &present, machine_path, false, err)
+                      : machine_files_open_incoming(files, &present, machine_path, err);
 }
 
 bool arrival_replaces_disks(const struct arrival *arrival)

@@ -52,7 +52,8 @@ int arrival_create_disks(struct arrival *arrival, struct migration_target *targe
 // Like machine_files_open_incoming(), for new disks that may not have their final paths yet.
 // With `own_images`, the kernel and the firmware are files of this host, too.
 int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
-                       bool own_images, struct machine_files *files, struct error *err);
+                       const char *machine_path, bool own_images, struct machine_files *files,
+                       struct error *err);
 // Whether new files have to take the place of old copies before the machine runs.
 bool arrival_replaces_disks(const struct arrival *arrival);
 // Deletes the new disks of a machine that has not started here.

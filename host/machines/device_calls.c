@@ -140,11 +140,12 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     const struct net_config *net = &config->nets[index];
     int fds[MACHINE_NET_QUEUES_LIMIT];
     uint16_t mtu;
+    char path[LOCAL_SOCKET_PATH_LIMIT];
     if (net->kind == NET_NONE)
         return error_set(err, EINVAL, "'none' is no network that can be added");
     int r = machine_files_check_card(config, index, err);
     if (r == 0)
-        r = machine_files_open_net(net, true, fds, err);
+        r = machine_files_open_net(net, run_record_machine_path(client, path), true, fds, err);
     if (r < 0)
         return r;
     json_auto_t *object = machine_config_net_json(config, index);

@@ -13,6 +13,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/net/net_tap.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/next_start.h"
@@ -20,7 +21,7 @@
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/cpu_host.h"
-#include "vmm/helpers/helper.h"
+#include "vmm/helpers/helper_passt.h"
 #include "vmm/helpers/port_forward.h"
 
 struct preview {
@@ -49,10 +50,24 @@ json_t *incoming_check_network_stack(void)
 
 // ---- networks ----
 
+// A machine that returns takes back the ports that this host forwards to it.
+static bool incoming_check_is_forwarded(const char *runtime_dir,
+                                        const struct machine_config *config,
+                                        const struct port_forward *forward, bool tcp)
+{
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, runtime_dir, &(struct error){0}) != 0)
+        return false;
+    bool holds = forwarding_holds(dir.path, config, forward, tcp);
+    runtime_dir_close(&dir);
+    return holds;
+}
+
 // Lists all ports of a card that can't be published. `held` has the forwards that the machine
 // itself occupies until it has migrated, or is NULL. `login_port` is replaced if it is taken, or is
 // 0.
-static int incoming_check_forwards(const struct net_config *net, const char *held,
+static int incoming_check_forwards(const char *runtime_dir, const struct machine_config *config,
+                                   const struct net_config *net, const char *held,
                                    uint16_t login_port, struct error *err)
 {
     char faults[400] = "";
@@ -66,16 +81,18 @@ static int incoming_check_forwards(const struct net_config *net, const char *hel
         struct error why;
         if (port_forward_parse(entry + strlen("tcp="), &forward, &why) ||
             port_forward_check_allowed(&forward, tcp, &why) ||
-            (!may_be_taken && port_forward_check_free(&forward, tcp, &why)))
+            (!may_be_taken && port_forward_check_free(&forward, tcp, &why) &&
+             !incoming_check_is_forwarded(runtime_dir, config, &forward, tcp)))
             text_list_add(faults, sizeof(faults), "; ", "%s", why.message);
     }
     return *faults ? error_set(err, EADDRINUSE, "%s", faults) : 0;
 }
 
-int incoming_check_ports(const struct machine_config *config, struct error *err)
+int incoming_check_ports(const char *runtime_dir, const struct machine_config *config,
+                         struct error *err)
 {
     for (unsigned i = 0; i < config->net_count; i++)
-        if (incoming_check_forwards(&config->nets[i], NULL, 0, err) != 0)
+        if (incoming_check_forwards(runtime_dir, config, &config->nets[i], NULL, 0, err) != 0)
             return error_prefix(err, "net%u", config->nets[i].number);
     return 0;
 }
@@ -120,8 +137,8 @@ static int preview_check_card(const struct preview *p, unsigned index, const str
     case NET_USER:
         r = helper_passt_check(err);
         return r ? r
-                 : incoming_check_forwards(net, p->runs_here ? card->forwards : NULL, login_port,
-                                           err);
+                 : incoming_check_forwards(p->request->runtime_dir, &p->description.config, net,
+                                           p->runs_here ? card->forwards : NULL, login_port, err);
     case NET_SOCKET:
         if (!net->listens && access(net->interface, F_OK) != 0)
             json_array_append_new(

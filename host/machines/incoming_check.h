@@ -9,7 +9,8 @@
 // all obstacles as a new object. It uses up `request`, which can't start a machine afterwards.
 json_t *incoming_check_preview(struct start_request *request, const json_t *preview);
 // Checks that the machine can publish its ports.
-int incoming_check_ports(const struct machine_config *config, struct error *err);
+int incoming_check_ports(const char *runtime_dir, const struct machine_config *config,
+                         struct error *err);
 // Checks that a machine may replace its old copy, whose record says `migration` (enum
 // saved_migration).
 int incoming_check_return(const char *name, int migration, struct error *err);

@@ -108,19 +108,19 @@ static bool has_user_net(const struct machine_config *config)
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err)
 {
     char text[40];
-    *port = 0;
-    if (!has_user_net(config))
+    if (!has_user_net(config)) {
+        *port = 0;
         return 0;
-    int r = login_choose_port(port, err);
+    }
+    int r = *port ? 0 : login_choose_port(port, err);
     if (r)
         return r;
     snprintf(text, sizeof(text), "127.0.0.1:%u:22", *port);
     return machine_config_publish(config, text, err);
 }
 
-static int login_add_port(struct machine_config *config, struct error *err)
+static int login_add_port(struct machine_config *config, uint16_t port, struct error *err)
 {
-    uint16_t port;
     return login_find_port(config) ? 0 : login_add_own_port(config, &port, err);
 }
 
@@ -343,7 +343,7 @@ int login_create(struct machine_config *config, const char *directory,
     char seed[PATH_MAX];
     int r = file_path(directory, "seed.iso", seed, err);
     if (!r)
-        r = login_add_port(config, err);
+        r = login_add_port(config, 0, err);
     if (!r)
         r = make_keys(&files, &options->keys, err);
     if (!r) {
@@ -435,7 +435,7 @@ json_t *login_export(const char *directory)
 }
 
 int login_import(struct machine_config *config, const char *directory, const json_t *login,
-                 struct error *err)
+                 uint16_t former_port, struct error *err)
 {
     const char *user = json_string_value(json_object_get(login, "user")), *key, *public_key, *host;
     key = json_string_value(json_object_get(login, "ssh_key"));
@@ -445,9 +445,13 @@ int login_import(struct machine_config *config, const char *directory, const jso
         return error_set(err, EPROTO, "the source has sent no complete SSH keys of the machine");
     char *line = strndup(host, strcspn(host, "\n"));
     struct login_files files = {.directory = directory, .public_host_key = line};
-    int r = line ? login_free_port(config, err) : error_set(err, ENOMEM, "out of memory");
+    int r = line ? 0 : error_set(err, ENOMEM, "out of memory");
+    if (former_port && port_is_for_login(login_find_port(config)))
+        replace_port(config, login_find_port(config), former_port);
+    else if (!r)
+        r = login_free_port(config, err);
     if (!r)
-        r = login_add_port(config, err);
+        r = login_add_port(config, former_port, err);
     if (!r)
         r = login_write_file(directory, "ssh_key", key, err);
     if (!r)

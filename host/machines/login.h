@@ -67,6 +67,7 @@ int login_create(struct machine_config *config, const char *directory,
 // Forwards a free port of 127.0.0.1 to the machine's SSH server, if it has a network of the kind
 // "user"; *port is 0 otherwise. Machines of a cluster get one on each host that runs them, whatever
 // ports their descriptions name. Returns 0 or -errno with a message.
+// A *port other than 0 is used instead of a new one.
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads who logs in to the machine with this data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
@@ -79,8 +80,9 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
 json_t *login_export(const char *directory);
 // Creates these files on the new host, and chooses another port if the machine's is taken here.
 // `login` may come from an attacker. Returns 0 or -errno with a message.
+// `former_port` is that of forwarding_login_port().
 int login_import(struct machine_config *config, const char *directory, const json_t *login,
-                 struct error *err);
+                 uint16_t former_port, struct error *err);
 
 // Finds the port of 127.0.0.1 that leads to the machine's SSH server. Returns 0 if there is none.
 uint16_t login_find_port(const struct machine_config *config);

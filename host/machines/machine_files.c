@@ -18,10 +18,12 @@
 #include "devices/block/rbd_address.h"
 #include "devices/net/net_tap.h"
 #include "host/disks/disk_files.h"
+#include "host/machines/forwarding.h"
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/helpers/helper.h"
+#include "vmm/helpers/helper_passt.h"
 #include "vmm/machine.h"
 
 static int open_kvm(struct error *err)
@@ -215,7 +217,7 @@ static int open_images(struct machine_files *files, const struct machine_config 
     return 0;
 }
 
-int machine_files_open_net(const struct net_config *net, bool at_once,
+int machine_files_open_net(const struct net_config *net, const char *machine_path, bool at_once,
                            int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err)
 {
     switch (net->kind) {
@@ -224,7 +226,9 @@ int machine_files_open_net(const struct net_config *net, bool at_once,
     case NET_NAMED:
         return network_connect(net->interface, net->queues, fds, err);
     case NET_USER:
-        return helper_passt_start(net->forwards, net->allow, at_once, &fds[0], err);
+        return helper_passt_start(
+            &(struct helper_passt_options){net->forwards, net->allow, machine_path, at_once},
+            &fds[0], err);
     case NET_SOCKET:
         return helper_stream_start(net->interface, net->listens, &fds[0], err);
     case NET_NONE:
@@ -305,7 +309,7 @@ static int open_shares(struct machine_files *files, const struct machine_config 
 }
 
 static int open_devices(struct machine_files *files, const struct machine_config *config,
-                        bool lock_disks, bool at_once, struct error *err)
+                        const char *machine_path, bool lock_disks, bool at_once, struct error *err)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
         int rc = machine_files_open_disk(&config->disks[i], lock_disks, &files->disks[i], err);
@@ -313,7 +317,12 @@ static int open_devices(struct machine_files *files, const struct machine_config
             return rc;
     }
     for (unsigned i = 0; i < config->net_count; i++) {
-        int rc = machine_files_open_net(&config->nets[i], at_once, files->net_fds[i], err);
+        if (config->nets[i].kind == NET_USER && !at_once)
+            files->net_fds[i][0] = forwarding_take_back(machine_path, config, &config->nets[i]);
+        if (files->net_fds[i][0] >= 0)
+            continue;
+        int rc =
+            machine_files_open_net(&config->nets[i], machine_path, at_once, files->net_fds[i], err);
         if (rc == 0)
             rc =
                 machine_files_attach_net(config, i, files->net_fds[i][0], &files->net_mtus[i], err);
@@ -330,7 +339,7 @@ static int open_devices(struct machine_files *files, const struct machine_config
 }
 
 static int open_all(struct machine_files *files, const struct machine_config *config,
-                    bool lock_disks, bool at_once, struct error *err)
+                    const char *machine_path, bool lock_disks, bool at_once, struct error *err)
 {
     memset(files, 0xff, sizeof(*files)); // all descriptors -1
     int rc = lock_disks
@@ -339,16 +348,16 @@ static int open_all(struct machine_files *files, const struct machine_config *co
     if (rc == 0)
         rc = open_images(files, config, lock_disks, err);
     if (rc == 0)
-        rc = open_devices(files, config, lock_disks, at_once, err);
+        rc = open_devices(files, config, machine_path, lock_disks, at_once, err);
     if (rc < 0)
         machine_files_close(files);
     return rc;
 }
 
 int machine_files_open(struct machine_files *files, const struct machine_config *config,
-                       struct error *err)
+                       const char *machine_path, struct error *err)
 {
-    int r = open_all(files, config, true, true, err);
+    int r = open_all(files, config, machine_path, true, true, err);
     if (r)
         return r;
     r = open_shares(files, config, err);
@@ -358,16 +367,16 @@ int machine_files_open(struct machine_files *files, const struct machine_config 
 }
 
 int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
-                                bool at_once, struct error *err)
+                                const char *machine_path, bool at_once, struct error *err)
 {
-    return open_all(files, config, false, at_once, err);
+    return open_all(files, config, machine_path, false, at_once, err);
 }
 
 int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
-                                struct error *err)
+                                const char *machine_path, struct error *err)
 {
     memset(files, 0xff, sizeof(*files)); // all descriptors -1
-    int rc = open_devices(files, config, false, false, err);
+    int rc = open_devices(files, config, machine_path, false, false, err);
     if (rc == 0 && config->firmware == FIRMWARE_UEFI)
         rc = firmware_vars_open(config, &files->vars_fd, err);
     if (rc < 0)

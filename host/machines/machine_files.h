@@ -25,17 +25,18 @@ int machine_files_check_host(const struct machine_config *config, struct error *
 int machine_files_check_devices(const struct machine_config *config, struct error *err);
 // Opens /dev/kvm and all files of the configuration, starts the servers of shared folders, and
 // locks the disks. On failure, the message names the reason, and no file stays open.
+// `machine_path` is the machine's directory in the runtime directory (vmm/helpers/helper_passt.h).
 int machine_files_open(struct machine_files *files, const struct machine_config *config,
-                       struct error *err);
+                       const char *machine_path, struct error *err);
 // The same, but without locks on the disks, because another process may still use them for a while.
 // With `at_once`, the host's ports must be free now. Refuses shared folders, which other hosts and
 // earlier processes cannot pass on.
 int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
-                                bool at_once, struct error *err);
+                                const char *machine_path, bool at_once, struct error *err);
 // The same for a machine that comes from another host: without images, and disks are not locked
 // yet.
 int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
-                                struct error *err);
+                                const char *machine_path, struct error *err);
 // Returns -EPERM if a disk of an unmanaged machine has an epoch file, because the disk then belongs
 // to a cluster.
 int machine_files_check_unmanaged(const struct machine_config *config, struct error *err);
@@ -45,7 +46,7 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
 // Opens what one network needs and fills net->queues entries of `fds`. On failure nothing stays
 // open. With `at_once` the host's ports must be free now; otherwise another machine may still use
 // them.
-int machine_files_open_net(const struct net_config *net, bool at_once,
+int machine_files_open_net(const struct net_config *net, const char *machine_path, bool at_once,
                            int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err);
 // Then connects the card to its named network, and finds its MTU (0: unknown). `fd` is fds[0].
 int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,

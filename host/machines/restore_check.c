@@ -47,7 +47,7 @@ static int restore_check_net(const struct net_config *net, const struct machine_
     if (!net_has_tap(net))
         return 0;
     memset(fds, 0xff, sizeof(fds));
-    int r = machine_files_open_net(net, false, fds, &why);
+    int r = machine_files_open_net(net, NULL, false, fds, &why);
     for (unsigned i = 0; !r && i < MACHINE_NET_QUEUES_LIMIT && fds[i] >= 0; i++)
         close(fds[i]);
     if (!r || (r == -EBUSY && restore_check_uses_tap(running, net->interface)))

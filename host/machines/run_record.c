@@ -54,21 +54,29 @@ int run_record_create(const struct runtime_dir *dir, const struct machine_config
     return run_record_write(fd, record, err);
 }
 
-// Returns the record, or NULL. The caller closes *fd, which holds the lock.
-static json_t *run_record_open(struct control_client *machine, int lock, int *fd)
+const char *run_record_machine_path(struct control_client *machine,
+                                    char path[LOCAL_SOCKET_PATH_LIMIT])
 {
     struct sockaddr_un peer = {0};
     socklen_t length = sizeof(peer) - 1;
-    char path[sizeof(peer.sun_path) + sizeof(RUNTIME_RUN_RECORD)];
     if (getpeername(control_client_descriptor(machine), (struct sockaddr *)&peer, &length) != 0 ||
         peer.sun_family != AF_UNIX || peer.sun_path[0] != '/')
         return NULL;
     if (strcmp(basename(peer.sun_path), "control.sock") != 0)
         return NULL;
-    *strrchr(peer.sun_path, '/') = 0; // leaves DIR/NAME
-    const char *name = basename(peer.sun_path);
-    if (snprintf(path, sizeof(path), "%.*s" RUNTIME_RUN_RECORD "%s", (int)(name - peer.sun_path),
-                 peer.sun_path, name) >= (int)sizeof(path))
+    *strrchr(peer.sun_path, '/') = 0;
+    return strcpy(path, peer.sun_path);
+}
+
+// Returns the record, or NULL. The caller closes *fd, which holds the lock.
+static json_t *run_record_open(struct control_client *machine, int lock, int *fd)
+{
+    char own[LOCAL_SOCKET_PATH_LIMIT], path[sizeof(own) + sizeof(RUNTIME_RUN_RECORD)];
+    if (!run_record_machine_path(machine, own))
+        return NULL;
+    const char *name = basename(own);
+    if (snprintf(path, sizeof(path), "%.*s" RUNTIME_RUN_RECORD "%s", (int)(name - own), own,
+                 name) >= (int)sizeof(path))
         return NULL;
     *fd = open(path, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC | (lock == LOCK_EX ? O_CREAT : 0),
                RUNTIME_SHARED_FILE_MODE);

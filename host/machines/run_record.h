@@ -12,6 +12,7 @@
 #pragma once
 
 #include "base/control/control_client.h"
+#include "base/control/local_socket.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
@@ -19,6 +20,9 @@
 // login_add_own_port(), or 0. Returns 0 or -errno with a message.
 int run_record_create(const struct runtime_dir *dir, const struct machine_config *config,
                       uint16_t ssh_port, struct error *err);
+// Writes the machine's directory, DIR/NAME, to `path` and returns it; NULL through ferryd.
+const char *run_record_machine_path(struct control_client *machine,
+                                    char path[LOCAL_SOCKET_PATH_LIMIT]);
 // Returns the record as a new object, or NULL if there is none.
 json_t *run_record_read(struct control_client *machine);
 // For a process without a record: applies the requests that commands have made since its start to

@@ -1,4 +1,4 @@
-// A frame that a guest sends to passt, with any contents: what is read from it, and both answers.
+// A frame that a guest sends to passt, with any contents: what is read from it, and the answers.
 // An address inside the frame never counts for another one than passt would use.
 #include <assert.h>
 #include <stdint.h>
@@ -37,10 +37,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (f.kind == USER_FRAME_PACKET) {
         size_t length = user_frame_refuse(frame, size, refusal);
         assert(length <= sizeof(refusal));
+        assert(user_frame_reset(frame, size, refusal) <= sizeof(refusal));
         if (user_dns_takes(&f))
             assert(user_frame_answer(head, data, size < 100 ? size : 100, answer, sizeof(answer)) <=
                    sizeof(answer));
     }
+    if (f.kind != USER_FRAME_OTHER)
+        user_guest_learn(&(struct user_guest){0}, frame);
     free(frame);
     return 0;
 }

@@ -78,7 +78,7 @@ STARTS_PROGRAMS = {
     "host/pools/pools.c": "the programs of LVM and other storage",
     "host/machines/logout.c": "busctl",
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
-    "vmm/helpers/helper_net.c": "passt",
+    "vmm/helpers/passt_process.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
 }
 # These files find ferry's own program, and don't start it.
@@ -144,6 +144,7 @@ REMOVES_FILES = {
     "host/snapshots/snapshot_tree.c": "merged snapshots",
     "host/snapshots/snapshots.c": "unfinished snapshots and copies",
     "store/wal/": "the store's log",
+    "vmm/helpers/helper_passt.c": "a socket",
     "vmm/runtime_dir.c": "sockets, locks and logs",
     "vmm/sched/cpu_cgroup.c": "control groups",
 }

@@ -97,7 +97,7 @@ def main():
             print(f"# not the same: {field}")
         failures += bool(wrong)
     frames = names_in_sources(r"MIGRATE_([A-Z_]+) = \d+, *(?://|\n)")
-    lacking = [n for n in frames if not n.startswith(("VERSION_", "MINOR_")) and not n.endswith(("SIZE", "LIMIT", "CHUNK"))
+    lacking = [n for n in frames if not n.startswith(("VERSION_", "MINOR_", "ROLE_")) and not n.endswith(("SIZE", "LIMIT", "CHUNK"))
                and n not in migration]
     lacking += [f"{n} is in no source" for n in known]
     print(f"{'not ok' if lacking else 'ok'} - docs/internals/migration.md has every frame")

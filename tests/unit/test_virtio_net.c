@@ -322,7 +322,7 @@ START_TEST(large_frames_wait_for_more_buffers)
 {
     static uint8_t frame[HEADER + 20000];
     uint32_t length;
-    driver_start(&driver, ONE_PAIR, 3, 256);
+    driver_start(&driver, _i ? NO_LARGE : ONE_PAIR, 3, 256); // 1: larger than the MTU
     uint64_t buffers = driver_alloc(&driver, 20 * 1536, 16);
     for (unsigned i = 0; i < 5; i++) {
         const struct driver_segment s = {buffers + i * 1536, 1536};
@@ -804,7 +804,7 @@ static Suite *make_suite(void)
     tcase_add_test(t, received_headers_fit_the_features);
     tcase_add_test(t, large_frames_are_spread_over_buffers);
     tcase_add_test(t, frames_wait_for_buffers);
-    tcase_add_test(t, large_frames_wait_for_more_buffers);
+    tcase_add_loop_test(t, large_frames_wait_for_more_buffers, 0, 2);
     tcase_add_loop_test(t, frames_that_never_fit_are_dropped, 0, 2);
     tcase_add_test(t, received_bytes_are_marked);
     tcase_add_test(t, dropped_bytes_are_marked);

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/sandbox/helper_process.h"
+#include "devices/net/net_stream.h"
 #include "devices/virtio/virtio_vsock.h"
 
 int helper_await_connection(int socket, int limit_ms, struct error *err)
@@ -22,6 +23,32 @@ int helper_await_connection(int socket, int limit_ms, struct error *err)
         return 0; // "c": a connection
     text[n > 0 ? n : 0] = 0;
     return error_set(err, ENOTCONN, "%s", n > 0 ? text : "the process that connects it has ended");
+}
+
+bool helper_wait(int control, int fd, short events, int timeout_ms)
+{
+    struct pollfd fds[2] = {{.fd = control, .events = POLLRDHUP}, {.fd = fd, .events = events}};
+    int n = poll(fds, 2, timeout_ms);
+    return n < 0 ? errno == EINTR : fds[0].revents == 0;
+}
+
+// The reason reported last since the last connection. A reason is reported only once: attempts fail
+// repeatedly for the same reason, and a guest without a driver leaves the messages in the socket.
+static char reported[NET_STREAM_TEXT];
+
+void helper_report(int control, const char *text)
+{
+    char bounded[NET_STREAM_TEXT];
+    snprintf(bounded, sizeof(bounded), "%.*s", NET_STREAM_TEXT - 1, text);
+    if (strcmp(bounded, reported) != 0)
+        helper_send(control, bounded, strlen(bounded), -1);
+    memcpy(reported, bounded, sizeof(reported));
+}
+
+int helper_provide(int control, int fd)
+{
+    reported[0] = 0;
+    return helper_send(control, "c", 1, fd);
 }
 
 // ---- vsock ----

@@ -11,21 +11,23 @@
 // Returns -ENOTCONN with the helper's message if there is none, or -ETIMEDOUT.
 int helper_await_connection(int socket, int limit_ms, struct error *err);
 
+// For the processes of those helpers. `control` is the socket to the machine.
+enum { HELPER_PAUSE_MS = 500 }; // between attempts, so that failures do not use a whole CPU
+// Waits for an event on `fd` (-1 for none). Returns false if the machine has ended, and true on an
+// event or a timeout.
+bool helper_wait(int control, int fd, short events, int timeout_ms);
+// Reports why there is no connection, unless the reason is the same as before.
+void helper_report(int control, const char *text);
+// Sends a connection, which stays the caller's. Returns 0 or -errno.
+int helper_provide(int control, int fd);
+
 // Starts the helper of virtio-vsock, which connects to PATH_PORT on request
 // (devices/virtio/virtio_vsock.h).
 int helper_vsock_start(const char *path, int *socket, struct error *err);
 
 // The helpers below serve networks over a stream (devices/net/net_stream.h). Each provides a
-// connection and, when that has ended, the next one.
+// connection and, when that has ended, the next one. So does helper_passt.h.
 //
-// helper_passt_check() returns -ENOENT with a message if passt is not installed, and
-// helper_passt_start() does so, too. It starts passt for each connection. `forwards` has entries
-// "tcp=SPEC" or "udp=SPEC", separated by commas, and `allow` is a list for net_reach_parse(). Both
-// may be NULL. With `at_once` it also fails if passt cannot have its ports now; otherwise the
-// helper tries again until they are free.
-int helper_passt_check(struct error *err);
-int helper_passt_start(const char *forwards, const char *allow, bool at_once, int *socket,
-                       struct error *err);
 // Uses a Unix socket. Connects to it and tries again until there is a listener, or listens itself.
 int helper_stream_start(const char *path, bool listens, int *socket, struct error *err);
 // Does the same for a disk of an NBD server (devices/block/block_nbd.h). Returns -EINVAL with a

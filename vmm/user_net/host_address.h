@@ -18,7 +18,7 @@ struct host_addresses {
     } kept[HOST_ADDRESSES_KEPT];
 };
 
-// Returns 0 or -errno. The socket stays open until the process ends.
+// Returns 0 or -errno. The caller closes `socket`.
 int host_addresses_open(struct host_addresses *addresses);
 // Whether packets to this address would stay on the host. Also returns true if the kernel doesn't
 // answer.

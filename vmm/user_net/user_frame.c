@@ -12,7 +12,10 @@ enum {
     DHCP_SERVER = 67,
     DHCPV6_SERVER = 547,
     TCP_FLAGS = 13, // offset in the TCP header
+    TCP_HEADER = 20,
+    TCP_FIN = 1,
     TCP_SYN = 2,
+    TCP_RST = 4,
     TCP_ACK = 16,
     ROUTER_SOLICITATION = 133, // the first message of neighbour discovery
     NEIGHBOUR_ADVERTISEMENT = 136,
@@ -43,7 +46,11 @@ static void read_ports(struct user_frame *f, const uint8_t *frame, size_t length
     f->guest_port = get_u16(frame + at + (from_guest ? 0 : 2));
     f->remote_port = get_u16(frame + at + (from_guest ? 2 : 0));
     f->payload = at + UDP_HEADER;
-    f->opens = protocol == IPPROTO_TCP && (frame[at + TCP_FLAGS] & (TCP_SYN | TCP_ACK)) == TCP_SYN;
+    const uint8_t flags = protocol == IPPROTO_TCP ? frame[at + TCP_FLAGS] : 0;
+    f->opens = (flags & (TCP_SYN | TCP_ACK)) == TCP_SYN;
+    f->synchronizes = flags & TCP_SYN;
+    f->finishes = flags & TCP_FIN;
+    f->resets = flags & TCP_RST;
 }
 
 static void read_ipv4(struct user_frame *f, const uint8_t *frame, size_t length, bool from_guest)
@@ -87,7 +94,7 @@ struct user_frame user_frame_read(const uint8_t *frame, size_t length, bool from
 {
     struct user_frame f = {0};
     uint16_t type = length > ETH_HLEN ? get_u16(frame + ETH_HLEN - 2) : 0;
-    if (type == ETH_P_ARP)
+    if (type == ETH_P_ARP || type == ETH_P_RARP) // RARP announces the card after a migration
         f.kind = USER_FRAME_PASST;
     else if (type == ETH_P_IP)
         read_ipv4(&f, frame, length, from_guest);
@@ -142,7 +149,7 @@ static size_t write_headers(const uint8_t *frame, uint8_t protocol, size_t lengt
     return ETH_HLEN + header;
 }
 
-// The checksum of UDP and ICMPv6, which covers the addresses, too.
+// The checksum of TCP, UDP and ICMPv6, which covers the addresses, too.
 static uint16_t checksum_of(const uint8_t *out, size_t at, uint8_t protocol, size_t length)
 {
     bool old = at == ETH_HLEN + IPV4_HEADER;
@@ -186,4 +193,56 @@ size_t user_frame_refuse(const uint8_t *frame, size_t length, uint8_t out[USER_F
     put_u16(out + at + 2, old ? fold(add_words(0, out + at, ICMP_HEADER + quoted))
                               : checksum_of(out, at, protocol, ICMP_HEADER + quoted));
     return at + ICMP_HEADER + quoted;
+}
+
+size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_REFUSAL])
+{
+    const struct user_frame f = user_frame_read(frame, length, true);
+    if (f.protocol != IPPROTO_TCP || f.resets)
+        return 0;
+    const uint8_t *segment = frame + f.payload - UDP_HEADER;
+    size_t at = write_headers(frame, IPPROTO_TCP, TCP_HEADER, out);
+    memset(out + at, 0, TCP_HEADER);
+    put_u16(out + at, f.remote_port);
+    put_u16(out + at + 2, f.guest_port);
+    memcpy(out + at + 4, segment + 8, 4); // the sequence number that the guest expects
+    out[at + 12] = TCP_HEADER / 4 << 4;
+    out[at + TCP_FLAGS] = TCP_RST;
+    put_u16(out + at + 16, checksum_of(out, at, IPPROTO_TCP, TCP_HEADER));
+    return at + TCP_HEADER;
+}
+
+// ---- the guest's addresses ----
+
+static const uint8_t no_address[NET_ADDRESS_SIZE];
+
+void user_guest_learn(struct user_guest *guest, const uint8_t *frame)
+{
+    const uint8_t *ip = frame + ETH_HLEN;
+    const uint16_t type = get_u16(ip - 2);
+    memcpy(guest->mac, frame + ETH_ALEN, ETH_ALEN);
+    if (type == ETH_P_IP && memcmp(ip + 12, no_address, 4) != 0)
+        memcpy(guest->ipv4, ip + 12, 4);
+    else if (type == ETH_P_IPV6 && memcmp(ip + 8, no_address, NET_ADDRESS_SIZE) != 0)
+        memcpy(guest->ipv6[(get_u16(ip + 8) & 0xffc0) == 0xfe80], ip + 8, NET_ADDRESS_SIZE);
+}
+
+// The frame is an ICMP echo reply, which passt never sends on.
+size_t user_guest_introduce(const struct user_guest *guest, unsigned address,
+                            uint8_t out[USER_FRAME_REFUSAL])
+{
+    enum { ICMPV6_ECHO_REPLY = 129 };
+    uint8_t request[ETH_HLEN + IPV6_HEADER] = {0};
+    const bool old = address == 0;
+    const uint8_t *own = old ? guest->ipv4 : guest->ipv6[address - 1];
+    const size_t size = old ? 4 : NET_ADDRESS_SIZE;
+    if (memcmp(own, no_address, size) == 0)
+        return 0;
+    memcpy(request, guest->mac, ETH_ALEN);
+    put_u16(request + ETH_HLEN - 2, old ? ETH_P_IP : ETH_P_IPV6);
+    memcpy(request + ETH_HLEN + (old ? 16 : 24), own, size);
+    size_t at = write_headers(request, old ? IPPROTO_ICMP : IPPROTO_ICMPV6, ICMP_HEADER, out);
+    memset(out + at, 0, ICMP_HEADER);
+    out[at] = old ? 0 : ICMPV6_ECHO_REPLY;
+    return at + ICMP_HEADER;
 }

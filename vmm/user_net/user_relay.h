@@ -6,18 +6,21 @@
 // guest that has taken over the machine's process. A firewall would need root's rights.
 //
 // What comes from outside may be answered, whatever the rule says: forwarded ports work for all.
+//
+// After a migration the relay and passt stay, and carry their connections to the machine's new host
+// (user_links.h).
 #pragma once
 
 #include "vmm/net_reach.h"
 
 struct user_relay_options {
     int machine, passt; // stream sockets, each frame after its length (devices/net/net_stream.h)
+    int helper;         // for the messages of user_request.h
     struct net_reach reach;
+    bool publishes_ports; // so there may be something to forward at any time
     const char *resolver_configuration;
-    // Called with the first address that the guest may not reach.
-    void (*refused)(void *opaque, const char *address);
-    void *opaque;
 };
 
-// Returns when either side has closed its socket.
+// Returns when passt or the machine has ended. After the machine has migrated, returns when there
+// is nothing left to forward, or no link.
 void user_relay_run(const struct user_relay_options *options);

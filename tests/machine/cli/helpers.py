@@ -43,7 +43,7 @@ KINDS = {
     "ferry-ovf": Kind(own_user=True),
     "ferry-passt": Kind(variables=("PATH",), capable=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
-    "ferry-relay": Kind(4, own_user=True),
+    "ferry-relay": Kind(3, own_user=True),
     "ferry-sanlock": Kind(2, variables=("SANLOCK_RUN_DIR",), capable=True),
     "ferry-share": Kind(files=("/folder",), capable=True),
     "ferry-snap-recv": Kind(variables=PLACES, capable=True),

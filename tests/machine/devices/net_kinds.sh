@@ -67,15 +67,11 @@ ferry kill far >/dev/null
 
 says "no such port" 2 "*99999*" net none "mode=echo" user,tcp=99999
 says "a range that ends before it begins" 2 "*30-20*" net none "mode=echo" user,udp=30-20
-address=$(ip -4 -o route get 192.0.2.77 2>/dev/null | sed -n 's/.* src \([0-9.]*\).*/\1/p')
-gateway=$(ip -4 route show default 2>/dev/null | sed -n 's/^default via \([0-9.]*\).*/\1/p' | head -n 1)
 if ! command -v passt >/dev/null; then
     says "without passt: what to do" 2 "*passt*apt-get install passt*" net none "mode=echo" user
-elif [ -z "$address" ] || [ -z "$gateway" ]; then
-    skip "a network through passt" "this host has no route for passt to give to the guest"
 else
     port=$((20000 + $$ % 20000))
-    check "a machine with a network through passt" net user "mode=echo ip=$address gateway=$gateway port=$port" "user,udp=$port"
+    check "a machine with a network through passt" net user "mode=echo port=$port" "user,udp=$port"
     check "passt is connected" await says_log user "net0: connected"
     check "the guest is ready" await says_console user "net ready"
     says "a second machine can't have its port" 2 "*UDP port $port of this host is already in use*" net second "mode=echo" "user,udp=$port"
@@ -101,16 +97,12 @@ else
         [ "$(ferry logs user | tr -d '\r' | sed -n 's/.*echo received=\([0-9]*\).*/\1/p' | tail -n 1)" -gt "$before" ]
     }
     check "and forwards as before" await more
-    says "a move says first that its connections break" 1 "*connections through net0 break*nothing listens at*" \
-        ferry migrate user tcp://127.0.0.1:1
-    check "and the status has it" sh -c 'ferry migrate user --status --format json |
-        jq -e ".breaks_connections_of == [\"net0\"]"'
     passt=$(pgrep -f -- "passt.* -u $port" | head -n 1)
     ferry kill user >/dev/null
     gone() { ! kill -0 "$passt" 2>/dev/null; }
     check "with the machine passt ends" await gone
     # What a guest reaches and what not: user_net.sh.
-    net ask "mode=rtt ip=$address gateway=$gateway peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
+    net ask "mode=rtt peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
     refused() { says_log ask "may not reach 127.0.0.1"; }
     check "a guest can't reach the host's loopback address" await refused
     ferry kill ask >/dev/null

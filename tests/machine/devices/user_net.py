@@ -12,7 +12,7 @@ import time
 
 PROGRAM, OUTSIDE, RESOLVER = sys.argv[1:]
 MAC = bytes.fromhex("525400112233")
-GUEST4, GUEST6 = "10.9.0.2", "fd09::2"  # passt gives the guest the host's addresses
+GUEST4, GUEST6 = "10.0.2.15", "fd66:6572:7279:2::15"
 UDP, TCP, ICMP, ICMP6 = 17, 6, 1, 58
 ECHO = 7
 
@@ -85,7 +85,7 @@ class Wire:
         for answer in self.frames(20):
             if b"FERR" not in answer:
                 continue
-            self.gateway_mac = answer[6:12]
+            self.gateway_mac, self.address = answer[6:12], socket.inet_ntoa(answer[58:62])
             options, rest = {}, answer[answer.index(b"\x63\x82\x53\x63") + 4 :]
             while rest[0] != 255:
                 options[rest[0]] = rest[2 : 2 + rest[1]]
@@ -174,6 +174,7 @@ def write_resolver(address):
 def run_default():
     write_resolver("10.9.0.53")
     wire = Wire()
+    expect("a guest's address doesn't depend on its host", wire.address, GUEST4)
     expect("a guest reaches the network behind its host", reach(wire, "10.9.0.1"), "outside")
     expect("and public addresses", reach(wire, "203.0.113.5"), "outside")
     expect("also by IPv6", reach(wire, "fd09::1"), "outside")

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/control/descriptor_message.h"
-#include "vmm/helpers/helper.h"
+#include "vmm/helpers/helper_passt.h"
 
 // Copies what there is. Returns false at the end.
 static bool copy(int from, int to)
@@ -23,7 +23,10 @@ int main(int argc, char **argv)
     struct error err = {0};
     char text[200];
     int control, wire = -1;
-    if (argc != 3 || helper_passt_start(argv[1], argv[2], true, &control, &err) < 0 ||
+    if (argc != 3)
+        return 2;
+    const struct helper_passt_options options = {argv[1], argv[2], .at_once = true};
+    if (helper_passt_start(&options, &control, &err) < 0 ||
         descriptor_message_receive(control, text, sizeof(text), &wire, 0) < 0 || wire < 0) {
         fprintf(stderr, "user_wire: %s\n", err.message);
         return 1;

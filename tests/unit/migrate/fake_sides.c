@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "tests/unit/await.h"
+#include "vmm/machine_forwarding.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
@@ -142,6 +143,16 @@ void machine_hold(struct machine *m, bool on)
 {
     m->holds += on ? 1u : -1u;
 }
+const char *machine_lease_machine_name(const struct machine *machine)
+{
+    return "";
+}
+
+int machine_forwarding_request(struct machine *machine, const struct user_request *request, int fd)
+{
+    return -ENODEV;
+}
+
 void machine_announce(struct machine *machine)
 {
 }

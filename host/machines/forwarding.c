@@ -1,0 +1,180 @@
+#include "host/machines/forwarding.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/descriptor_message.h"
+#include "base/control/local_socket.h"
+#include "base/files/directory_names.h"
+#include "base/json_fields.h"
+#include "base/wait_ready.h"
+#include "vmm/helpers/helper_passt.h"
+
+enum { ANSWER_SECONDS = 5 };
+
+// Returns the connection, or -1 if `file` isn't the socket of a helper.
+static int forwarding_send(const char *directory, const char *file,
+                           struct forwarding_request request, int passed)
+{
+    char path[PATH_MAX];
+    if (strncmp(file, FORWARDING_SOCKET_PREFIX, strlen(FORWARDING_SOCKET_PREFIX)) != 0)
+        return -1;
+    snprintf(path, sizeof(path), "%s/%s", directory, file);
+    int fd = local_socket_connect_now(path);
+    if (fd < 0)
+        return -1;
+    descriptor_message_send(fd, &request, sizeof(request), &passed, passed >= 0, 0);
+    return fd;
+}
+
+// Returns the helper's answer as a new object, or NULL.
+static json_t *forwarding_call(const char *directory, const char *file,
+                               enum forwarding_request_kind kind, int passed)
+{
+    const uint64_t deadline = clock_monotonic_ns() + ANSWER_SECONDS * NSEC_PER_SEC;
+    auto_close int fd =
+        forwarding_send(directory, file, (struct forwarding_request){.kind = kind}, passed);
+    if (fd < 0 || wait_ready(fd, POLLRDHUP, deadline) != 0)
+        return NULL;
+    return json_loadfd(fd, 0, NULL);
+}
+
+json_t *forwarding_list(const char *directory, const char *name)
+{
+    auto_free char **files = directory_names(AT_FDCWD, directory);
+    json_t *list = json_array();
+    for (size_t i = 0; files && files[i]; i++) {
+        json_auto_t *card = forwarding_call(directory, files[i], FORWARDING_DESCRIBE, -1);
+        if (!card || (name && strcmp(json_field_text(card, "name"), name) != 0))
+            continue;
+        json_object_set_new(card, "socket", json_string(files[i]));
+        json_array_append(list, card);
+    }
+    return list;
+}
+
+static bool forwarding_ask(const char *directory, const json_t *card,
+                           enum forwarding_request_kind kind, int passed)
+{
+    json_auto_t *answer = forwarding_call(directory, json_field_text(card, "socket"), kind, passed);
+    return answer;
+}
+
+int forwarding_end(const char *directory, const char *name, struct error *err)
+{
+    json_auto_t *list = forwarding_list(directory, name);
+    const json_t *card;
+    size_t i;
+    json_array_foreach (list, i, card)
+        if (!forwarding_ask(directory, card, FORWARDING_END, -1) &&
+            forwarding_ask(directory, card, FORWARDING_DESCRIBE, -1))
+            return error_set(
+                err, EBUSY, "'%s' is migrating back to this host, which ends the forwarding", name);
+    return 0;
+}
+
+void forwarding_limit(const char *directory, uint64_t limit_ns)
+{
+    auto_free char **files = directory_names(AT_FDCWD, directory);
+    for (size_t i = 0; files && files[i]; i++) {
+        int fd = forwarding_send(directory, files[i],
+                                 (struct forwarding_request){FORWARDING_LIMIT, limit_ns}, -1);
+        cleanup_close(&fd);
+    }
+}
+
+// ---- a machine returns ----
+
+static bool forwarding_has(const json_t *card, const char *member, const char *text)
+{
+    return strcmp(json_field_text(card, member), text ? text : "") == 0;
+}
+
+static json_t *forwarding_list_own(const char *directory, const struct machine_config *config)
+{
+    char uuid[UUID_TEXT_SIZE];
+    json_t *list = forwarding_list(directory, config->name);
+    uuid_format(&config->uuid, uuid);
+    for (size_t i = json_array_size(list); i-- > 0;)
+        if (!forwarding_has(json_array_get(list, i), "uuid", uuid))
+            json_array_remove(list, i);
+    return list;
+}
+
+uint16_t forwarding_login_port(const char *directory, const struct machine_config *config)
+{
+    json_auto_t *list = forwarding_list_own(directory, config);
+    const json_t *card;
+    size_t i;
+    json_array_foreach (list, i, card) {
+        uint16_t port = (uint16_t)json_field_number(card, "login_port");
+        if (port)
+            return port;
+    }
+    return 0;
+}
+
+bool forwarding_holds(const char *directory, const struct machine_config *config,
+                      const struct port_forward *wanted, bool tcp)
+{
+    json_auto_t *list = forwarding_list_own(directory, config);
+    struct port_forward held;
+    const json_t *card;
+    size_t i;
+    json_array_foreach (list, i, card) {
+        auto_free char *entries = strdup(json_field_text(card, "forwards"));
+        for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
+            if (strncmp(entry, tcp ? "tcp=" : "udp=", 4) == 0 &&
+                port_forward_parse(entry + 4, &held, NULL) == 0 && held.first <= wanted->first &&
+                wanted->last <= held.last)
+                return true;
+    }
+    return false;
+}
+
+static bool forwarding_fits(const json_t *card, const struct net_config *net)
+{
+    return net && net->kind == NET_USER && json_field_number(card, "card") == net->number &&
+           forwarding_has(card, "forwards", net->forwards) &&
+           forwarding_has(card, "allow", net->allow);
+}
+
+static int forwarding_attach(const char *directory, const json_t *card)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) != 0)
+        return -1;
+    bool is_attached = forwarding_ask(directory, card, FORWARDING_TAKE_BACK, ends[1]);
+    close(ends[1]);
+    if (!is_attached)
+        close(ends[0]);
+    return is_attached ? ends[0] : -1;
+}
+
+int forwarding_take_back(const char *machine_path, const struct machine_config *config,
+                         const struct net_config *net)
+{
+    char copy[PATH_MAX];
+    snprintf(copy, sizeof(copy), "%s", machine_path);
+    const char *directory = dirname(copy);
+    json_auto_t *list = forwarding_list_own(directory, config);
+    const json_t *card;
+    size_t i;
+    json_array_foreach (list, i, card)
+        if (forwarding_fits(card, net))
+            return forwarding_attach(directory, card);
+    json_array_foreach (list, i, card) {
+        const unsigned number = (unsigned)json_field_number(card, "card");
+        if (!forwarding_fits(card, machine_config_find_net(config, number)) &&
+            port_forwards_check_free(net->forwards, NULL) != 0)
+            forwarding_ask(directory, card, FORWARDING_END, -1);
+    }
+    return -1;
+}

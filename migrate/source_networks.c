@@ -1,0 +1,120 @@
+// Connects the relays of a machine's `user` networks on both hosts, so that the guest's connections
+// survive (docs/internals/forwarding.md). No failure here fails the migration.
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "base/log.h"
+#include "base/wait_ready.h"
+#include "migrate/source_internal.h"
+#include "vmm/machine_forwarding.h"
+#include "vmm/machine_lease.h"
+
+#define LINK_LIMIT (10 * NSEC_PER_SEC) // for the key, and again for the relays' handshake
+
+struct network_call {
+    struct machine *machine;
+    const struct user_request *request;
+    int fd, result;
+};
+
+static void source_networks_request_on_main(void *opaque)
+{
+    struct network_call *call = opaque;
+    call->result = machine_forwarding_request(call->machine, call->request, call->fd);
+}
+
+static int source_networks_request(struct migration_source *s, const struct user_request *request,
+                                   int fd)
+{
+    struct network_call call = {s->machine, request, fd, 0};
+    loop_call(s->main, source_networks_request_on_main, &call);
+    return call.result;
+}
+
+// Opens a connection, and passes it to the card's relay, which begins a TLS session of its own.
+static int source_networks_connect(struct migration_source *s, unsigned card)
+{
+    const struct machine_config *config = machine_config(s->machine);
+    struct user_request request = {
+        .kind = USER_REQUEST_TO_TARGET, .card = card, .uuid = config->uuid};
+    struct error err = {0};
+    uint32_t type, length;
+    if (s->arbiter.present)
+        snprintf(request.name, sizeof(request.name), "%s", machine_lease_machine_name(s->machine));
+    snprintf(request.text, sizeof(request.text), "%s", s->params.target.text);
+    int rc = source_open(s, &s->network, &s->params.target, MIGRATE_ROLE_NETWORK, card, &err);
+    if (rc == 0) {
+        channel_set_deadline(&s->network, LINK_LIMIT);
+        rc = channel_receive_header(&s->network, &type, &length);
+    }
+    if (rc == 0)
+        rc = type == MIGRATE_NETWORK_KEY && length == sizeof(request.key)
+                 ? channel_receive(&s->network, request.key, length)
+                 : -EPROTO;
+    if (rc == 0)
+        rc = source_networks_request(s, &request, s->network.fd);
+    pthread_mutex_lock(&s->lock);
+    channel_close(&s->network);
+    pthread_mutex_unlock(&s->lock);
+    return rc;
+}
+
+// Waits until the target's relay knows the card's connections.
+static int source_networks_await(struct migration_source *s, unsigned card, uint64_t deadline_ns)
+{
+    const struct user_request request = {.kind = USER_REQUEST_AWAIT, .card = card};
+    int ends[2];
+    char byte;
+    if (pipe2(ends, O_CLOEXEC) != 0)
+        return -errno;
+    auto_close int answer = ends[0];
+    int rc = source_networks_request(s, &request, ends[1]);
+    close(ends[1]);
+    if (rc == 0)
+        rc = wait_ready(answer, POLLIN, deadline_ns);
+    return rc || read(answer, &byte, 1) == 1 ? rc : -ENOTCONN;
+}
+
+void source_networks_list(struct migration_source *s)
+{
+    const struct machine_config *config = machine_config(s->machine);
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_USER)
+            s->user_cards[s->user_card_count++] = config->nets[i].number;
+}
+
+static void source_networks_give_up(struct migration_source *s, unsigned index, const char *reason)
+{
+    log_warning("migration: connections through net%u will break: %s", s->user_cards[index],
+                reason);
+    atomic_fetch_or(&s->broken_cards, 1u << index);
+}
+
+void source_networks_link(struct migration_source *s)
+{
+    // All cards share the limit, because the target doesn't wait much longer for the source.
+    const uint64_t deadline = clock_monotonic_ns() + LINK_LIMIT;
+    for (unsigned i = 0; i < s->user_card_count; i++) {
+        if (s->target_minor < MIGRATE_MINOR_NETWORKS)
+            source_networks_give_up(s, i, "the target runs an older version of ferry");
+        else if (clock_monotonic_ns() > deadline ||
+                 source_networks_connect(s, s->user_cards[i]) != 0 ||
+                 source_networks_await(s, s->user_cards[i], deadline) != 0)
+            source_networks_give_up(
+                s, i, "the card's passt doesn't run on both hosts, or its relay doesn't answer");
+    }
+}
+
+void source_networks_settle(struct migration_source *s)
+{
+    for (unsigned i = 0; i < s->user_card_count; i++) {
+        const bool departs = s->result == 0 && !(atomic_load(&s->broken_cards) & 1u << i);
+        const struct user_request request = {
+            .kind = departs ? USER_REQUEST_DEPART : USER_REQUEST_CANCEL, .card = s->user_cards[i]};
+        if (machine_forwarding_request(s->machine, &request, -1) != 0 && departs)
+            source_networks_give_up(s, i, "the card's helper process has ended");
+    }
+}

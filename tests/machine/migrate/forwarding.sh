@@ -1,0 +1,90 @@
+#!/bin/sh
+# test: quick kvm namespaces
+# Connections through `--net user` survive migrations between hosts that share nothing.
+. tests/lib/separate_hosts.sh
+. tests/lib/forwarding.sh
+
+start() { # NAME APPEND OPTION...
+    local name="$1" append="$2"
+    shift 2
+    on 1 run "$GUEST" --name "$name" --detach --memory 32M --append "test=net $append" "$@" &&
+        await grep -q "net ready" "$work/1/$name/console.log"
+}
+forwards() { on "$1" ps --format json | jq -e 'any(.forwarding)' >/dev/null; }
+links() { ip netns exec "$net-$1" ss -tnpH state established dst "10.9.0.$2" | grep -q ferry-relay; }
+require "three hosts have a network" separate_hosts_start
+
+require "a machine publishes ports" start web "" --net user,tcp=8080:7,udp=8080:7
+require "a client connects" stream_open first hub 10.9.0.1 8080
+passt=$(processes_on 1 'passt.*')
+check "the relay has no TLS library yet" not grep -q gnutls "/proc/$(processes_on 1 ferry-relay)/maps"
+says "a migration fails" 1 "*timeout*" on 1 migrate web 2 --bandwidth 16K --timeout 1s
+check "and leaves no link" await not links 1 2
+check "nor helpers on the target" await has_no_helpers 2
+await test ! -e "$work/2/web/lock"
+
+says "the machine migrates" 0 "*web migrated to 2*" on 1 migrate web 2
+says "the old host shows what it forwards" 0 "*web*migrated to 2*1 connection, tcp=8080:7, udp=8080:7*" on 1 ps
+invariant "the connection goes on" streams_work first
+check "the port answers on the old host" port_answers 10.9.0.1
+check "and on the new one" stream_open second hub 10.9.0.2 8080
+says "a return fails" 1 "*timeout*" on 2 migrate web 1 --bandwidth 16K --timeout 1s
+await test ! -e "$work/1/web/lock"
+invariant "which breaks nothing" streams_work first second
+
+# Nobody repeats a datagram.
+on 2 pause web >/dev/null
+seq -f %099.0f 50 >"$work/datagrams"
+for host in 1 2; do
+    hub socat -u -b 100 "OPEN:$work/datagrams" "UDP:10.9.0.$host:8080"
+done
+check "the machine migrates on, with frames that it hasn't read" on 2 migrate web 3
+on 3 resume web >/dev/null
+check "the guest gets each of them" await grep -q "echoes=100 " "$work/3/web/console.log"
+check "the first host no longer needs the second" await not links 1 2
+invariant "both connections go on" streams_work first second
+says "the user ends the second host's forwarding" 0 web on 2 unforward web
+check "which frees its port" port_is_closed 2
+check "and breaks its connection" await stream_has_ended second
+invariant "but not the first host's" streams_work first
+says "there is nothing to end twice" 1 "*forwards nothing to 'web'*" on 2 unforward web
+
+require "a client connects to the third host" stream_open third hub 10.9.0.3 8080
+check "the machine returns" on 3 migrate web 1
+invariant "with both connections" streams_work first third
+check "to its own passt" test "$(processes_on 1 'passt.*')" = "$passt"
+check "which no longer forwards" await not forwards 1
+touch "$work/only-ssh"
+says "it migrates to a host that only SSH reaches" 0 "*through SSH*" on 1 migrate web 2
+rm "$work/only-ssh"
+invariant "so the third host's connection passes through a chain" streams_work first third
+relay=$(processes_on 3 ferry-relay)
+kill -STOP "$relay"
+check "a former host that hangs doesn't disturb the machine" port_answers 10.9.0.2
+kill -KILL "$relay"
+invariant "nor does its loss" streams_work first
+on 2 kill web >/dev/null
+for host in 1 2 3; do
+    check "with the machine, all helpers of host $host end" await has_no_helpers $host
+done
+
+# The port for logins is no published port.
+require "a machine has only a login" start shell port=22 --net user,tcp=127.0.0.1/20022:22,allow=none
+require "a user logs in" stream_open login 1 127.0.0.1 20022
+on 3 receive --listen tcp://10.9.0.3:7000 --token secret --net net0=user,allow=none >"$work/heard" 2>&1 &
+await grep -q listening "$work/heard"
+check "it migrates to ferry receive" on 1 migrate shell tcp://10.9.0.3:7000 --token secret
+invariant "the login stays open" streams_work login
+stream_close login
+check "after the logout, the old host has nothing left to carry" await has_no_helpers 1
+
+require "a machine gets a card while it runs" start late "" --net user
+require "with a published port" on 1 device add late --net user,tcp=8080:7
+check "it migrates" on 1 migrate late 2
+says "that card is forwarded, too" 0 "*late*tcp=8080:7*" on 1 ps
+check "it returns with the port on its other card" on 2 migrate late 1 --net net0=user,tcp=8080:7 --net net1=user
+check "which takes the port from the forwarding" port_answers 10.9.0.1
+check "the other host has the port, too" not port_is_closed 2
+on 2 rm late >/dev/null 2>&1
+check "until the machine is removed there" port_is_closed 2
+finish

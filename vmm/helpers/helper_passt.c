@@ -1,0 +1,455 @@
+#include "vmm/helpers/helper_passt.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <jansson.h>
+#include <linux/landlock.h>
+#include <netinet/in.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/descriptor_message.h"
+#include "base/control/local_socket.h"
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+#include "base/process/run_program.h"
+#include "base/sandbox/helper_process.h"
+#include "base/sandbox/sandbox_user.h"
+#include "base/wait_ready.h"
+#include "vmm/helpers/helper.h"
+#include "vmm/helpers/passt_process.h"
+#include "vmm/user_net/user_relay.h"
+#include "vmm/user_net/user_request.h"
+
+enum { NEARBY_PORTS = 32 };
+
+struct passt_arguments {
+    struct net_reach reach;
+    char forwards[PASST_FORWARDS_SIZE];
+    char allow[(NET_REACH_RANGES + 4) * NET_REACH_TEXT];
+    char machine_path[LOCAL_SOCKET_PATH_LIMIT]; // "" if unknown
+};
+
+struct passt_helper {
+    const struct passt_arguments *arguments;
+    struct passt_process passt;
+    struct helper_child relay;
+    int control;     // to the machine's process; -1 while there is none
+    int machine_end; // a copy of the machine's socket to the relay, or -1
+    // Where the last migration reached this host. The family is 0 after the address was used.
+    struct sockaddr_in6 arrival;
+
+    struct user_request migration; // the last TO_TARGET
+    bool is_forwarding;
+    int listener; // in the runtime directory, from the start of a migration on; else -1
+    char path[LOCAL_SOCKET_PATH_LIMIT + 16];
+    uint64_t limit_ns, limited_at; // of FORWARDING_LIMIT
+    int ender;                     // the client that waits for the end, or -1
+};
+
+static void helper_passt_close(int *fd)
+{
+    cleanup_close(fd);
+    *fd = -1;
+}
+
+// A machine of a cluster has its UUID as its name.
+static bool helper_passt_is_of_cluster(const struct passt_helper *h)
+{
+    return uuid_parse(basename(h->arguments->machine_path), &(struct uuid){0}) == 0;
+}
+
+// ---- the relay ----
+
+enum { RELAY_MACHINE = HELPER_FIRST_FD, RELAY_PASST };
+
+// The guest sends what this process reads, so it gives up all rights that it doesn't need. It must
+// find the resolver's configuration, which may be a link to any place, and GnuTLS for a migration.
+static int relay_prepare(void *options, struct error *err)
+{
+    enum { READ = LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR };
+    static const struct sandbox_readable places[] = {{"/", READ}, {0}};
+    static const struct sandbox_readable few[] = {
+        {RESOLVER_CONFIGURATION, LANDLOCK_ACCESS_FS_READ_FILE},
+        {"/run", READ},
+        {"/usr/lib", READ},
+        {"/usr/lib64", READ},
+        {0}};
+    struct sandbox_places sandbox = {.readable = places, .keeps_network = true};
+    struct error why = {0};
+    int lock; // held until the process ends
+    if (geteuid() == 0 && sandbox_user_take("passt", &sandbox.user, &lock, &why) < 0) {
+        sandbox.user = 0;
+        sandbox.readable = few; // root could read all others
+    }
+    int r = helper_enter_sandbox(&sandbox, err);
+    if (r) {
+        struct user_request report = {.kind = USER_REQUEST_REPORT};
+        snprintf(report.text, sizeof(report.text), "%.*s", (int)sizeof(report.text) - 1,
+                 err->message);
+        helper_send(HELPER_SOCKET, &report, sizeof(report), -1);
+    }
+    return r;
+}
+
+static int relay_run(void *arguments, struct error *err)
+{
+    struct user_relay_options *options = arguments;
+    options->resolver_configuration = RESOLVER_CONFIGURATION;
+    user_relay_run(options);
+    return 0;
+}
+
+HELPER_KIND(relay_helper, .name = "ferry-relay", .calls = CALLS_READ_FILES | CALLS_INTERNET,
+            .prepare = relay_prepare, .run = relay_run);
+
+// Returns a new list of the ports that the user has published. *login returns the port that ferry
+// has chosen for `ferry ssh`, or 0.
+static json_t *helper_passt_list_ports(const char *forwards, uint16_t *login)
+{
+    auto_free char *copy = strdup(forwards);
+    json_t *ports = json_array();
+    *login = 0;
+    for (char *rest = copy, *entry; (entry = strsep(&rest, ","));) {
+        if (port_is_for_login(port_forwards_find_ssh(entry)))
+            *login = port_forwards_find_ssh(entry);
+        else if (*entry)
+            json_array_append_new(ports, json_string(entry));
+    }
+    return ports;
+}
+
+// Makes the socket between the machine and the relay. Returns the relay's end, or -1.
+static int helper_passt_make_wire(struct passt_helper *h)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
+        return -1;
+    h->machine_end = ends[0];
+    return ends[1];
+}
+
+static bool helper_passt_start_both(struct passt_helper *h)
+{
+    struct error err = {0};
+    uint16_t login;
+    auto_close int passt = passt_process_start(&h->passt, h->control);
+    auto_close int wire = passt < 0 ? -1 : helper_passt_make_wire(h);
+    if (wire < 0)
+        return false;
+    json_auto_t *ports = helper_passt_list_ports(h->arguments->forwards, &login);
+    const struct user_relay_options options = {.machine = RELAY_MACHINE,
+                                               .passt = RELAY_PASST,
+                                               .helper = HELPER_SOCKET,
+                                               .reach = h->arguments->reach,
+                                               .publishes_ports = json_array_size(ports) > 0};
+    const struct helper_request request = {.kind = &relay_helper,
+                                           .arguments = &options,
+                                           .size = sizeof(options),
+                                           .fds = {wire, passt},
+                                           .fd_count = 2};
+    if (helper_child_start(&request, &h->relay, &err) != 0) {
+        helper_report(h->control, err.message);
+        return false;
+    }
+    helper_provide(h->control, h->machine_end);
+    return true;
+}
+
+static void helper_passt_tell_relay(struct passt_helper *h, enum user_request_kind kind, int fd)
+{
+    const struct user_request request = {.kind = kind};
+    helper_send(h->relay.socket, &request, sizeof(request), fd);
+}
+
+// ---- requests of the machine and the relay, which may both be hostile ----
+
+// Returns false at the end of the connection. The caller closes *fd.
+static bool helper_passt_receive(int socket, struct user_request *request, int *fd)
+{
+    *request = (struct user_request){0};
+    ssize_t n = descriptor_message_receive(socket, request, sizeof(*request), fd, MSG_DONTWAIT);
+    request->name[sizeof(request->name) - 1] = request->text[sizeof(request->text) - 1] = 0;
+    // If the other end has closed with unread messages, one reset precedes its last requests.
+    return n > 0 || n == -EAGAIN || n == -ECONNRESET;
+}
+
+// Nothing is forwarded that the user couldn't see and end.
+static bool helper_passt_listen(struct passt_helper *h)
+{
+    const char *machine = h->arguments->machine_path;
+    uint32_t number;
+    if (h->listener < 0 && *machine && random_bytes(&number, sizeof(number)) == 0) {
+        snprintf(h->path, sizeof(h->path), "%.*s" FORWARDING_SOCKET_PREFIX "%08x",
+                 (int)(basename(machine) - machine), machine, number);
+        h->listener = local_socket_listen(h->path, &(struct error){0});
+    }
+    return h->listener >= 0;
+}
+
+static void helper_passt_stop_forwarding(struct passt_helper *h)
+{
+    h->is_forwarding = false;
+    h->limit_ns = 0;
+}
+
+static void helper_passt_release_machine(struct passt_helper *h)
+{
+    helper_passt_close(&h->control);
+    helper_passt_close(&h->machine_end);
+}
+
+static void helper_passt_serve_machine(struct passt_helper *h)
+{
+    struct user_request request;
+    socklen_t size = sizeof(h->arrival);
+    auto_close int fd = -1;
+    if (!helper_passt_receive(h->control, &request, &fd)) {
+        helper_passt_release_machine(h);
+        return;
+    }
+    if (!h->relay.pid || request.kind > USER_REQUEST_DEPART)
+        return;
+    if (request.kind == USER_REQUEST_TO_TARGET) {
+        if (!helper_passt_listen(h))
+            return;
+        h->migration = request;
+    } else if (request.kind == USER_REQUEST_FROM_SOURCE) {
+        getsockname(fd, (struct sockaddr *)&h->arrival, &size);
+    } else if (request.kind == USER_REQUEST_DEPART) {
+        helper_passt_tell_relay(h, USER_REQUEST_UNREAD, h->machine_end);
+        helper_passt_release_machine(h);
+        h->is_forwarding = h->listener >= 0;
+    }
+    helper_send(h->relay.socket, &request, sizeof(request), fd);
+}
+
+// The relay's sandbox forbids binding. It gets one port for each migration to this host.
+static void helper_passt_open_port(struct passt_helper *h)
+{
+    struct sockaddr_in6 address = h->arrival;
+    h->arrival.sin6_family = 0;
+    if (address.sin6_family != AF_INET && address.sin6_family != AF_INET6)
+        return;
+    // The firewalls of a cluster's hosts admit a range of ports for migrations.
+    const uint16_t first = ntohs(address.sin6_port); // same place for IPv4
+    const unsigned nearby =
+        helper_passt_is_of_cluster(h) && first >= IPPORT_RESERVED ? NEARBY_PORTS : 0;
+    for (unsigned i = 1; i <= nearby + 1; i++) {
+        auto_close int fd =
+            socket(address.sin6_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+        address.sin6_port =
+            i <= nearby && first + i <= UINT16_MAX ? htons((uint16_t)(first + i)) : 0;
+        setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
+        if (bind(fd, (struct sockaddr *)&address, sizeof(address)) == 0 &&
+            listen(fd, LOCAL_SOCKET_BACKLOG) == 0) {
+            helper_passt_tell_relay(h, USER_REQUEST_LISTENER, fd);
+            return;
+        }
+    }
+}
+
+// Returns false if the relay has ended.
+static bool helper_passt_serve_relay(struct passt_helper *h)
+{
+    struct user_request request;
+    auto_close int fd = -1;
+    if (!helper_passt_receive(h->relay.socket, &request, &fd))
+        return false;
+    if (request.kind == USER_REQUEST_REPORT)
+        helper_report(h->control, request.text);
+    else if (request.kind == USER_REQUEST_LISTEN)
+        helper_passt_open_port(h);
+    else if (request.kind == USER_REQUEST_HOME)
+        helper_passt_stop_forwarding(h);
+    return true;
+}
+
+// ---- requests of commands and ferryd ----
+
+static uint32_t helper_passt_count_connections(struct passt_helper *h)
+{
+    uint32_t count = 0;
+    int ends[2];
+    if (pipe2(ends, O_CLOEXEC | O_NONBLOCK) != 0)
+        return 0;
+    helper_passt_tell_relay(h, USER_REQUEST_COUNT, ends[1]);
+    close(ends[1]);
+    if (wait_ready(ends[0], POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) == 0)
+        (void)!read(ends[0], &count, sizeof(count));
+    close(ends[0]);
+    return count;
+}
+
+// Text that isn't UTF-8 must not hide the whole description.
+static json_t *helper_passt_text(const char *text)
+{
+    json_t *string = json_string(text);
+    return string ? string : json_string("");
+}
+
+static void helper_passt_describe(struct passt_helper *h, int client)
+{
+    const char *name = basename(h->arguments->machine_path);
+    char uuid[UUID_TEXT_SIZE];
+    uint16_t login;
+    const bool is_of_cluster = helper_passt_is_of_cluster(h);
+    json_t *ports = helper_passt_list_ports(h->arguments->forwards, &login);
+    json_auto_t *card = json_from_fields((const struct json_field[]){
+        {"name", helper_passt_text(name)},
+        {"cluster_name", helper_passt_text(is_of_cluster ? h->migration.name : "")},
+        {"uuid", json_string(uuid_format(&h->migration.uuid, uuid))},
+        {"card", json_integer(h->migration.card)},
+        {"target", helper_passt_text(h->migration.text)},
+        {"forwards", helper_passt_text(h->arguments->forwards)},
+        {"allow", helper_passt_text(h->arguments->allow)},
+        {"ports", ports},
+        {"login_port", json_integer(login)},
+        {"connections", json_integer(helper_passt_count_connections(h))},
+        {0},
+    });
+    if (card)
+        json_file_write(client, card);
+}
+
+// The relay goes on forwarding until the migration is complete, and also if the migration fails.
+static bool helper_passt_take_machine(struct passt_helper *h, int control)
+{
+    auto_close int wire = control < 0 ? -1 : helper_passt_make_wire(h);
+    if (wire < 0)
+        return false;
+    h->control = fcntl(control, F_DUPFD_CLOEXEC, 0);
+    helper_passt_tell_relay(h, USER_REQUEST_MACHINE, wire);
+    helper_provide(h->control, h->machine_end);
+    return true;
+}
+
+static void helper_passt_serve_client(struct passt_helper *h)
+{
+    struct forwarding_request request;
+    auto_close int client = local_socket_accept(h->listener), passed = -1;
+    if (client < 0 || wait_ready(client, POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) != 0 ||
+        descriptor_message_receive(client, &request, sizeof(request), &passed, 0) !=
+            sizeof(request) ||
+        !h->is_forwarding)
+        return;
+    if (request.kind == FORWARDING_LIMIT) {
+        h->limited_at = h->limit_ns ? h->limited_at : clock_monotonic_ns();
+        h->limit_ns = request.limit_ns;
+    } else if (request.kind == FORWARDING_END && h->control < 0) {
+        helper_passt_describe(h, client);
+        helper_passt_stop_forwarding(h);
+        h->ender = fcntl(client, F_DUPFD_CLOEXEC, 0);
+    } else if (request.kind == FORWARDING_DESCRIBE ||
+               (request.kind == FORWARDING_TAKE_BACK && h->control < 0 &&
+                helper_passt_take_machine(h, passed))) {
+        helper_passt_describe(h, client);
+    }
+}
+
+// ---- the loop ----
+
+// Serves requests until the relay ends, or isn't wanted any more.
+static void helper_passt_serve(struct passt_helper *h)
+{
+    while (h->control >= 0 || h->is_forwarding) {
+        struct pollfd fds[] = {{.fd = h->relay.socket, .events = POLLIN},
+                               {.fd = h->control, .events = POLLIN},
+                               {.fd = h->listener, .events = POLLIN}};
+        const uint64_t elapsed = clock_monotonic_ns() - h->limited_at;
+        const bool is_limited = h->limit_ns && h->control < 0;
+        if (is_limited && elapsed >= h->limit_ns)
+            return;
+        poll(fds, 3, is_limited ? clock_poll_ms(h->limit_ns - elapsed) : -1);
+        if (fds[0].revents && !helper_passt_serve_relay(h))
+            return;
+        // Clients come last, so that they see all that the machine has done before.
+        if (fds[1].revents)
+            helper_passt_serve_machine(h);
+        else if (fds[2].revents)
+            helper_passt_serve_client(h);
+    }
+}
+
+static void helper_passt_end_both(struct passt_helper *h)
+{
+    helper_child_close(&h->relay);
+    helper_passt_close(&h->machine_end);
+    passt_process_end(&h->passt, h->control);
+    helper_passt_stop_forwarding(h);
+    if (h->listener >= 0)
+        unlink(h->path);
+    helper_passt_close(&h->listener);
+    helper_passt_close(&h->ender);
+}
+
+// Requests are refused meanwhile, so that a migration doesn't wait for a relay that isn't there.
+static void helper_passt_pause(struct passt_helper *h)
+{
+    const uint64_t end = clock_monotonic_ns() + HELPER_PAUSE_MS * NSEC_PER_MSEC;
+    while (h->control >= 0 && wait_ready(h->control, POLLIN, end) == 0)
+        helper_passt_serve_machine(h);
+}
+
+static int helper_passt_run(void *opaque, struct error *err)
+{
+    const struct passt_arguments *arguments = opaque;
+    struct passt_helper h = {.arguments = arguments,
+                             .passt.forwards = arguments->forwards,
+                             .control = HELPER_SOCKET,
+                             .machine_end = -1,
+                             .listener = -1,
+                             .ender = -1};
+    while (h.control >= 0) {
+        if (helper_passt_start_both(&h))
+            helper_passt_serve(&h);
+        const bool is_returning = h.is_forwarding; // the relay ended just as the machine came back
+        helper_passt_end_both(&h);
+        if (!is_returning)
+            helper_passt_pause(&h);
+    }
+    return 0;
+}
+
+// passt and the relay need root's capabilities to build their sandboxes.
+HELPER_KIND(passt_helper, .name = "ferry-passt", .variables = "PATH", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = helper_passt_run);
+
+// ---- starting ----
+
+int helper_passt_check(struct error *err)
+{
+    return program_check_installed("passt", "passt", NULL) == 0
+               ? 0
+               : error_set(err, ENOENT,
+                           "network 'user' needs passt, which isn't installed (Debian: "
+                           "apt-get install passt)");
+}
+
+int helper_passt_start(const struct helper_passt_options *o, int *socket, struct error *err)
+{
+    struct passt_arguments passt = {0};
+    const struct helper_request request = {
+        .kind = &passt_helper, .arguments = &passt, .size = sizeof(passt)};
+    snprintf(passt.forwards, sizeof(passt.forwards), "%s", o->forwards ? o->forwards : "");
+    snprintf(passt.allow, sizeof(passt.allow), "%s", o->allow ? o->allow : "");
+    snprintf(passt.machine_path, sizeof(passt.machine_path), "%s",
+             o->machine_path ? o->machine_path : "");
+    int r = helper_passt_check(err);
+    if (r == 0)
+        r = net_reach_parse(&passt.reach, o->allow, err);
+    if (r < 0)
+        return r;
+    r = helper_start(&request, socket, err);
+    if (r == 0 && o->at_once) {
+        r = helper_await_connection(*socket, 2 * PASST_READY_MS, err);
+        if (r < 0) {
+            error_prefix(err, "network 'user'");
+            close(*socket);
+        }
+    }
+    return r;
+}

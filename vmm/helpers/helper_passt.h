@@ -1,0 +1,40 @@
+// The helper of a `user` network. It runs passt and the relay (vmm/user_net/user_relay.h), and
+// starts both again if one ends. After a migration it outlives the machine's process for as long as
+// the relay forwards, and answers at a socket in the runtime directory.
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/error.h"
+
+// Returns -ENOENT with a message if passt is not installed.
+int helper_passt_check(struct error *err);
+
+struct helper_passt_options {
+    const char *forwards; // entries "tcp=SPEC" or "udp=SPEC", separated by commas; or NULL
+    const char *allow;    // a list for net_reach_parse(); or NULL
+    // The machine's directory in the runtime directory. NULL: connections don't outlast a
+    // migration.
+    const char *machine_path;
+    bool at_once; // fail if passt can't have its ports now, instead of waiting until they are free
+};
+// *socket provides connections for devices/net/net_stream.h, and takes the requests of
+// vmm/user_net/user_request.h. Returns 0 or -errno with a message.
+int helper_passt_start(const struct helper_passt_options *options, int *socket, struct error *err);
+
+// ---- the socket of a helper that forwards (host/machines/forwarding.h is its client) ----
+
+#define FORWARDING_SOCKET_PREFIX ".fwd-"
+
+// A connection has one request. The answer is the helper's description in JSON, or nothing if the
+// helper doesn't forward, or refuses. The layout is fixed, because helpers outlast upgrades.
+enum forwarding_request_kind {
+    FORWARDING_DESCRIBE = 1,
+    FORWARDING_END,       // the connection closes when the ports are free
+    FORWARDING_LIMIT,     // end `limit_ns` after the first such request; 0 removes the limit
+    FORWARDING_TAKE_BACK, // with the helper's end of the returning machine's socket
+};
+struct forwarding_request {
+    uint64_t kind, limit_ns;
+};
