@@ -48,7 +48,10 @@ hopeless=$!
 
 sleep 2
 before=$(beat) epoch=$(machine_field idle epoch)
+on "$(machine_field idle host | tr -d h)" vm logs idle --follow >"$work/followed" 2>&1 &
+await grep -q beat= "$work/followed"
 check "a machine migrates" move idle
+check "ferry logs --follow says where it went" await grep -q "'idle' is on host '$(machine_field idle host)' now" "$work/followed"
 check "and on" move idle
 check "and back" move idle
 counts_on() { [ "$(beat)" -gt "$before" ]; }
