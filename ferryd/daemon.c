@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "api/api.h"
@@ -98,9 +99,12 @@ static int daemon_read_word(const char *path, char *out, size_t size)
 static int lock_identity(struct host_daemon *daemon, const char *path, struct error *err)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_len = HEARTBEAT_LOCK_BYTE};
+    struct stat file;
     daemon->identity_fd = open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    if (daemon->identity_fd < 0)
+    if (daemon->identity_fd < 0 || fstat(daemon->identity_fd, &file))
         return error_set_errno(err, errno, "'%s'", path);
+    snprintf(daemon->lease.lock_id, sizeof(daemon->lease.lock_id), "%lx:%lx", file.st_dev,
+             file.st_ino);
     if (fcntl(daemon->identity_fd, F_OFD_SETLK, &lock) != 0)
         return error_set(err, EBUSY,
                          "another ferryd uses the data directory '%s': end it, or give this one a "
@@ -325,6 +329,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.settings = daemon->agent.settings = daemon->manager.settings = *settings;
     daemon->lease.identity = daemon->identity;
     daemon->lease.boot_id = daemon->manager.boot_id = daemon->boot_id;
+    daemon->manager.lock_id = daemon->lease.lock_id;
     daemon->lease.data = daemon->options.data;
     daemon->lease.address = daemon->options.address;
     daemon->lease.listen = daemon->options.listen;

@@ -357,9 +357,8 @@ static json_t *api_cluster_describe_brake(struct api_call *call)
         [BRAKE_MANY] = "they fell silent together, so they get more time",
         [BRAKE_MAJORITY] = "they are the majority, so the network has probably failed",
     };
-    struct record_view *view = &call->view;
+    const struct record_view *view = &call->view;
     char names[RECORD_TEXT_SIZE] = "";
-    view->time_ms = record_client_time_ms(&call->records);
     for (size_t i = 0; i < view->host_count; i++)
         if (!view->hosts[i].status.fenced && record_view_renewal_is_old(view, &view->hosts[i]))
             text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
@@ -376,6 +375,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
 {
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
     json_t *list = json_array();
+    call->view.time_ms = record_client_time_ms(&call->records);
     api_lease_add_warnings(call, json_object_get(members, "etcd") != NULL, list);
     if (lost)
         json_array_append_new(

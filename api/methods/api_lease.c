@@ -2,7 +2,10 @@
 #include "api/methods/api_lease.h"
 
 #include "base/clock.h"
+#include "base/text/text_list.h"
+#include "cluster/manager/declare.h"
 #include "cluster/manager/lease_upkeep.h"
+#include "cluster/records/known_hosts.h"
 
 enum { HOSTS_NAMED = 5 }; // in warnings of one kind
 
@@ -87,6 +90,72 @@ static json_t *api_lease_describe_unattended(const struct record_view *view,
                         host->name);
 }
 
+static json_t *api_lease_describe_boot(const struct record_view *view,
+                                       const struct host_entry *host)
+{
+    char silent[RECORD_TEXT_SIZE] = "";
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *peer = &view->hosts[i];
+        if (host_knows_member(host, peer) && !host_is_booting(peer) &&
+            record_view_renewal_is_old(view, peer))
+            text_list_add(silent, sizeof(silent), ", ", "%s", peer->name);
+    }
+    if (!silent[0])
+        return json_sprintf("host '%s' has booted, and waits until no host confirms its last boot. "
+                            "If that lasts, look for another computer with a copy of its disk",
+                            host->name);
+    return json_sprintf("host '%s' has booted, and starts no machines while too many members are "
+                        "silent (%s). If that lasts, start them and check the network. For each "
+                        "one that is certainly off: `ferry cluster declare-dead HOST`",
+                        host->name, silent);
+}
+
+static json_t *api_lease_describe_delayed_starts(const struct record_view *view,
+                                                 const struct host_entry *silent)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *member = &view->hosts[i];
+        if (!member->host.client && !record_view_renewal_is_old(view, member) &&
+            host_delays_starts(silent, member, &view->settings))
+            return json_sprintf("no machine starts on host '%s' until the silent host '%s' is back "
+                                "or fenced: check whether '%s' reaches etcd",
+                                member->name, silent->name, silent->name);
+    }
+    return NULL;
+}
+
+// Returns what waits because of this host and the failsafe mode, or NULL.
+static json_t *api_lease_describe_wait(const struct record_view *view,
+                                       const struct host_entry *host, bool in_etcd)
+{
+    if (in_etcd && view->settings.failsafe == FAILSAFE_ON && host_suspends_failsafe(host))
+        return json_sprintf(
+            "while host '%s' is missing, an outage of etcd would pause the machines "
+            "of the other hosts. If it is certainly off: `ferry cluster declare-dead %s`",
+            host->name, host->name);
+    if (host->status.fenced || !record_view_renewal_is_old(view, host) ||
+        !renewal_relies_on_failsafe(&host->renewal, &view->settings))
+        return NULL;
+    if (host_is_booting(host))
+        return api_lease_describe_boot(view, host);
+    if (view->manager.brake == BRAKE_NONE && declare_is_needed(view, host))
+        return json_sprintf("host '%s' is silent, and no other host can tell whether its machines "
+                            "still run. If it is certainly off: `ferry cluster declare-dead %s`",
+                            host->name, host->name);
+    return in_etcd ? api_lease_describe_delayed_starts(view, host) : NULL;
+}
+
+static void api_lease_warn_of_waits(const struct record_view *view, bool in_etcd, json_t *list)
+{
+    for (size_t i = 0, named = 0; i < view->host_count && named < HOSTS_NAMED; i++) {
+        json_t *warning = api_lease_describe_wait(view, &view->hosts[i], in_etcd);
+        if (!warning)
+            continue;
+        json_array_append_new(list, warning);
+        named++;
+    }
+}
+
 void api_lease_add_warnings(struct api_call *call, bool in_etcd, json_t *list)
 {
     const struct record_view *view = &call->view;
@@ -94,6 +163,8 @@ void api_lease_add_warnings(struct api_call *call, bool in_etcd, json_t *list)
     struct error err = {0};
     unsigned named = 0;
     api_lease_warn_of_times(call, in_etcd, list);
+    if (!call->records.stale) // in an old view, all hosts look silent
+        api_lease_warn_of_waits(view, in_etcd, list);
     if (failsafe && settings_check_failsafe(&view->settings, &err))
         json_array_append_new(list, json_string(err.message));
     for (size_t i = 0; i < view->host_count; i++) {

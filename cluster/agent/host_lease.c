@@ -146,6 +146,24 @@ static int host_lease_read_peers(struct host_lease *lease, struct record_view *p
     return 0;
 }
 
+// The next attempt to register repeats an announcement that has failed.
+static void host_lease_announce_boot(struct host_lease *lease,
+                                     const struct host_status_record *status,
+                                     const struct renewal_record *last)
+{
+    struct record record;
+    struct change change;
+    struct error err;
+    uint64_t revision;
+    if (record_client_get(&lease->records, RECORD_HOST, lease->host, &record, &err))
+        return;
+    struct host_entry self = {.host = record.value.host, .status = *status, .renewal = *last};
+    snprintf(self.name, sizeof(self.name), "%s", lease->host);
+    if (renewal_announce_boot(&self, &change))
+        record_client_commit(&lease->records, &change, &revision, &err);
+    record_free(RECORD_HOST, &record.value);
+}
+
 // Returns what renewal_register() does.
 static int host_lease_plan_registration(struct host_lease *lease,
                                         const struct host_status_record *status,
@@ -156,13 +174,16 @@ static int host_lease_plan_registration(struct host_lease *lease,
     struct record_view peers = {0};
     int r = 0;
     registration->peers_read_at = clock_boottime_ns();
-    if (renewal_needs_peers(registration, status, last, &lease->settings))
+    const bool needs_peers = renewal_needs_peers(registration, status, last, &lease->settings);
+    if (needs_peers)
         r = host_lease_read_peers(lease, &peers, err);
     registration->peers = peers.revision ? &peers : NULL;
     registration->sent = heartbeat_link_sent(&lease->link);
     if (!r)
         r = renewal_register(registration, status, last, &lease->settings, clock_boottime_ns(),
                              change, err);
+    if (r == -EAGAIN && needs_peers && !lease->client_host)
+        host_lease_announce_boot(lease, status, last);
     registration->peers = NULL;
     record_view_free(&peers);
     return r;
@@ -304,6 +325,7 @@ static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err
     struct heartbeat_setup setup = {.client_host = lease->client_host, .in_etcd = lease->in_etcd};
     snprintf(setup.identity, sizeof(setup.identity), "%s", lease->identity);
     snprintf(setup.boot_id, sizeof(setup.boot_id), "%s", lease->boot_id);
+    snprintf(setup.lock_id, sizeof(setup.lock_id), "%s", lease->lock_id);
     snprintf(setup.place, sizeof(setup.place), "%s", lease->place);
     if (lease->records.local)
         snprintf(setup.local, sizeof(setup.local), "%s", lease->records.local);
@@ -454,7 +476,10 @@ int host_lease_start(struct host_lease *lease, struct error *err)
                                                 .boot_id = lease->boot_id,
                                                 .starts = lease->starts.numbers,
                                                 .start_count = HOST_STARTS,
+                                                .client_host = lease->client_host,
                                                 .alone = lease->alone};
+    memcpy(lease->registration.lock_id, lease->lock_id, sizeof(lease->lock_id));
+    lease->failsafe.in_etcd = lease->in_etcd;
     return sleeping_thread_start(&lease->thread, host_lease_main, lease, "the lease's thread", err);
 }
 
@@ -538,6 +563,15 @@ void host_lease_set_members(struct host_lease *lease, const char *addresses)
     host_lease_set_input(lease, HEARTBEAT_MEMBERS, addresses, strlen(addresses), 0);
 }
 
+// The key of an earlier incarnation may belong to another computer, and a host that has booted must
+// not answer in that incarnation's name.
+static void host_lease_copy_key(const struct host_entry *entry, uint64_t incarnation,
+                                char key[HEARTBEAT_KEY_SIZE])
+{
+    if (strtoull(entry->host.heartbeat_key, NULL, 10) == incarnation)
+        snprintf(key, HEARTBEAT_KEY_SIZE, "%s", entry->host.heartbeat_key);
+}
+
 // The peers of `failsafe` are in the order of the view. No host asks a client host, so such a host
 // needs only the hosts that have a manager.
 static void host_lease_describe_hosts(const struct host_lease *lease,
@@ -550,19 +584,17 @@ static void host_lease_describe_hosts(const struct host_lease *lease,
         const bool is_peer =
             peers < failsafe->count && strcmp(failsafe->peers[peers].host, entry->name) == 0;
         if (is_self)
-            snprintf(input->key, sizeof(input->key), "%s", entry->host.heartbeat_key);
+            host_lease_copy_key(entry, failsafe->incarnation, input->key);
         if (is_self || (lease->client_host && entry->host.client))
             continue;
         struct heartbeat_host *host = &input->hosts[input->count++];
         snprintf(host->name, sizeof(host->name), "%s", entry->name);
         host->least_incarnation = failsafe_least_incarnation(&entry->status);
-        if (!is_peer && (entry->host.client || entry->status.declared_dead))
+        if (!is_peer)
             continue;
-        peers += is_peer;
-        host->status_mod = is_peer ? entry->status.mod : 0;
-        // The key of an earlier incarnation may belong to another computer.
-        if (strtoull(entry->host.heartbeat_key, NULL, 10) == entry->status.incarnation)
-            snprintf(host->key, sizeof(host->key), "%s", entry->host.heartbeat_key);
+        peers++;
+        host->status_mod = entry->status.mod;
+        host_lease_copy_key(entry, entry->status.incarnation, host->key);
         snprintf(host->address, sizeof(host->address), "%s", entry->host.address);
     }
 }
@@ -578,6 +610,7 @@ static void host_lease_send_view(struct host_lease *lease, const struct record_v
         return;
     input->seen = failsafe->seen;
     input->incarnation = failsafe->incarnation;
+    input->members_mod = failsafe->members_mod;
     input->times = lease_times_of(&view->settings);
     input->failsafe = failsafe->on;
     snprintf(input->store, sizeof(input->store), "%s", failsafe->store);
@@ -599,6 +632,11 @@ static void host_lease_note_peers(struct host_lease *lease, const struct record_
         r = record_view_add(&lease->peers,
                             &(struct record){.key = record_key_of(RECORD_HOST_STATUS, host->name),
                                              .value.host_status = host->status});
+        struct record about = {.key = record_key_of(RECORD_HOST, host->name),
+                               .value.host = host->host};
+        about.value.host.facts = NULL;
+        if (!r)
+            r = record_view_add(&lease->peers, &about);
     }
     lease->peers.revision = r ? 0 : view->revision;
 }

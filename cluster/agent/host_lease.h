@@ -16,16 +16,17 @@
 struct host_lease {
     // Set before the start.
     const char *host, *identity, *boot_id;
-    const char *data;              // ferryd's data directory
-    const char *address;           // of this host, for others
-    const char *listen;            // where the heartbeat answers other hosts, or NULL
-    const char *runtime_dir;       // see struct heartbeat_link
-    bool in_etcd;                  // this host's member keeps the data there
-    bool alone;                    // see struct registration
-    char place[RECORD_PLACE_SIZE]; // whose processes this host sees
-    uint64_t member;               // ID of this host's member of the store; 0: it has none
-    bool client_host;              // it has no member, and fences no other host
-    struct store_route *route;     // gets the leader's address on a client host; else NULL
+    char lock_id[HOST_LOCK_ID_SIZE]; // see struct host_status_record
+    const char *data;                // ferryd's data directory
+    const char *address;             // of this host, for others
+    const char *listen;              // where the heartbeat answers other hosts, or NULL
+    const char *runtime_dir;         // see struct heartbeat_link
+    bool in_etcd;                    // this host's member keeps the data there
+    bool alone;                      // see struct registration
+    char place[RECORD_PLACE_SIZE];   // whose processes this host sees
+    uint64_t member;                 // ID of this host's member of the store; 0: it has none
+    bool client_host;                // it has no member, and fences no other host
+    struct store_route *route;       // gets the leader's address on a client host; else NULL
     struct record_client records;
     struct settings_record settings;
 
@@ -43,7 +44,7 @@ struct host_lease {
     char trouble[RECORD_TEXT_SIZE]; // why it isn't registered or renewed
     char learned[HEARTBEAT_ADDRESSES_SIZE]; // of the members, from the agent
     struct failsafe failsafe;
-    // Until the first registration: the status records of the hosts that have a manager.
+    // Until the first registration: the records of the hosts that have a manager, without facts.
     struct record_view peers;
     uint64_t least_seen;   // views before this revision are older than what renewals have claimed
     uint64_t starts_until; // with etcd: no machine starts with a later deadline; 0: no limit

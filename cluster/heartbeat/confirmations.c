@@ -48,12 +48,12 @@ static size_t confirmations_count_peers(const struct heartbeat_view *view)
 struct confirmation_peer *confirmations_find_peers(const struct heartbeat_view *view)
 {
     struct confirmation_peer *peers = calloc(view->count + 1, sizeof(*peers));
-    size_t next = 0, next_fenced = confirmations_count_peers(view);
+    size_t next = 0;
     for (size_t i = 0; peers && i < view->count; i++) {
         const struct heartbeat_host *host = &view->hosts[i];
-        if (!host->status_mod && !host->address[0])
+        if (!host->status_mod)
             continue;
-        struct confirmation_peer *peer = &peers[host->status_mod ? next++ : next_fenced++];
+        struct confirmation_peer *peer = &peers[next++];
         peer->host = host;
         confirmations_resolve(host->address, &peer->address);
     }
@@ -127,6 +127,7 @@ void confirmations_set_view(struct confirmations *confirmations, struct heartbea
     failsafe->on = view->failsafe;
     failsafe->incarnation = view->incarnation;
     failsafe->seen = view->seen;
+    failsafe->members_mod = view->members_mod;
 }
 
 static bool datagram_compute_mac(const struct datagram *datagram, const char *key, uint8_t *mac)
@@ -178,8 +179,7 @@ static void confirmations_ask_peer(const struct confirmations *confirmations, co
 
 void confirmations_ask(struct confirmations *confirmations, const char *self)
 {
-    // The answers of fenced hosts aren't needed. But etcd may have lost their fences.
-    for (size_t i = 0; confirmations->peers && confirmations->peers[i].host; i++)
+    for (size_t i = 0; i < confirmations->failsafe.count; i++)
         confirmations_ask_peer(confirmations, self, &confirmations->peers[i], 0);
 }
 

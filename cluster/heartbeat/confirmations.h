@@ -16,11 +16,10 @@ struct confirmations {
     struct heartbeat_page *page;
     struct heartbeat_view *view; // owned; NULL: none yet
     struct failsafe failsafe;
-    // In the order of failsafe.peers, then the fenced hosts, then an entry without a host.
-    struct confirmation_peer *peers;
-    struct owner_claim claim; // for this host's questions
-    uint64_t promised_at;     // the last confirmation of any host, or the start of this heartbeat
-    uint64_t probe_at;        // CLOCK_BOOTTIME
+    struct confirmation_peer *peers; // in the order of failsafe.peers
+    struct owner_claim claim;        // for this host's questions
+    uint64_t promised_at; // the last confirmation of any host, or the start of this heartbeat
+    uint64_t probe_at;    // CLOCK_BOOTTIME
 };
 
 // Turns "HOST:PORT" into an address, or into AF_UNSPEC. It may wait for a name server.

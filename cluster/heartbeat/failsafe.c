@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 void failsafe_free(struct failsafe *failsafe)
 {
@@ -23,6 +24,20 @@ static struct failsafe_peer *find_peer(const struct failsafe *failsafe, const ch
 static bool could_fence(const struct host_entry *host)
 {
     return host->status.mod && !host->status.fenced && !(host->host.mod && host->host.client);
+}
+
+// Returns false if the mode is suspended.
+static bool failsafe_check_members(struct failsafe *failsafe, const struct record_view *view,
+                                   const struct host_entry *self)
+{
+    bool is_suspended = false;
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *other = &view->hosts[i];
+        if (other != self && !other->host.client && other->status.mod > failsafe->members_mod)
+            failsafe->members_mod = other->status.mod;
+        is_suspended |= failsafe->in_etcd && host_suspends_failsafe(other);
+    }
+    return !is_suspended;
 }
 
 int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, const char *host,
@@ -60,16 +75,29 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
     failsafe->count = count;
     failsafe->incarnation = incarnation;
     failsafe->seen = view->revision;
+    if (strcmp(store, failsafe->store) != 0)
+        failsafe->members_mod = 0;
     memcpy(failsafe->store, store, sizeof(store));
-    failsafe->on = view->settings.failsafe == FAILSAFE_ON && self && self->status.mod &&
+    failsafe->on = failsafe_check_members(failsafe, view, self) &&
+                   view->settings.failsafe == FAILSAFE_ON && self && self->status.mod &&
                    self->status.incarnation == incarnation && !self->status.fenced;
     return 0;
 }
 
 bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal)
 {
+    // Others conclude from a member's boot that this host's deadline has passed. So neither that
+    // member's next incarnation nor its fence may make up for its confirmations.
+    if (failsafe->members_mod > renewal->renewed_mod)
+        return false;
     return failsafe->on && failsafe->incarnation == renewal->incarnation &&
            failsafe->seen >= renewal->seen;
+}
+
+uint64_t failsafe_seen(const struct failsafe *failsafe, const struct renewal *renewal)
+{
+    const uint64_t last_change = MAX(failsafe->members_mod, renewal->times.settings_mod);
+    return MIN(failsafe->seen, last_change);
 }
 
 uint64_t failsafe_least_incarnation(const struct host_status_record *status)

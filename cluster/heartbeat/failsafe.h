@@ -19,12 +19,14 @@ struct failsafe_peer {
 enum { STORE_ID_SIZE = UUID_TEXT_SIZE + 12 };
 
 struct failsafe {
+    bool in_etcd; // the caller sets this for failsafe_learn()
     bool on;
     // "CLUSTER/GENERATION" of the view. Hosts confirm only those with the same one, because a
     // cluster that was restored from a backup doesn't wait for hosts of the old one.
     char store[STORE_ID_SIZE];
     uint64_t incarnation; // of this host
-    uint64_t seen;        // revision of the view that `peers` is from, for renewals
+    uint64_t seen;        // revision of the view that `peers` is from
+    uint64_t members_mod; // the last change of the status record of another member
     struct failsafe_peer *peers;
     size_t count;
 };
@@ -35,9 +37,12 @@ void failsafe_free(struct failsafe *failsafe);
 // 0, or -ENOMEM, after which the mode is off until the next call.
 int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, const char *host,
                    uint64_t incarnation);
-// Whether confirmations of these peers can extend this lease: they are of its incarnation, and no
-// renewal has claimed a later view.
+// Whether confirmations of these peers can extend this lease: they are of its incarnation, no
+// renewal has claimed a later view, and the members haven't changed since the last renewal.
 bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal);
+// Returns `seen` for the next renewal: the last change of the members or the settings in the view.
+// etcd may lose later revisions, and give one of them to a member that this host doesn't know.
+uint64_t failsafe_seen(const struct failsafe *failsafe, const struct renewal *renewal);
 // The first incarnation of another host that may be confirmed: it is neither over nor revoked.
 uint64_t failsafe_least_incarnation(const struct host_status_record *status);
 // A peer has confirmed the question that was sent after `asked_at`.

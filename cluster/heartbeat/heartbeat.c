@@ -90,10 +90,11 @@ static void heartbeat_take_targets(struct heartbeat *heartbeat,
 // Takes ownership of the view.
 static void heartbeat_take_view(struct heartbeat *heartbeat, struct heartbeat_view *view)
 {
-    bool has_news = view->times.settings_mod > heartbeat->state.renewal.times.settings_mod;
-    // A new peer may only fence this host after a renewal has shown that the host knows that peer.
-    for (size_t i = 0; i < view->count; i++)
-        has_news = has_news || view->hosts[i].status_mod > heartbeat->state.renewal.seen;
+    const struct renewal *renewal = &heartbeat->state.renewal;
+    // After a change of the members, a new one may only fence this host, and confirmations only
+    // count again, when the lease has been renewed.
+    const bool has_news =
+        view->times.settings_mod > renewal->times.settings_mod || view->members_mod > renewal->seen;
     free(heartbeat->next_view);
     heartbeat->next_view = view;
     if (has_news)

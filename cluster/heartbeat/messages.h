@@ -22,7 +22,7 @@
 // In the data directory. ferryd locks the first byte of this file, and the heartbeat the second.
 #define HOST_IDENTITY_FILE "host-id"
 
-enum { HEARTBEAT_VERSION = 2, HEARTBEAT_LOCK_BYTE = 1, HEARTBEAT_ADDRESSES_SIZE = 2048 };
+enum { HEARTBEAT_VERSION = 3, HEARTBEAT_LOCK_BYTE = 1, HEARTBEAT_ADDRESSES_SIZE = 2048 };
 
 // A new heartbeat gets the inputs in this order.
 enum heartbeat_input {
@@ -44,7 +44,7 @@ union heartbeat_address {
 };
 
 struct heartbeat_setup {
-    char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE];
+    char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE], lock_id[HOST_LOCK_ID_SIZE];
     char place[RECORD_PLACE_SIZE];           // the PID namespace of the ferryd that has started it
     char local[LOCAL_SOCKET_PATH_LIMIT + 8]; // the store's address at this host's ferryd
     union heartbeat_address listen;          // for the questions of other hosts
@@ -69,8 +69,8 @@ struct heartbeat_targets {
 struct heartbeat_host {
     char name[NAME_LIMIT + 1];
     uint64_t least_incarnation; // earlier ones get no confirmation
-    uint64_t status_mod;        // only if the host could fence this one
-    // Also of fenced hosts that have a manager.
+    // The rest is only set if the host could fence this one.
+    uint64_t status_mod;
     char key[HEARTBEAT_KEY_SIZE];
     char address[RECORD_ADDRESS_SIZE];
 };
@@ -79,6 +79,7 @@ struct heartbeat_host {
 struct heartbeat_view {
     uint64_t seen; // their revision
     uint64_t incarnation;
+    uint64_t members_mod; // see struct failsafe
     struct lease_times times;
     bool failsafe;
     char store[STORE_ID_SIZE];

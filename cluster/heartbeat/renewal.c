@@ -79,8 +79,8 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     record->unattended = renewal->unattended;
     memcpy(record->unreached, renewal->unreached, sizeof(record->unreached));
     record->start = renewal->start;
-    if (now >= renewal->promised_at + renewal->times.lease_ns)
-        record->quiet_after = renewal->record_mod;
+    record->previous = renewal->record_mod;
+    record->confirms = now < renewal->promised_at + renewal->times.lease_ns;
 }
 
 bool renewal_was_overtaken(const struct renewal *renewal, const struct host_status_record *status,
@@ -99,6 +99,7 @@ void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint6
     if (outcome != CHANGE_COMMITTED)
         return;
     renewal->renewed = renewal->began;
+    renewal->renewed_mod = revision;
     renewal->is_confirmed = false;
     if (renewal->began + renewal->times.deadline_ns > renewal->deadline)
         renewal->deadline = renewal->began + renewal->times.deadline_ns;
@@ -168,6 +169,7 @@ static int await_lease(struct registration *registration, const struct renewal_r
         registration->renewal_mod = last->mod;
         registration->renewed_at = now;
         registration->lease_end_mod = 0;
+        registration->most_have_booted = false;
     }
     // A few renewals of the last boot may have been under way for long.
     if (registration->late_renewals >= RENEWALS_OF_COPY)
@@ -184,50 +186,90 @@ bool renewal_needs_peers(const struct registration *registration,
                          const struct settings_record *settings)
 {
     return status->mod && !status->fenced && last->mod && !registration->alone &&
-           strcmp(status->boot_id, registration->boot_id) != 0 &&
+           !host_status_is_local(status, registration->boot_id, registration->lock_id) &&
            renewal_relies_on_failsafe(last, settings);
 }
 
-// What the hosts whose confirmations the last incarnation needs say about it.
-enum peer_report {
-    PEERS_UNDECIDED,
-    PEERS_ABSENT, // there are none, or none renews its lease, as after a power failure of all hosts
-    PEERS_QUIET,  // one of them hasn't confirmed it, so its deadline has passed
+bool renewal_announce_boot(const struct host_entry *self, struct change *change)
+{
+    if (self->host.booted_after >= host_last_sign_of_life(self))
+        return false;
+    change_clear(change);
+    change_compare(change, RECORD_HOST, self->name, self->host.mod);
+    struct host_record *host = &change_put(change, RECORD_HOST, self->name)->host;
+    *host = self->host;
+    host->booted_after = host_last_sign_of_life(self);
+    return true;
+}
+
+// What the members whose confirmations the last incarnation needs have written.
+struct peer_reports {
+    unsigned members, booted; // with this host, if it is a member
+    uint64_t newest;          // the last renewal of any peer
+    uint64_t newest_survivor; // that of a peer that hasn't booted
+    bool survivor_is_quiet;   // such a peer hasn't confirmed the last incarnation
 };
 
-static enum peer_report renewal_observe_peers(struct registration *registration,
-                                              const struct host_status_record *status,
-                                              const struct renewal_record *last,
-                                              const struct settings_record *settings, uint64_t now)
+static void renewal_count_peer(const struct registration *registration,
+                               const struct host_entry *self, const struct host_entry *peer,
+                               struct peer_reports *reports)
 {
-    const struct record_view *peers = registration->peers;
-    uint64_t newest = 0, quiet_after = 0;
-    if (!peers)
-        return PEERS_UNDECIDED;
-    for (size_t i = 0; i < peers->host_count; i++) {
-        const struct host_entry *peer = &peers->hosts[i];
-        // Hosts of version 0.2.0 name no settings, and don't report their confirmations.
-        if (strcmp(peer->name, registration->host) == 0 || !peer->renewal.settings_mod ||
-            !host_status_is_known_to(&peer->status, status, last))
-            continue;
-        newest = MAX(newest, peer->renewal.mod);
-        if (peer->renewal.incarnation == peer->status.incarnation)
-            quiet_after = MAX(quiet_after, peer->renewal.quiet_after);
+    const bool is_quiet =
+        registration->lease_end_mod && peer->renewal.incarnation == peer->status.incarnation &&
+        !peer->renewal.confirms && peer->renewal.previous > registration->lease_end_mod;
+    reports->members++;
+    reports->newest = MAX(reports->newest, peer->renewal.mod);
+    // In an older view, the peer may have registered since, and before this host's last renewal.
+    if (host_is_booting(peer) && registration->peers->revision >= self->renewal.mod) {
+        reports->booted++;
+    } else if (host_knows_incarnation(self, peer)) {
+        reports->newest_survivor = MAX(reports->newest_survivor, peer->renewal.mod);
+        reports->survivor_is_quiet |= is_quiet;
+    } else { // it has booted and registered, and the last incarnation may have learned of that
+        reports->booted += host_has_missed_boot(self, peer) || is_quiet;
     }
-    // No peer can renew its lease during an outage of the store, so long gaps don't count.
-    registration->peers_silent_ns += MIN(now - registration->read_at, settings->lease_ns / 4);
-    if (newest > registration->peers_mod) {
-        registration->peers_mod = newest;
-        registration->peers_silent_ns = 0;
+}
+
+static struct peer_reports renewal_count_peers(const struct registration *registration,
+                                               const struct host_status_record *status,
+                                               const struct renewal_record *last)
+{
+    const unsigned own = !registration->client_host;
+    struct peer_reports reports = {.members = own, .booted = own};
+    struct host_entry self = {.status = *status, .renewal = *last};
+    snprintf(self.name, sizeof(self.name), "%s", registration->host);
+    for (size_t i = 0; i < registration->peers->host_count; i++) {
+        const struct host_entry *peer = &registration->peers->hosts[i];
+        if (!renewal_is_of_old_version(&peer->renewal) && host_knows_member(&self, peer))
+            renewal_count_peer(registration, &self, peer, &reports);
     }
+    return reports;
+}
+
+// Returns true if the peers prove that the last incarnation doesn't run on confirmations. Their
+// silence proves nothing: they may be cut off together with it.
+static bool renewal_observe_peers(struct registration *registration,
+                                  const struct host_status_record *status,
+                                  const struct renewal_record *last, uint64_t lease_ns,
+                                  uint64_t now)
+{
+    if (!registration->peers || last->mod < registration->renewal_mod)
+        return false;
+    const struct peer_reports reports = renewal_count_peers(registration, status, last);
+    const bool most_have_booted = 2 * reports.booted > reports.members || !reports.members;
+    // A peer may have confirmed the last incarnation just before its boot, and one that still
+    // renews its lease knows better. None can during an outage, so long gaps don't count.
+    registration->booted_ns += MIN(now - registration->read_at, lease_ns / 4);
+    if (!registration->most_have_booted || reports.newest_survivor > registration->survivors_mod)
+        registration->booted_ns = 0;
+    registration->most_have_booted = most_have_booted;
+    registration->survivors_mod = MAX(registration->survivors_mod, reports.newest_survivor);
+    registration->peers_mod = MAX(registration->peers_mod, reports.newest);
     // Before the end of its lease, the last incarnation could still begin to ask.
     if (!registration->lease_end_mod &&
-        registration->peers_read_at >= registration->renewed_at + settings->lease_ns)
+        registration->peers_read_at >= registration->renewed_at + lease_ns)
         registration->lease_end_mod = registration->peers_mod;
-    if (registration->lease_end_mod && quiet_after > registration->lease_end_mod)
-        return PEERS_QUIET;
-    return !newest || registration->peers_silent_ns >= settings->lease_ns ? PEERS_ABSENT
-                                                                          : PEERS_UNDECIDED;
+    return reports.survivor_is_quiet || (most_have_booted && registration->booted_ns >= lease_ns);
 }
 
 // After a boot: waits until neither renewals nor confirmations keep the last incarnation alive.
@@ -235,30 +277,35 @@ static int renewal_await_last_boot(struct registration *registration,
                                    const struct host_status_record *status,
                                    const struct renewal_record *last,
                                    const struct settings_record *settings, uint64_t now,
-                                   enum peer_report *peers, struct error *err)
+                                   struct error *err)
 {
     if (registration->alone)
         return 0;
     const int r = await_lease(registration, last, settings, now, err);
-    if (renewal_needs_peers(registration, status, last, settings))
-        *peers = renewal_observe_peers(registration, status, last, settings, now);
+    const bool is_over = !renewal_needs_peers(registration, status, last, settings) ||
+                         renewal_observe_peers(registration, status, last, settings->lease_ns, now);
     registration->read_at = now;
-    if (r || *peers != PEERS_UNDECIDED)
+    if (r || is_over)
         return r;
     return error_set(err, EAGAIN,
-                     "it has booted, and waits until the other hosts don't confirm its last boot. "
-                     "If that lasts, look for another computer with a copy of its disk");
+                     "it has booted, and waits until the other hosts report that they don't "
+                     "confirm its last boot. If that lasts, see `ferry cluster status`");
 }
 
-// ferryd is back before the fence, so the reason for the revocation is gone.
-static int renewal_cancel_revocation(const char *host, const struct host_status_record *status,
-                                     struct change *change)
+// The incarnation goes on. ferryd is back before the fence, so the reason for a revocation is gone.
+static int renewal_keep_incarnation(const struct registration *registration,
+                                    const struct host_status_record *status, struct change *change)
 {
+    const char *host = registration->host;
+    if (!status->revoked && strcmp(status->lock_id, registration->lock_id) == 0)
+        return 0;
     change_clear(change);
     change_compare(change, RECORD_HOST_STATUS, host, status->mod);
     struct host_status_record *new = &change_put(change, RECORD_HOST_STATUS, host)->host_status;
     *new = *status;
+    new->since = host_status_since(status);
     new->revoked = false;
+    memcpy(new->lock_id, registration->lock_id, sizeof(new->lock_id));
     return 1;
 }
 
@@ -269,7 +316,10 @@ int renewal_register(struct registration *registration, const struct host_status
     const char *host = registration->host, *boot_id = registration->boot_id;
     // Any host may take a name from before a restore. That doesn't count as the old host's report.
     bool known = status->mod && !status->unreported;
-    bool same_boot = strcmp(status->boot_id, boot_id) == 0;
+    // The locks in a copy of the data directory say nothing about the original's heartbeat.
+    bool same_boot = registration->alone
+                         ? strcmp(status->boot_id, boot_id) == 0
+                         : host_status_is_local(status, boot_id, registration->lock_id);
     bool replaces = status->mod && strcmp(status->identity, registration->identity) != 0;
     if (known && replaces && !status->fenced)
         return error_set(
@@ -283,10 +333,9 @@ int renewal_register(struct registration *registration, const struct host_status
     if (known && !replaces && (replaced || !is_own_renewal(registration, last)))
         return refuse_copy(registration, "has run", err);
     if (known && !status->fenced && same_boot)
-        return status->revoked ? renewal_cancel_revocation(host, status, change) : 0;
-    enum peer_report peers = PEERS_ABSENT;
+        return renewal_keep_incarnation(registration, status, change);
     int r = known && !status->fenced
-                ? renewal_await_last_boot(registration, status, last, settings, now, &peers, err)
+                ? renewal_await_last_boot(registration, status, last, settings, now, err)
                 : 0;
     if (r)
         return r;
@@ -302,12 +351,9 @@ int renewal_register(struct registration *registration, const struct host_status
         change_compare(change, RECORD_RENEWAL, host, last->mod);
         change_compare(change, RECORD_SETTINGS, "", settings->mod); // the length of the wait
         new->stopped_ms = renewal_end_ms(last, settings);
+        new->unfenced_since = host_status_unfenced_since(status);
     }
-    // Others may still ask the heartbeat of the last incarnation, so the host counts as new to
-    // them. But after a power failure of all hosts, the first one must be able to fence the missing
-    // ones.
-    if (status->mod && !status->fenced && peers == PEERS_ABSENT)
-        new->since = host_status_since(status);
+    memcpy(new->lock_id, registration->lock_id, sizeof(new->lock_id));
     snprintf(new->identity, sizeof(new->identity), "%s", registration->identity);
     snprintf(new->boot_id, sizeof(new->boot_id), "%s", boot_id);
     return 1;

@@ -11,7 +11,7 @@
 // This code has no clock and no I/O. The caller passes times and outcomes.
 #pragma once
 
-#include "cluster/records/view.h"
+#include "cluster/records/known_hosts.h"
 
 // What renewals need of the cluster's settings.
 struct lease_times {
@@ -29,10 +29,11 @@ struct renewal {
     uint64_t began;    // s of the present attempt
     uint64_t renewed;  // s of the last attempt that was committed
     uint64_t count;
-    uint64_t record_mod; // revision of the last renewal; 0: its outcome isn't known
-    uint64_t start;      // see struct registration
-    uint64_t seen;       // of its last renewal, or of an earlier process; it only grows
-    bool is_confirmed;   // the deadline is from the confirmations of other hosts
+    uint64_t record_mod;  // revision of the last renewal; 0: its outcome isn't known
+    uint64_t renewed_mod; // revision of the last renewal that is known to be committed
+    uint64_t start;       // see struct registration
+    uint64_t seen;        // of its last renewal, or of an earlier process; it only grows
+    bool is_confirmed;    // the deadline is from the confirmations of other hosts
     bool over;
     // The caller sets these for the next renewal_record.
     bool unattended;
@@ -50,7 +51,7 @@ bool renewal_take_grant(struct renewal *renewal, const struct renewal *grant);
 // Takes the times if they are newer. No attempt may be under way.
 void renewal_take_times(struct renewal *renewal, const struct lease_times *times);
 // Fills in the transaction to send. The caller must have read `now`, and then the times of the
-// renewal_record, before. `seen` is that of its struct failsafe.
+// renewal_record, before. `seen` is from failsafe_seen().
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
                      uint64_t seen, struct change *change);
 // Whether a renewal was refused only because one of this host's earlier attempts, whose outcome was
@@ -81,6 +82,8 @@ bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now);
 // as long as its process runs.
 struct registration {
     const char *host, *identity, *boot_id;
+    char lock_id[HOST_LOCK_ID_SIZE]; // see struct host_status_record
+    bool client_host;
     // Numbers of this host's last starts, from its disk (cluster/records/host_copy.h).
     const uint64_t *starts;
     unsigned start_count;
@@ -89,8 +92,8 @@ struct registration {
     uint64_t sent;     // number of renewals that this process has sent
     // No other computer can reach the store, so that none could renew this host's lease.
     bool alone;
-    // With renewal_needs_peers(): the status records and renewals of the hosts that have a manager,
-    // and the time before the renewals were read. NULL: they aren't known.
+    // With renewal_needs_peers(): the records of the hosts that have a manager, and the time before
+    // their renewals were read. NULL: they aren't known.
     const struct record_view *peers;
     uint64_t peers_read_at;
     // For renewal_register().
@@ -100,15 +103,21 @@ struct registration {
     uint64_t began_at;    // when the first renewal was seen
     uint64_t read_at;     // when the records were last read
     unsigned late_renewals;
-    uint64_t peers_mod;       // the last renewal of any peer
-    uint64_t peers_silent_ns; // for how long the store has answered without a later one
-    uint64_t lease_end_mod;   // later renewals of peers came after the end of the lease; 0: not yet
+    uint64_t peers_mod;     // the last renewal of any peer
+    uint64_t survivors_mod; // the last renewal of a peer that hasn't booted
+    bool most_have_booted;  // at the last read
+    uint64_t booted_ns;     // for how long that has been so, without a renewal of such a peer
+    uint64_t lease_end_mod; // later renewals of peers came after the end of the lease; 0: not yet
 };
 
 // Whether the host has booted, and its last incarnation could still run on confirmations.
 bool renewal_needs_peers(const struct registration *registration,
                          const struct host_status_record *status, const struct renewal_record *last,
                          const struct settings_record *settings);
+
+// While a member waits with renewal_needs_peers(), it announces its boot to the others. `self` has
+// its records. Returns true if *change should be committed, which borrows the strings of `self`.
+bool renewal_announce_boot(const struct host_entry *self, struct change *change);
 
 // Decides how this host registers. `last` is the host's last renewal, and `now` is read after it.
 // Returns 1 if *change must be committed first: at the first registration, after a boot, a fence or
@@ -117,6 +126,7 @@ bool renewal_needs_peers(const struct registration *registration,
 //   -EAGAIN    After a boot, the lease of the last incarnation isn't over yet. The disk may be a
 //              copy, and the other computer may still run. So only a fence, or the time of a lease
 //              without a renewal or a confirmation, is a proof that the incarnation is over.
+//              A copy of the data directory in the same boot waits in the same way.
 //   -ENOTUNIQ  Another computer runs, or has run, with the data of this host.
 int renewal_register(struct registration *registration, const struct host_status_record *status,
                      const struct renewal_record *last, const struct settings_record *settings,

@@ -145,8 +145,8 @@ static void renewer_renew(struct heartbeat *heartbeat)
     // The clock is read before the first attempt to send, because the deadline counts from then.
     const uint64_t now = clock_boottime_ns();
     renewal_attempt(renewal, now, clock_realtime_ns() / NSEC_PER_MSEC,
-                    record_client_time_ms(records), heartbeat->confirmations.failsafe.seen,
-                    &change);
+                    record_client_time_ms(records),
+                    failsafe_seen(&heartbeat->confirmations.failsafe, renewal), &change);
     atomic_store(&heartbeat->page->sent, renewal->count);
     const struct renewal sent = *renewal;
     pthread_mutex_unlock(&heartbeat->lock);

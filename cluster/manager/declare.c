@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/records/known_hosts.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/usage.h"
@@ -64,16 +65,15 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
     return 0;
 }
 
-// With the failsafe mode, a silent host may be one that no other may fence, because it doesn't know
-// them yet. Then only an operator can. The same holds while a brake delays fences.
-static bool only_operator_can_fence(const struct record_view *view, const struct host_entry *host)
+bool declare_is_needed(const struct record_view *view, const struct host_entry *host)
 {
     if (!record_view_renewal_is_old(view, host))
         return false;
     if (view->manager.brake != BRAKE_NONE)
         return true;
     for (size_t i = 0; i < view->host_count; i++)
-        if (!view->hosts[i].host.client && record_view_may_fence(view, &view->hosts[i], host))
+        if (!view->hosts[i].host.client && !record_view_renewal_is_old(view, &view->hosts[i]) &&
+            record_view_may_fence(view, &view->hosts[i], host))
             return false;
     return true;
 }
@@ -92,7 +92,7 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
         restored_report(host, change);
         return 0;
     }
-    if (!old->fenced && !only_operator_can_fence(view, host))
+    if (!old->fenced && !declare_is_needed(view, host))
         return error_set(err, EBUSY,
                          "host '%s' is alive, or not yet silent for long enough to count as dead: "
                          "switch it off first",
@@ -112,5 +112,7 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
     *new = *old;
     new->fenced = new->declared_dead = true;
     new->awaited = false;
+    if (!old->fenced)
+        new->stopped_ms = renewal_end_ms(&host->renewal, &view->settings);
     return 0;
 }

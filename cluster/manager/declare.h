@@ -26,3 +26,6 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
 // such host.
 int declare_host_dead(const struct record_view *view, const struct declaration *seen,
                       struct change *change, struct error *err);
+// Whether a host that isn't fenced is silent, and only an operator can fence it now: a brake delays
+// fences, or the failsafe mode allows the fence to no living member. The view needs `time_ms`.
+bool declare_is_needed(const struct record_view *view, const struct host_entry *host);

@@ -2,13 +2,15 @@
 
 #include <sys/param.h>
 
+#include "cluster/records/known_hosts.h"
+
 // A host without a heartbeat reads the times only at its start. That also holds for a fenced one,
 // which may come back without a restart.
 static const struct host_entry *lease_upkeep_find_old_version(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
-        if (host->renewal.mod && !host->renewal.settings_mod && !host->status.declared_dead)
+        if (renewal_is_of_old_version(&host->renewal) && !host->status.declared_dead)
             return host;
     }
     return NULL;

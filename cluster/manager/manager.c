@@ -6,6 +6,7 @@
 
 #include "base/array.h"
 #include "base/text/text_list.h"
+#include "cluster/records/known_hosts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/restored.h"
@@ -147,7 +148,8 @@ static const struct host_entry *manager_find_self(const struct manager *manager,
                                                   const struct record_view *view, const char *host)
 {
     const struct host_entry *self = record_view_host(view, host);
-    if (self && manager->boot_id && strcmp(self->status.boot_id, manager->boot_id) != 0)
+    if (self && manager->boot_id &&
+        !host_status_is_local(&self->status, manager->boot_id, manager->lock_id))
         return NULL;
     return self;
 }

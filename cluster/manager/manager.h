@@ -38,7 +38,7 @@ struct manager_watch {
 };
 
 struct manager {
-    const char *boot_id; // of its computer; NULL: that of its host's status record
+    const char *boot_id, *lock_id; // of its ferryd; NULL: those of its host's status record
     struct manager_watch *watches;
     size_t count, capacity;
     struct brakes brakes;

@@ -245,6 +245,7 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
 {
     manager_init(&driver->core, manager_place, driver);
     driver->core.boot_id = driver->boot_id;
+    driver->core.lock_id = driver->lock_id;
     driver->core.fits = manager_fits;
     driver->core.select = manager_select;
     snprintf(driver->instance, sizeof(driver->instance), "%s", new_id(driver));

@@ -12,7 +12,7 @@
 
 struct manager_driver {
     // Set before the start.
-    const char *host, *boot_id;
+    const char *host, *boot_id, *lock_id;
     struct record_client records;
     struct shared_view *shared;
     struct placement_cache *cache;    // of that view

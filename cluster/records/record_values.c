@@ -128,6 +128,7 @@ static const struct field host_fields[] = {
     FIELD("problems", host_record, problems, FIELD_TEXT, true),
     FIELD("unattended", host_record, unattended, FIELD_BOOL, true),
     FIELD("heartbeat_key", host_record, heartbeat_key, FIELD_TEXT, true),
+    FIELD("booted_after", host_record, booted_after, FIELD_NUMBER, true),
     {0},
 };
 
@@ -135,6 +136,7 @@ static const struct field host_status_fields[] = {
     FIELD("incarnation", host_status_record, incarnation, FIELD_NUMBER, false),
     FIELD("identity", host_status_record, identity, FIELD_TEXT, false),
     FIELD("boot_id", host_status_record, boot_id, FIELD_TEXT, false),
+    FIELD("lock_id", host_status_record, lock_id, FIELD_TEXT, true),
     FIELD("fenced", host_status_record, fenced, FIELD_BOOL, false),
     FIELD("revoked", host_status_record, revoked, FIELD_BOOL, true),
     FIELD("declared_dead", host_status_record, declared_dead, FIELD_BOOL, true),
@@ -142,6 +144,7 @@ static const struct field host_status_fields[] = {
     FIELD("former", host_status_record, former, FIELD_TEXT, true),
     FIELD("awaited", host_status_record, awaited, FIELD_BOOL, true),
     FIELD("since", host_status_record, since, FIELD_NUMBER, true),
+    FIELD("unfenced_since", host_status_record, unfenced_since, FIELD_NUMBER, true),
     FIELD("stopped_ms", host_status_record, stopped_ms, FIELD_NUMBER, true),
     FIELD("first", host_status_record, first, FIELD_NUMBER, true),
     {0},
@@ -157,7 +160,8 @@ static const struct field renewal_fields[] = {
     FIELD("settings_mod", renewal_record, settings_mod, FIELD_NUMBER, true),
     FIELD("unattended", renewal_record, unattended, FIELD_BOOL, true),
     FIELD("unreached", renewal_record, unreached, FIELD_TEXT, true),
-    FIELD("quiet_after", renewal_record, quiet_after, FIELD_NUMBER, true),
+    FIELD("previous", renewal_record, previous, FIELD_NUMBER, true),
+    FIELD("confirms", renewal_record, confirms, FIELD_BOOL, true),
     {0},
 };
 
@@ -710,8 +714,10 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
         json_object_del(object, "unattended");
     if (kind == RECORD_RENEWAL && !value->renewal.unreached[0])
         json_object_del(object, "unreached");
-    if (kind == RECORD_RENEWAL && !value->renewal.quiet_after)
-        json_object_del(object, "quiet_after");
+    if (kind == RECORD_RENEWAL && !value->renewal.previous)
+        json_object_del(object, "previous");
+    if (kind == RECORD_RENEWAL && !value->renewal.confirms)
+        json_object_del(object, "confirms");
     if (written_ms && kind != RECORD_RENEWAL)
         json_object_set_new(object, "written_ms", json_integer((json_int_t)written_ms));
     if (json_object_set_new(object, "v", json_integer(format_of(kind, value))) == 0 &&

@@ -115,7 +115,7 @@ struct manager_record {
     uint32_t overdue;  // hosts whose fence is delayed
 };
 
-enum { HEARTBEAT_KEY_SIZE = 64 };
+enum { HEARTBEAT_KEY_SIZE = 64, HOST_LOCK_ID_SIZE = 34 };
 
 struct host_record {
     uint64_t mod;
@@ -143,6 +143,9 @@ struct host_record {
     bool unattended;
     // The secret for questions to its heartbeat, "INCARNATION:RANDOM"; "" from older versions.
     char heartbeat_key[HEARTBEAT_KEY_SIZE];
+    // The host has booted, and waits to register. This is the revision of its status record or of
+    // its last renewal, whichever is later. So the next change of either ends the announcement.
+    uint64_t booted_after;
     char *facts; // further input for placement (facts.h): a JSON object; owned, may be NULL
 };
 
@@ -151,6 +154,9 @@ struct host_status_record {
     uint64_t incarnation;
     char identity[UUID_TEXT_SIZE]; // of its data directory, so that no other host can take its name
     char boot_id[UUID_TEXT_SIZE];
+    // "DEVICE:INODE" of the file that ferryd and the heartbeat lock. Within a boot, that
+    // distinguishes the data directory from its copies. "" from older versions.
+    char lock_id[HOST_LOCK_ID_SIZE];
     bool fenced;
     bool revoked; // by an operator: the heartbeat can't renew the lease, so a fence will follow
     // After the fence an operator has confirmed that nothing runs there any more, not even machines
@@ -163,9 +169,10 @@ struct host_status_record {
     // still waits for its report. Registrations keep both, because a name proves nothing.
     char former[UUID_TEXT_SIZE];
     bool awaited;
-    // The revision since which the host has been registered without a fence. 0: that of this
-    // record.
-    uint64_t since;
+    uint64_t since; // the revision at which this incarnation has registered; 0: that of this record
+    // If a boot has ended the last incarnation, and no fence: the revision since which the host has
+    // been registered without a fence. Otherwise 0.
+    uint64_t unfenced_since;
     // When the machines of the last incarnation that is over had stopped at the latest: its last
     // renewal, and a deadline later (CLOCK_REALTIME). 0: there is none, or it isn't known.
     uint64_t stopped_ms;
@@ -188,9 +195,8 @@ struct renewal_record {
     uint64_t settings_mod;          // of the times that the host uses; 0 from older versions
     bool unattended;                // ferryd is dead or hangs
     char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this one, or ""
-    // At some time after this revision, the host had confirmed no other host for the length of a
-    // lease. 0: it may have confirmed one.
-    uint64_t quiet_after;
+    uint64_t previous; // revision of the renewal before, if the host knows that it has succeeded
+    bool confirms;     // the host may have confirmed another one during the last lease
 };
 
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };

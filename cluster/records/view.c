@@ -350,33 +350,3 @@ bool record_view_renewal_is_old(const struct record_view *view, const struct hos
     uint64_t time_ms = host->renewal.common_ms ? host->renewal.common_ms : host->renewal.time_ms;
     return time_ms && view->time_ms > time_ms + view->settings.lease_ns / 1000000;
 }
-
-bool renewal_relies_on_failsafe(const struct renewal_record *last,
-                                const struct settings_record *settings)
-{
-    return settings->failsafe == FAILSAFE_ON ||
-           (settings->failsafe == FAILSAFE_OFF && last->seen < settings->mod);
-}
-
-bool host_status_is_known_to(const struct host_status_record *peer,
-                             const struct host_status_record *host,
-                             const struct renewal_record *last)
-{
-    if (!peer->mod || peer->fenced)
-        return false;
-    if (!last->mod)
-        return true; // confirmations only extend the deadline of a renewal
-    // Each view in which a host finds itself registered has the hosts that were there before it.
-    const uint64_t since = host_status_since(peer);
-    return since <= last->seen || since < host_status_since(host);
-}
-
-bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,
-                           const struct host_entry *host)
-{
-    if (!renewal_relies_on_failsafe(&host->renewal, &view->settings))
-        return true;
-    if (by == host)
-        return false; // a host doesn't ask itself
-    return by && host_status_is_known_to(&by->status, &host->status, &host->renewal);
-}

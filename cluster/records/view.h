@@ -95,21 +95,7 @@ bool record_view_owner_has_stopped(const struct record_view *view,
 // wrong, so this is a hint for people, and no proof.
 bool record_view_renewal_is_old(const struct record_view *view, const struct host_entry *host);
 
-// Whether `by` may fence `host` if that is silent. With the failsafe mode only those hosts may that
-// `host` would ask for a confirmation (docs/internals/failsafe.md). The change must compare the
-// settings, the renewal and both status records of the view.
-bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,
-                           const struct host_entry *host);
-
 // Finds the index of `name`, or where to insert it. The entries have `size` bytes each, begin with
 // their names, and are sorted by them.
 size_t record_view_search(const void *entries, size_t count, size_t size, const char *name,
                           bool *found);
-// Whether the failsafe mode is on, or the host with this last renewal may not know that it is off.
-bool renewal_relies_on_failsafe(const struct renewal_record *last,
-                                const struct settings_record *settings);
-// Whether `peer` is registered, and `host`, whose last renewal is `last`, can't run on
-// confirmations without asking it.
-bool host_status_is_known_to(const struct host_status_record *peer,
-                             const struct host_status_record *host,
-                             const struct renewal_record *last);

@@ -77,24 +77,22 @@ network_add 4
 members=4
 boot_of_both=boot-2-$(cat "$work/boot2")
 host_boot 4 --name h2 --boot-id "$boot_of_both"
-check "of two processes that are one host, the first is refused" await grep -qs "another computer has run as host" "$work/log2"
+check "of two processes that are one host, the second is refused" await grep -qs "another computer runs as host" "$work/log4"
 names_copy() { on 1 cluster status 2>&1 | grep -q "h2 exists twice"; }
 check "the cluster names it" await names_copy
-runs_at_copy() { grep -qs "machine web .*starting" "$work/log4" && machine_is web running; }
-check "the machine runs at the other one" await runs_at_copy
+check "the machine runs on" state_is running
+
+power_off 2
+ferryd_kill 4
+rm "$work/data4/computer"
+ferryd_start 4 --name h2 --boot-id "$boot_of_both"
+check "a person decides that the copy is the host" await grep -qs "this host is 'h2'" "$work/log4"
+restarts() { grep -qs "machine web .*starting" "$work"/log[134] && machine_is web running; }
+check "and the machine starts again" await restarts
 dd if=/dev/zero of="$work/data4/all" bs=4k 2>/dev/null
 ferryd_kill 4
 : >"$work/log4"
 ferryd_start 4 --name h2 --boot-id "$boot_of_both"
 check "a host with a full disk starts" await grep -qs "this host is 'h2'" "$work/log4"
-
-# A person decides that the first one is the host.
-power_off 4
-ferryd_kill 2
-rm "$work/data2/computer"
-: >"$work/log2"
-ferryd_start 2
-check "a person decides which is the host" await grep -qs "this host is 'h2'" "$work/log2"
-check "and the machine runs there" await machine_is web running 2
 check "it never ran twice" check_traces
 finish

@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check namespaces leases
 # A host reaches the other heartbeat, but no store, and runs on confirmations. Its machine starts nowhere else when a copy of
-# the host boots, nor when etcd loses the machine's start.
+# the host starts, nor when etcd loses the machine's start.
 security=
 FERRY_TEST_STORE=etcd
 . tests/lib/hosts.sh
@@ -31,8 +31,8 @@ check "h2 runs on confirmations" await logs 2 "confirm it, so they continue"
 cp -a "$work/data2" "$work/data3"
 network_add 3
 members=3
-host_boot 3 --name h2
-check "a copy of h2 still waits after the lease" await logs 3 "don't confirm its last boot"
+host_boot 3 --name h2 --boot-id boot-2-1
+check "a copy of h2 in the same boot still waits after the lease" await logs 3 "don't confirm its last boot"
 sleep 3 # for several renewals of h1
 check "and doesn't register" not logs 3 "this host is 'h2'"
 power_off 3

@@ -1,9 +1,10 @@
 // The failsafe mode (cluster/heartbeat/failsafe.h): which hosts must confirm this one, and since
-// when all of them have.
+// when all of them have. What a host that has booted may conclude from the others.
 #include <check.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "cluster/heartbeat/failsafe.h"
 #include "tests/unit/run_suite.h"
 
@@ -143,6 +144,107 @@ START_TEST(test_since_when_all_confirm)
 }
 END_TEST
 
+START_TEST(test_a_fenced_member_suspends_the_mode_in_etcd)
+{
+    struct cluster cluster = {FAILSAFE_ON, 1, 9, KNOWN, {.incarnation = 1, .fenced = true},
+                              .c = KNOWN};
+    failsafe.in_etcd = true;
+    cluster.b.declared_dead = _i == 1;
+    cluster.b_is_client = _i == 2;
+    learn(&cluster, 1);
+    ck_assert_int_eq(failsafe.on, _i != 0);
+    failsafe_free(&failsafe);
+}
+END_TEST
+
+START_TEST(test_renewals_name_the_last_change_that_matters)
+{
+    const struct failsafe view = {.seen = 50, .members_mod = 9};
+    ck_assert_uint_eq(failsafe_seen(&view, &(struct renewal){.times.settings_mod = 1}), 9);
+    ck_assert_uint_eq(failsafe_seen(&view, &(struct renewal){.times.settings_mod = 20}), 20);
+    ck_assert_uint_eq(failsafe_seen(&view, &(struct renewal){.times.settings_mod = 60}), 50);
+}
+END_TEST
+
+enum { NEVER = 99 };
+
+// All times are seconds after the boot of host "a".
+static const struct boot_case {
+    unsigned b_renews_until, b_confirms_until, outage_until, c_boots_at;
+    bool is_client;
+    unsigned registers_at;
+} boot_cases[] = {
+    {.registers_at = NEVER}, // silence proves nothing
+    {.b_renews_until = NEVER, .registers_at = 13},
+    {.b_renews_until = NEVER, .b_confirms_until = 40, .registers_at = 41},
+    {.c_boots_at = 20, .registers_at = 30},
+    {.c_boots_at = 20, .is_client = true, .registers_at = NEVER}, // one of two members
+    // "c" may be a copy, too. The silence of "b" during an outage of the store doesn't count.
+    {.b_renews_until = NEVER,
+     .b_confirms_until = 40,
+     .outage_until = 30,
+     .c_boots_at = 1,
+     .registers_at = 41},
+};
+
+// The last incarnation may run on confirmations, on a computer with the same disk.
+START_TEST(test_a_boot_waits_for_peers)
+{
+    const struct boot_case *row = &boot_cases[_i];
+    struct host_entry hosts[] = {
+        {"b", .status = {.mod = 2, .incarnation = 1},
+         .renewal = {.mod = 9, .incarnation = 1, .settings_mod = 1}},
+        {"c", .status = {.mod = 3, .incarnation = 1},
+         .renewal = {.mod = 8, .incarnation = 1, .settings_mod = 1}},
+    };
+    const struct record_view peers = {.revision = 9, .hosts = hosts, .host_count = 2};
+    const struct host_status_record status = {
+        .mod = 5, .incarnation = 1, .identity = "id", .boot_id = "1"};
+    const struct renewal_record last = {.mod = 7};
+    const struct settings_record settings = {.lease_ns = 10 * NSEC_PER_SEC,
+                                             .failsafe = FAILSAFE_ON};
+    struct registration a = {.host = "a",
+                             .identity = "id",
+                             .boot_id = "2",
+                             .client_host = row->is_client,
+                             .peers = &peers};
+    struct change change;
+    unsigned second = 1;
+    while (second < NEVER) {
+        if (second == row->c_boots_at)
+            hosts[1].host.booted_after = 8;
+        a.peers_read_at = second * NSEC_PER_SEC;
+        if (renewal_register(&a, &status, &last, &settings, a.peers_read_at, &change, NULL) == 1)
+            break;
+        if (++second < row->outage_until) {
+            second = row->outage_until;
+        } else if (second <= row->b_renews_until) {
+            hosts[0].renewal.confirms = second <= row->b_confirms_until;
+            hosts[0].renewal.previous = hosts[0].renewal.mod++;
+        }
+    }
+    ck_assert_uint_eq(second, row->registers_at);
+}
+END_TEST
+
+// After a power failure, "c" stays off. It knows neither of the new incarnations.
+START_TEST(test_most_boots_allow_a_fence)
+{
+    struct host_entry hosts[] = {
+        {"a", .status = {.mod = 20, .unfenced_since = 2}},
+        {"b", .status = {.mod = 3}},
+        {"c", .status = {.mod = 4}, .renewal = {.mod = 10, .seen = 9}},
+    };
+    const struct record_view view = {
+        .settings.failsafe = FAILSAFE_ON, .hosts = hosts, .host_count = 3};
+    ck_assert(!record_view_may_fence(&view, &hosts[0], &hosts[2]));
+    hosts[1].status = (struct host_status_record){.mod = 21, .unfenced_since = 3};
+    ck_assert(record_view_may_fence(&view, &hosts[0], &hosts[2]));
+    hosts[2].renewal.mod = 22;
+    ck_assert(!record_view_may_fence(&view, &hosts[0], &hosts[2]));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("failsafe");
@@ -150,6 +252,11 @@ int main(void)
     tcase_add_test(tc, test_who_must_confirm);
     tcase_add_test(tc, test_an_older_state_is_ignored);
     tcase_add_test(tc, test_since_when_all_confirm);
+    tcase_add_loop_test(tc, test_a_fenced_member_suspends_the_mode_in_etcd, 0, 3);
+    tcase_add_loop_test(tc, test_a_boot_waits_for_peers, 0,
+                        sizeof(boot_cases) / sizeof(boot_cases[0]));
+    tcase_add_test(tc, test_most_boots_allow_a_fence);
+    tcase_add_test(tc, test_renewals_name_the_last_change_that_matters);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -82,8 +82,10 @@ START_TEST(test_renewal)
     ck_assert_uint_eq(change.puts[0].value.renewal.time_ms, 5);
     ck_assert_uint_eq(change.puts[0].value.renewal.start, 12);
     char *text = record_encode(RECORD_RENEWAL, &change.puts[0].value, 6);
-    ck_assert_str_eq(text, "{\"count\":1,\"incarnation\":4,\"seen\":9,\"settings_mod\":0,\"start\":"
-                           "12,\"time_ms\":5,\"v\":1}");
+    ck_assert_str_eq(
+        text,
+        "{\"confirms\":true,\"count\":1,\"incarnation\":4,\"seen\":9,\"settings_mod\":0,\"start\":"
+        "12,\"time_ms\":5,\"v\":1}");
     free(text);
     renewal_outcome(&renewal, CHANGE_UNKNOWN, 0);
     ck_assert_uint_eq(renewal.deadline, 0);
@@ -128,7 +130,6 @@ static struct host_records records_of_host(void)
 static int register_at(struct host_records *r, uint64_t now)
 {
     r->err = (struct error){0};
-    r->registration.peers_read_at = now;
     return renewal_register(&r->registration, &r->status, &r->last, &r->settings, now, &r->change,
                             &r->err);
 }
@@ -209,41 +210,6 @@ START_TEST(test_register_after_a_boot)
     r = records_of_host(); // only this computer has the store
     r.registration.alone = true;
     ck_assert_int_eq(register_at(&r, 100), 1);
-}
-END_TEST
-
-// The last incarnation may run on confirmations, on a computer with the same disk.
-START_TEST(test_register_waits_for_peers)
-{
-    static const struct {
-        unsigned renews_until, confirms_until, outage_until; // seconds
-        unsigned registers_at;
-        bool stays_known;
-    } cases[] = {
-        {0, 0, 0, 11, true}, // all hosts have lost power
-        {99, 0, 0, 13, false},
-        {99, 40, 0, 41, false},
-        {99, 40, 30, 41, false}, // the peer's silence during an outage of the store proves nothing
-    };
-    struct host_entry b = {
-        .name = "b",
-        .status = {.mod = 2, .incarnation = 1},
-        .renewal = {.mod = 7, .incarnation = 1, .settings_mod = 1, .quiet_after = 6}};
-    const struct record_view peers = {.hosts = &b, .host_count = 1};
-    struct host_records r = records_of_host();
-    unsigned second = 1;
-    r.registration.peers = &peers;
-    r.settings.failsafe = FAILSAFE_ON;
-    while (second < 99 && register_at(&r, second * NSEC_PER_SEC) == -EAGAIN) {
-        if (++second < cases[_i].outage_until) {
-            second = cases[_i].outage_until;
-        } else if (second <= cases[_i].renews_until) {
-            b.renewal.quiet_after = second > cases[_i].confirms_until ? b.renewal.mod : 0;
-            b.renewal.mod++;
-        }
-    }
-    ck_assert_uint_eq(second, cases[_i].registers_at);
-    ck_assert_uint_eq(r.change.puts[0].value.host_status.since, cases[_i].stays_known ? 5 : 0);
 }
 END_TEST
 
@@ -609,6 +575,7 @@ START_TEST(test_failsafe)
     ck_assert_int_eq(declare_host_dead(&view, &seen, &change, &err), -EBUSY);
     view.time_ms = 16000;
     ck_assert_int_eq(declare_host_dead(&view, &seen, &change, &err), 0);
+    ck_assert_uint_eq(change.puts[0].value.host_status.stopped_ms, 13000); // for the usage
     // Another host that a knows could, so b leaves the role to it.
     change_clear(&change);
     *change_put(&change, RECORD_HOST_STATUS, "c") =
@@ -835,7 +802,6 @@ int main(void)
     tcase_add_test(tc, test_renewals_of_hosts_come_together);
     tcase_add_test(tc, test_register);
     tcase_add_test(tc, test_register_after_a_boot);
-    tcase_add_loop_test(tc, test_register_waits_for_peers, 0, 4);
     tcase_add_test(tc, test_register_a_copy);
     tcase_add_test(tc, test_manager_waits);
     tcase_add_test(tc, test_a_slow_store_delays_fences_by_a_bounded_time);

@@ -488,6 +488,24 @@ START_TEST(test_a_loss_stops_all_hosts)
 }
 END_TEST
 
+// "h2" may run machines whose starts etcd has lost, and doesn't ask "h1", which has just returned.
+START_TEST(test_a_new_member_starts_nothing_until_it_is_known)
+{
+    union record_value value;
+    be_a_cluster_of(2);
+    settings_default(&value.settings);
+    value.settings.failsafe = FAILSAFE_ON;
+    put_record(RECORD_SETTINGS, "", &value);
+    put_record(RECORD_HOST_STATUS, "h1", &(union record_value){.host_status.incarnation = 2});
+    value.renewal = (struct renewal_record){.settings_mod = 1, .seen = revision_of_etcd()};
+    put_record(RECORD_RENEWAL, "h2", &value);
+    ck_assert_int_eq(put_owner("u", OWNER_STARTED, 1), STORE_UNKNOWN);
+    value.renewal.previous = revision_of_etcd();
+    put_record(RECORD_RENEWAL, "h2", &value);
+    ck_assert_int_eq(put_owner("u", OWNER_STARTED, 1), STORE_OK);
+}
+END_TEST
+
 START_TEST(test_a_lost_change_is_noticed)
 {
     ck_assert_int_eq(put_new("a", "1"), STORE_OK);
@@ -617,6 +635,7 @@ int main(void)
     tcase_add_test(tc, test_a_write_counts_when_the_watch_has_it);
     tcase_add_test(tc, test_a_failed_removal_of_a_token_is_repeated);
     tcase_add_test(tc, test_a_loss_stops_all_hosts);
+    tcase_add_test(tc, test_a_new_member_starts_nothing_until_it_is_known);
     tcase_add_test(tc, test_a_lost_change_is_noticed);
     tcase_add_test(tc, test_other_changes_in_place_of_lost_ones_are_noticed);
     tcase_add_test(tc, test_a_right_is_remembered_after_a_crash);

@@ -80,6 +80,7 @@ struct etcd_store {
     bool saves;
     uint64_t watches;    // of the copy when it was last compared with etcd
     uint64_t takes_from; // before this time (CLOCK_BOOTTIME) this host takes no machine
+    uint64_t known_mod;  // for etcd_rights_member_is_known()
     bool was_alone;      // the cluster had no other host when the watch began
     bool loss_noted;     // a host has noted in etcd that this has lost changes
     struct description descriptions[ETCD_ENDPOINTS_MAX];
@@ -263,11 +264,15 @@ static struct etcd_claims etcd_backend_check_claims(const struct member *member)
     return claims;
 }
 
-// Whether this host may start machines and fence others.
-static bool may_take(const struct member *member)
+// Whether this host may make a change that starts a machine or fences a host.
+static bool may_take(const struct member *member, struct etcd_rights rights)
 {
-    return !member->etcd->loss_noted && clock_boottime_ns() >= member->etcd->takes_from &&
-           !etcd_backend_check_claims(member).is_in_doubt;
+    struct etcd_store *store = member->etcd;
+    if (store->loss_noted || clock_boottime_ns() < store->takes_from ||
+        etcd_backend_check_claims(member).is_in_doubt)
+        return false;
+    return !rights.starts || etcd_rights_member_is_known(&member->state_machine->mvcc,
+                                                         member->self.name, &store->known_mod);
 }
 
 static void finish_writing(struct writing *writing, enum store_status status)
@@ -300,7 +305,7 @@ static void answer_writing(struct writing *writing)
         save_revision(member);
         return;
     }
-    bool refused = writing->wrote && writing->rights.takes && !may_take(member);
+    bool refused = writing->wrote && writing->rights.takes && !may_take(member, writing->rights);
     finish_writing(writing, refused ? STORE_UNKNOWN : STORE_OK);
 }
 
@@ -439,7 +444,7 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
         free(writing);
         return STORE_BUSY;
     }
-    if (writing->rights.takes && !may_take(member)) {
+    if (writing->rights.takes && !may_take(member, writing->rights)) {
         json_decref(writing->unsent);
         free(writing);
         return STORE_UNKNOWN; // clients would repeat a refusal at once

@@ -2,7 +2,7 @@
 
 #include <stdio.h>
 
-#include "cluster/records/records.h"
+#include "cluster/records/known_hosts.h"
 
 static const struct mvcc_version *newest_of(const struct mvcc *mvcc, struct store_bytes key)
 {
@@ -42,7 +42,7 @@ struct etcd_rights etcd_rights_of(const struct mvcc *mvcc, const struct store_tx
             key.kind == RECORD_SETTINGS)
             rights.lasts = true;
         if (key.kind == RECORD_OWNER && starts_machine(mvcc, op))
-            rights.takes = true;
+            rights.takes = rights.starts = true;
         if (key.kind == RECORD_HOST_STATUS && is_fence(op))
             rights.takes = true;
     }
@@ -59,15 +59,58 @@ static unsigned count_hosts(const struct mvcc *mvcc)
     return count;
 }
 
+// Returns a record without its strings. `mod` is 0 if it is missing or can't be decoded.
+static union record_value etcd_rights_read(const struct mvcc *mvcc, enum record_kind kind,
+                                           const char *name)
+{
+    const struct record_key parsed = record_key_of(kind, name);
+    union record_value value;
+    char key[RECORD_KEY_SIZE];
+    record_key_format(&parsed, key);
+    const struct mvcc_version *version = newest_of(mvcc, store_string(key));
+    if (!version || record_decode(kind, mvcc_value(version), &value, NULL)) {
+        memset(&value, 0, sizeof(value));
+        return value;
+    }
+    record_free(kind, &value);
+    value.mod = version->mod;
+    return value;
+}
+
 uint64_t etcd_rights_delay(const struct mvcc *mvcc)
 {
-    const struct mvcc_version *settings =
-        newest_of(mvcc, store_string(record_kind_prefix(RECORD_SETTINGS)));
-    union record_value value;
-    if (!settings || record_decode(RECORD_SETTINGS, mvcc_value(settings), &value, NULL) ||
-        count_hosts(mvcc) < 2)
+    if (count_hosts(mvcc) < 2)
         return 0; // no other host has seen anything
-    return value.settings.lease_ns;
+    return etcd_rights_read(mvcc, RECORD_SETTINGS, "").settings.lease_ns;
+}
+
+static struct host_entry etcd_rights_read_host(const struct mvcc *mvcc, const char *name)
+{
+    struct host_entry host = {.host = etcd_rights_read(mvcc, RECORD_HOST, name).host,
+                              .status =
+                                  etcd_rights_read(mvcc, RECORD_HOST_STATUS, name).host_status,
+                              .renewal = etcd_rights_read(mvcc, RECORD_RENEWAL, name).renewal};
+    snprintf(host.name, sizeof(host.name), "%.*s", NAME_LIMIT, name);
+    return host;
+}
+
+bool etcd_rights_member_is_known(const struct mvcc *mvcc, const char *name, uint64_t *checked_mod)
+{
+    const struct store_bytes prefix = store_string(record_kind_prefix(RECORD_HOST_STATUS));
+    const struct host_entry member = etcd_rights_read_host(mvcc, name);
+    if (member.status.mod && member.status.mod == *checked_mod)
+        return true;
+    const struct settings_record settings = etcd_rights_read(mvcc, RECORD_SETTINGS, "").settings;
+    for (struct mvcc_key *key = NULL; (key = mvcc_next(mvcc, prefix, key));) {
+        struct record_key parsed;
+        if (record_key_parse(key->key, &parsed))
+            continue;
+        const struct host_entry host = etcd_rights_read_host(mvcc, parsed.name);
+        if (host_delays_starts(&host, &member, &settings))
+            return false;
+    }
+    *checked_mod = member.status.mod;
+    return true;
 }
 
 static bool etcd_rights_event_is_claimed(const struct mvcc_event *event, struct owner_claim claim)

@@ -12,6 +12,7 @@ struct etcd_rights {
     // It starts a machine, or fences a host. A change that etcd has lost may have given the machine
     // to another host, or may have renewed the lease.
     bool takes;
+    bool starts; // it starts a machine
 };
 
 // `mvcc` has the state before the transaction.
@@ -21,6 +22,9 @@ struct etcd_rights etcd_rights_of(const struct mvcc *mvcc, const struct store_tx
 // no lease any more. So when the length of a lease has passed, no machine runs because of a lost
 // change.
 uint64_t etcd_rights_delay(const struct mvcc *mvcc);
+// Whether no host delays the starts of this member (host_delays_starts()). That stays true until
+// the member's status record changes. The caller keeps *checked_mod for that, which begins as 0.
+bool etcd_rights_member_is_known(const struct mvcc *mvcc, const char *name, uint64_t *checked_mod);
 
 // What the claims of the hosts that this host has confirmed say about etcd.
 struct etcd_claims {

@@ -5,6 +5,8 @@
 
 #include "world.h"
 
+enum { CONTAINER_PLACE = 7 }; // no other ferryd has this PID namespace
+
 static void copy_disk(void *owner, uint64_t argument)
 {
     struct world *world = owner;
@@ -16,6 +18,10 @@ static void copy_disk(void *owner, uint64_t argument)
     memcpy(copy->starts, from->starts, sizeof(copy->starts));
     world_trace(world, "a copy of %s starts", from->name);
     host_boot(copy);
+    if (!world->copy_shares_boot)
+        return;
+    memcpy(copy->boot_id, from->boot_id, sizeof(copy->boot_id));
+    agent_change_place(copy, CONTAINER_PLACE);
 }
 
 static void copies_cut_off(struct host *host, sim_time delay)
@@ -38,12 +44,48 @@ static void copies_hide_registration(void *owner, uint64_t host)
     copies_cut_off(other, sim_random_between(&world->faults, 0, 15 * SIM_SECOND));
 }
 
+// The next host boots, and no manager fences it meanwhile.
+static void copies_reboot_next(void *owner, uint64_t host)
+{
+    struct world *world = owner;
+    for (int i = 0; i < world->host_count; i++)
+        world->hosts[i].manager.part.paused_until = world->events.now + 10 * SIM_SECOND;
+    host_loses_power(&world->hosts[(host + 1) % (uint64_t)world->host_count], 1000);
+}
+
+static void copies_await_registration(void *owner, uint64_t host)
+{
+    struct world *world = owner;
+    world->to_copy = &world->hosts[host];
+    copies_reboot_next(world, host);
+}
+
+// Only the copy reaches the store. One of the other hosts has booted before, or boots meanwhile.
+static void copies_plan_silence(struct world *world, uint64_t host, sim_time when)
+{
+    struct host *next = &world->hosts[(host + 1) % (uint64_t)world->host_count];
+    const bool boots_before = sim_random_chance(&world->faults, 500000);
+    const sim_time boot = boots_before ? when - 9 * SIM_SECOND : when + 6 * SIM_SECOND;
+    for (int i = 0; i < world->host_count; i++)
+        copies_cut_off(&world->hosts[i], when);
+    sim_events_add(&world->events, boot, copies_reboot_next, world, host);
+    sim_events_add(&world->events, boot, host_set_link, next, false);
+}
+
 // The original loses the store for long. It runs on confirmations, or confirms another host.
 static void copies_plan_confirmations(struct world *world, uint64_t host, sim_time when)
 {
+    const uint64_t kind = sim_random_below(&world->faults, 7);
     world->stage_end = when + 30 * SIM_SECOND;
+    if (kind == 0) {
+        sim_events_add(&world->events, when, copies_await_registration, world, host);
+        return;
+    }
+    sim_events_add(&world->events, when, copy_disk, world, host);
     copies_cut_off(&world->hosts[host], when);
-    if (sim_random_chance(&world->faults, 500000))
+    if (kind <= 2)
+        copies_plan_silence(world, host, when);
+    else if (kind <= 4)
         sim_events_add(&world->events, when, copies_hide_registration, world, host);
     else if (world->host_count > 2) // its last renewal is from before its confirmations
         copies_cut_off(&world->hosts[host ? 0 : 1], when);
@@ -51,39 +93,55 @@ static void copies_plan_confirmations(struct world *world, uint64_t host, sim_ti
 
 void copies_begin(struct world *world, uint64_t seed)
 {
-    // Old reads can make all other hosts look silent.
-    const bool confirms = seed_has_failsafe_copy(seed) && !world->old_reads;
+    const bool confirms = seed_has_failsafe_copy(seed);
     if ((seed % 4 != 1 && !confirms) || world->machines[0].no_ha || world->lifts ||
         (world->host_count >= RANDOM_HOSTS && !confirms))
         return;
     uint64_t host = sim_random_below(&world->faults, (uint64_t)world->host_count);
     sim_time when = sim_random_between(&world->faults, 10 * SIM_SECOND, 60 * SIM_SECOND);
-    sim_events_add(&world->events, when, copy_disk, world, host);
-    if (confirms)
+    world->copy_shares_boot = seed % 7 < 2;
+    if (confirms) {
         copies_plan_confirmations(world, host, when);
-    else if (sim_random_chance(&world->faults, 800000))
+        return;
+    }
+    sim_events_add(&world->events, when, copy_disk, world, host);
+    if (sim_random_chance(&world->faults, 800000))
         sim_events_add(&world->events, when, host_is_cut_off, &world->hosts[host], 0);
 }
 
-// If no other host renews its lease, a copy can't be told from a boot after a power failure.
-void copies_judge_registration(struct host *host, const struct record_view *view, bool registers)
+// From another host's registration on, the original can't renew its lease. It may still read.
+static void copies_follow_registration(struct world *world)
 {
-    struct sim_agent *agent = &host->agent;
-    const struct host_entry *self = record_view_host(view, host->name);
-    bool has_peers = false;
-    for (size_t i = 0; i < view->host_count; i++) {
-        const struct host_entry *peer = &view->hosts[i];
-        if (!peer->renewal.mod || !record_view_may_fence(view, peer, self))
-            continue;
-        has_peers = true;
-        if (peer->renewal.mod > agent->peers_mod) {
-            agent->peers_mod = peer->renewal.mod;
-            agent->peers_renewed_at = host_clock(host);
-        }
-    }
-    if (registers && host->world->failsafe && copies_exist(host->world, host) &&
-        (!has_peers || host_clock(host) >= agent->peers_renewed_at + view->settings.lease_ns))
-        host->world->is_at_limit = true;
+    const uint64_t index = (uint64_t)world->to_copy->index;
+    world->to_copy->renewals_lost = true;
+    if (sim_random_chance(&world->faults, 500000))
+        copies_cut_off(world->to_copy, 0);
+    world->to_copy = NULL;
+    sim_events_add(&world->events, 0, copy_disk, world, index);
+    sim_events_add(&world->events, 15 * SIM_SECOND, failsafe_renewals_arrive, world, index);
+}
+
+// The failsafe mode assumes that most unfenced members aren't copies. A single copy breaks that if
+// its host knows no other member. It is held back while the other computer has a deadline.
+static bool copies_break_assumption(const struct host *host, const struct record_view *view)
+{
+    const struct world *world = host->world;
+    const struct host *other = host == world->copy ? &world->hosts[host_number(host)] : world->copy;
+    for (size_t i = 0; i < view->host_count; i++)
+        if (host_knows_member(record_view_host(view, host->name), &view->hosts[i]))
+            return false;
+    return other->up && host_clock(other) < other->last_deadline + world->settings.stop_ns;
+}
+
+bool copies_allow_registration(struct host *host, const struct record_view *view)
+{
+    struct world *world = host->world;
+    if (world->to_copy && world->to_copy != host && world->events.now < world->stage_end)
+        copies_follow_registration(world);
+    if (!world->failsafe || !copies_exist(world, host) || !copies_break_assumption(host, view))
+        return true;
+    world->held_copy_back = true;
+    return false;
 }
 
 bool copies_exist(const struct world *world, const struct host *host)

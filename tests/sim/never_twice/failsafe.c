@@ -12,6 +12,7 @@ struct question {
     int from, to;
     uint32_t generation; // of the heartbeat that asks
     uint64_t incarnation, asked_at;
+    uint64_t key; // the incarnation of the host that is asked
     struct sim_claim claim;
 };
 
@@ -97,8 +98,10 @@ static void question_arrives(void *owner, uint64_t argument)
         return;
     }
     const int asker = host_number(&world->hosts[question->from]);
-    bool confirms =
-        heartbeat->part.up && question->incarnation >= heartbeat->least_incarnations[asker];
+    const uint64_t key = heartbeat->failsafe.incarnation;
+    bool confirms = key && (question->key == key || IS_MUTANT(OLD_KEY_CONFIRMS)) &&
+                    heartbeat->part.up &&
+                    question->incarnation >= heartbeat->least_incarnations[asker];
     if (confirms) {
         heartbeat->promises[asker] = host_clock(host);
         if (question->claim.revision >
@@ -124,6 +127,7 @@ static void ask(struct host *host, int to, uint64_t now)
                                   .to = to,
                                   .generation = host->heartbeat.part.generation,
                                   .incarnation = host->heartbeat.renewal.incarnation,
+                                  .key = host->heartbeat.keys[host_number(&world->hosts[to])],
                                   .claim = host->heartbeat.claim,
                                   .asked_at = now};
     sim_events_add(&world->events, delay(world), question_arrives, world,
@@ -138,9 +142,8 @@ void failsafe_ask(struct host *host)
     if (!failsafe_covers(&heartbeat->failsafe, &heartbeat->renewal) ||
         !renewal_needs_confirmation(&heartbeat->renewal, now, host->world->settings.renew_ns))
         return;
-    for (int i = 0; i < host->world->host_count; i++)
-        if (i != host_number(host) && heartbeat->least_incarnations[i]) // also fenced hosts
-            ask(host, heartbeat->computers[i], now);
+    for (size_t i = 0; i < heartbeat->failsafe.count; i++)
+        ask(host, heartbeat->computers[heartbeat->failsafe.peers[i].host[1] - '0'], now);
     if (!heartbeat->failsafe.count)
         failsafe_extend(host);
 }
@@ -162,7 +165,7 @@ static void link_breaks(void *owner, uint64_t argument)
                    link_heals, world, argument);
 }
 
-static void renewals_arrive(void *owner, uint64_t argument)
+void failsafe_renewals_arrive(void *owner, uint64_t argument)
 {
     ((struct world *)owner)->hosts[argument].renewals_lost = false;
 }
@@ -198,7 +201,7 @@ static void faults(void *owner, uint64_t argument)
             pause += 25 * SIM_SECOND;
         world_trace(world, "h%d can't renew its lease for %lu ms", from, pause / 1000);
         world->hosts[from].renewals_lost = true;
-        sim_events_add(&world->events, pause, renewals_arrive, world, (uint64_t)from);
+        sim_events_add(&world->events, pause, failsafe_renewals_arrive, world, (uint64_t)from);
     } else {
         world_trace(world, "the store is away for %lu ms", pause / 1000);
         if (world->store_stalled_until < world->events.now + pause)
@@ -207,6 +210,14 @@ static void faults(void *owner, uint64_t argument)
     sim_events_add(&world->events,
                    pause + sim_random_between(&state->random, SIM_SECOND, 5 * SIM_SECOND), faults,
                    world, 0);
+}
+
+static void failsafe_cut_all_power(void *owner, uint64_t argument)
+{
+    struct world *world = owner;
+    for (int i = 0; i < world->host_count; i++)
+        host_loses_power(&world->hosts[i],
+                         sim_random_between(&world->failsafe->random, 1000, 15 * SIM_SECOND));
 }
 
 void failsafe_begin(struct world *world, uint64_t seed)
@@ -218,4 +229,8 @@ void failsafe_begin(struct world *world, uint64_t seed)
     world->settings.failsafe = FAILSAFE_ON;
     sim_random_seed(&world->failsafe->random, seed, 5);
     sim_events_add(&world->events, 6 * SIM_SECOND, faults, world, 0);
+    if (seed % 5 == 1)
+        sim_events_add(&world->events,
+                       sim_random_between(&world->failsafe->random, SIM_SECOND, 99 * SIM_SECOND),
+                       failsafe_cut_all_power, world, 0);
 }

@@ -57,6 +57,8 @@ void heartbeat_send_deadline(struct host *host)
     struct world *world = host->world;
     const struct sim_heartbeat *heartbeat = &host->heartbeat;
     heartbeat_report(host);
+    if (heartbeat->renewal.deadline > host->last_deadline)
+        host->last_deadline = heartbeat->renewal.deadline;
     for (int m = 0; m < world->machine_count && !heartbeat->renewal.over; m++) {
         const struct sim_target *target = &heartbeat->targets[m];
         const struct process *process = &world->processes[target->process];
@@ -107,7 +109,7 @@ static void heartbeat_beat(void *owner, uint64_t generation)
             renewal->promised_at = heartbeat->promises[i];
     renewal_take_times(renewal, &heartbeat->times);
     renewal_attempt(renewal, host_clock(host), host_time_ms(host), host_time_ms(host),
-                    heartbeat->failsafe.seen, &request.change);
+                    failsafe_seen(&heartbeat->failsafe, renewal), &request.change);
     heartbeat->sent = renewal->count;
     store_send(host, &request);
 }
@@ -149,6 +151,7 @@ void heartbeat_set_view(struct host *host)
 {
     const struct record_view *view = &host->agent.view;
     struct sim_heartbeat *heartbeat = &host->heartbeat;
+    heartbeat->failsafe.in_etcd = host->world->loses;
     if (failsafe_learn(&heartbeat->failsafe, view, host->name, host->agent.renewal.incarnation))
         abort();
     heartbeat->times = lease_times_of(&view->settings);
@@ -157,8 +160,9 @@ void heartbeat_set_view(struct host *host)
         const int number = view->hosts[i].name[1] - '0';
         const struct host *copy = host->world->copy;
         heartbeat->least_incarnations[number] = failsafe_least_incarnation(status);
+        heartbeat->keys[number] = status->incarnation;
         heartbeat->computers[number] =
-            copy && strcmp(status->boot_id, copy->boot_id) == 0 ? copy->index : number;
+            copy && strcmp(status->lock_id, copy->lock_id) == 0 ? copy->index : number;
     }
     heartbeat_report(host);
 }

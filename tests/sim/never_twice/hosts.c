@@ -121,6 +121,7 @@ static void take_registration(struct host *host, const struct record_view *view,
     struct registration *registration = &agent->registration;
     registration->host = registration->identity = host->name;
     registration->boot_id = host->boot_id;
+    memcpy(registration->lock_id, host->lock_id, sizeof(host->lock_id));
     registration->peers = view;
     registration->peers_read_at = read_at;
     registration->starts = host->starts;
@@ -130,8 +131,11 @@ static void take_registration(struct host *host, const struct record_view *view,
     agent->last_seen = last->seen < last->mod ? last->seen : 0;
     int r = renewal_register(registration, status, last, &view->settings, host_clock(host), &change,
                              &err);
-    if (renewal_needs_peers(registration, status, last, &view->settings))
-        copies_judge_registration(host, view, r > 0);
+    const bool needs_peers = renewal_needs_peers(registration, status, last, &view->settings);
+    if (needs_peers && r == -EAGAIN && renewal_announce_boot(entry, &change))
+        send_change(host, REQUEST_ANNOUNCE, &agent->part, &change, 0);
+    if (needs_peers && r > 0 && !copies_allow_registration(host, view))
+        return;
     if (r == -ENOTUNIQ && host->world->copy) {
         world_trace(host->world, "%s is refused: %s", host->name, err.message);
         host->world->copies_refused++;
@@ -508,6 +512,7 @@ void manager_begin(struct host *host)
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
     manager_init(&manager->core, place, host->world);
     manager->core.boot_id = host->boot_id;
+    manager->core.lock_id = host->lock_id;
     if (!host->world->brakes)
         manager->core.brakes.leases = 0;
     later(host, &manager->part, 3000, manage);
@@ -529,7 +534,9 @@ void host_boot(struct host *host)
         most = 200000;
     host->up = true;
     host->boots++;
+    host->last_deadline = 0;
     snprintf(host->boot_id, sizeof(host->boot_id), "%d-boot-%lu", host->index, host->boots);
+    snprintf(host->lock_id, sizeof(host->lock_id), "%d", host->index);
     host->clock_base = world->events.now;
     host->clock_offset = sim_random_between(&world->random, 1, 1000) * UINT64_C(1000000000);
     host->ppm = (int64_t)sim_random_between(&world->random, 0, (uint64_t)(2 * most)) - most;

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/manager/declare.h"
 #include "world.h"
 
 enum { STATES = 64, STEP_MS = 200 };
@@ -26,11 +27,12 @@ struct sim_losses {
     bool taken_before[MACHINES]; // the last start was allowed before the note, but after the loss
     unsigned unseen_from;        // the first state that only the first host has seen; 0: none
     struct memory {
-        unsigned branch;   // of the last contact
-        uint64_t seen;     // by the watch
-        uint64_t saved;    // also known after a restart
-        bool restarted;    // and had no contact since
-        uint64_t waits_to; // no machine starts, and no host is fenced before (CLOCK_BOOTTIME)
+        unsigned branch;    // of the last contact
+        uint64_t seen;      // by the watch
+        uint64_t saved;     // also known after a restart
+        uint64_t known_mod; // see losses_member_is_known()
+        bool restarted;     // and had no contact since
+        uint64_t waits_to;  // no machine starts, and no host is fenced before (CLOCK_BOOTTIME)
     } hosts[HOSTS];
 };
 
@@ -124,6 +126,29 @@ static void losses_plan_lost_start(struct world *world, sim_time loss)
                    &world->hosts[0], false);
 }
 
+static void losses_declare_dead(void *owner, uint64_t argument)
+{
+    const struct host *host = owner;
+    const struct host_entry *entry = record_view_host(&host->world->store, host->name);
+    struct change change;
+    struct error err;
+    if (host->up || !entry || !entry->status.fenced)
+        return;
+    const struct declaration seen = {.host = host->name, .incarnation = entry->status.incarnation};
+    if (declare_host_dead(&host->world->store, &seen, &change, &err) == 0)
+        store_client_change(host->world, &change);
+}
+
+// The second host is declared dead, so the first one doesn't ask it. It boots after the loss.
+static void losses_plan_return(struct world *world, sim_time loss)
+{
+    const sim_time off =
+        sim_random_between(&world->losses->random, 6 * SIM_SECOND, 19 * SIM_SECOND);
+    sim_events_add(&world->events, loss - off, host_loses_power, &world->hosts[1], off + 1);
+    for (sim_time before = SIM_SECOND; before < off; before += SIM_SECOND)
+        sim_events_add(&world->events, loss - before, losses_declare_dead, &world->hosts[1], 0);
+}
+
 void losses_begin(struct world *world, uint64_t seed)
 {
     if (!world->loses)
@@ -138,6 +163,8 @@ void losses_begin(struct world *world, uint64_t seed)
     sim_events_add(&world->events, loss, go_back, world, 0);
     if (seed_has_lost_start(seed))
         losses_plan_lost_start(world, loss);
+    if (seed % 24 == 2)
+        losses_plan_return(world, loss);
 }
 
 void losses_free(struct world *world)
@@ -200,6 +227,7 @@ void losses_restart(struct host *host)
     if (host->retired)
         note_loss(host, host->boots);
     memory->seen = memory->saved;
+    memory->known_mod = 0;
     memory->restarted = true;
 }
 
@@ -250,22 +278,19 @@ static bool losses_claims_are_in_doubt(const struct host *host)
     return now < heartbeat->started_at + lease && !IS_MUTANT(CLAIMS_FORGOTTEN);
 }
 
-// Whether a host relies on a lost start, takes `taker` for fenced, and hasn't reached its
-// heartbeat.
-static bool losses_have_hidden_host(const struct host *taker)
+// What etcd_rights_member_is_known() finds.
+static bool losses_member_is_known(const struct host *host)
 {
-    const struct world *world = taker->world;
-    for (int i = 0; world->failsafe && i < world->host_count; i++) {
-        const struct host *host = &world->hosts[i];
-        const struct sim_heartbeat *heartbeat = &host->heartbeat;
-        bool asks = host == taker;
-        for (size_t k = 0; k < heartbeat->failsafe.count; k++)
-            asks |= strcmp(heartbeat->failsafe.peers[k].host, taker->name) == 0;
-        if (!asks && host->up && host_clock(host) < heartbeat->renewal.deadline &&
-            losses_claim_is_lost(world->losses, heartbeat->claim))
-            return true;
-    }
-    return false;
+    const struct record_view *view = &host->world->store;
+    const struct host_entry *member = record_view_host(view, host->name);
+    uint64_t *checked_mod = &host->world->losses->hosts[host->index].known_mod;
+    if (!member)
+        return false;
+    for (size_t i = 0; member->status.mod != *checked_mod && i < view->host_count; i++)
+        if (host_delays_starts(&view->hosts[i], member, &view->settings))
+            return false;
+    *checked_mod = member->status.mod;
+    return true;
 }
 
 bool losses_send(struct host *host, struct request *request)
@@ -282,8 +307,7 @@ bool losses_send(struct host *host, struct request *request)
     if (knows || losses_claims_are_in_doubt(host) ||
         (host_clock(host) < losses->hosts[host->index].waits_to && !IS_MUTANT(STARTS_AFTER_LOSS)))
         return false;
-    host->world->is_at_limit |= losses_have_hidden_host(host);
-    return !host->world->is_at_limit;
+    return request->kind != REQUEST_AGENT || losses_member_is_known(host);
 }
 
 bool losses_refuse_fence(const struct world *world)

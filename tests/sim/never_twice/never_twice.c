@@ -71,11 +71,11 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
              excused = 0, moved = 0, limited = 0, restored = 0;
     uint64_t copies_deleted = 0, copies_kept = 0;
-    uint64_t without_ferryd = 0, revoked = 0, new_times = 0, at_limit = 0;
+    uint64_t without_ferryd = 0, revoked = 0, new_times = 0, held_back = 0;
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
         without_ferryd += world->without_ferryd;
-        at_limit += world->is_at_limit;
+        held_back += world->held_copy_back;
         revoked += world->revoked;
         new_times += world->new_times;
         starts += world->starts;
@@ -107,8 +107,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
-    tap_ok(&tap, at_limit <= seeds * step / 30,
-           "%lu runs have ended at a limit of the failsafe mode", at_limit);
+    tap_ok(&tap, held_back <= 1 + seeds * step / 100,
+           "in %lu runs, a copy of the only unfenced member was held back", held_back);
     if (world->loses) {
         tap_ok(&tap, retired > seeds / 2, "%lu hosts have noticed that the store lost changes",
                retired);

@@ -119,6 +119,14 @@ static void host_returns(void *owner, uint64_t argument)
         host_boot(host);
 }
 
+void host_loses_power(void *owner, uint64_t pause)
+{
+    struct host *host = owner;
+    world_trace(host->world, "%s loses power", host->name);
+    host_power_off(host);
+    sim_events_add(&host->world->events, pause, host_returns, host, host->boots);
+}
+
 static void heal_link(void *owner, uint64_t argument)
 {
     struct host *host = owner;
@@ -193,9 +201,7 @@ static void one_fault(struct world *world)
         kind = sim_random_between(&world->faults, 7, 13);
     switch (kind) {
     case 0:
-        world_trace(world, "%s loses power", host->name);
-        host_power_off(host);
-        sim_events_add(&world->events, pause, host_returns, host, host->boots);
+        host_loses_power(host, pause);
         break;
     case 1:
     case 2:
@@ -459,7 +465,7 @@ static bool step(struct world *world)
     if (!sim_events_step(&world->events))
         return false;
     process_judge(world);
-    return !world->failure[0] && !world->is_at_limit;
+    return !world->failure[0];
 }
 
 static void heal(struct world *world)
@@ -527,7 +533,7 @@ static void await_desired_states(struct world *world)
         sim_time until = world->events.now + SIM_SECOND;
         while (world->events.now < until && step(world))
             ;
-        if (world->failure[0] || world->is_at_limit)
+        if (world->failure[0])
             return;
         for (machine = 0; machine < world->machine_count; machine++)
             if (!is_as_wanted(world, machine, &what))
@@ -556,11 +562,11 @@ void world_run(struct world *world, uint64_t seed, bool trace)
     sim_time end = world->mishap ? harm_begin(world) : world->faults_end;
     while (world->events.now < end && step(world))
         ;
-    if (world->failure[0] || world->loses || world->is_at_limit)
+    if (world->failure[0] || world->loses)
         return; // the hosts wait for a person
     heal(world);
     await_desired_states(world);
-    if (!world->restores && !world->is_at_limit) // a backup lacks what was counted later
+    if (!world->restores) // a backup lacks what was counted later
         usage_judge(world);
 }
 

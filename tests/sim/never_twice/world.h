@@ -35,12 +35,11 @@ struct sim_agent {
     bool registered, reading, committing_status;
     struct agent_self self;
     struct registration registration;
-    struct renewal renewal;               // as the heartbeat has reported it
-    struct settings_record settings;      // of its registration
-    uint64_t last_seen;                   // of the renewal before that
-    uint64_t read_at, starts_until;       // see host_lease_learn()
-    unsigned branch;                      // of the store, for `view`
-    uint64_t peers_mod, peers_renewed_at; // see copies_judge_registration()
+    struct renewal renewal;          // as the heartbeat has reported it
+    struct settings_record settings; // of its registration
+    uint64_t last_seen;              // of the renewal before that
+    uint64_t read_at, starts_until;  // see host_lease_learn()
+    unsigned branch;                 // of the store, for `view`
     struct agent_machine machines[MACHINES];
 };
 
@@ -62,7 +61,7 @@ struct sim_heartbeat {
     // From the agent.
     struct failsafe failsafe;
     struct lease_times times;
-    uint64_t least_incarnations[HOSTS];
+    uint64_t least_incarnations[HOSTS], keys[HOSTS];
     int computers[HOSTS]; // by the number in a name: the host itself, or its copy
     struct sim_target {
         int process;
@@ -93,7 +92,8 @@ struct host {
     bool lagging, answers_lag;  // answers_lag: only the answers are slow
     sim_time switch_lags_until; // the arbiter is slow until then
     uint64_t boots;
-    char boot_id[UUID_TEXT_SIZE];
+    uint64_t last_deadline; // the latest one that a heartbeat has had in this boot
+    char boot_id[UUID_TEXT_SIZE], lock_id[HOST_LOCK_ID_SIZE];
     // Another computer has a copy of its disk, and is the host now, or was so first.
     bool refused;
     uint64_t starts[STARTS]; // on its disk (struct registration)
@@ -193,6 +193,7 @@ enum request_kind {
     REQUEST_READ_ARBITER,
     REQUEST_RENEWAL,
     REQUEST_REGISTER,
+    REQUEST_ANNOUNCE,
     REQUEST_AGENT,
     REQUEST_MANAGER,
     REQUEST_MANAGER_TAKE,
@@ -295,7 +296,9 @@ struct world {
     sim_time store_stalled_until;
     struct host hosts[HOSTS];
     int host_count;
-    struct host *copy; // of a host in `hosts`, with the same name; NULL: none
+    struct host *copy;     // of a host in `hosts`, with the same name; NULL: none
+    bool copy_shares_boot; // it is a container on the original's computer
+    struct host *to_copy;  // is copied when another host registers; NULL: none
     struct machine machines[MACHINES];
     int machine_count;
     struct process processes[PROCESSES];
@@ -310,7 +313,7 @@ struct world {
     uint32_t tenant_cpus; // of the tenant that has all machines; 0: they have none
     struct tenant_client *clients;
     uint64_t over_limit; // requests that were refused because of it
-    bool is_at_limit;    // the run ends, because it has met a limit that failsafe.md names
+    bool held_copy_back; // see copies_allow_registration()
     char failure[400];
     struct sim_usage usage;
     // To check that the runs do something.
@@ -371,6 +374,8 @@ sim_time host_when(const struct host *host, uint64_t local);
 void host_is_cut_off(void *owner, uint64_t argument);
 // Cuts the host's link to the store, or restores it. The owner is the host.
 void host_set_link(void *owner, uint64_t is_cut);
+// The host loses power, and boots after `pause`. The owner is the host.
+void host_loses_power(void *owner, uint64_t pause);
 // Makes its connection to the store slow, and then cuts it.
 void host_lags(struct host *host, sim_time pause);
 
@@ -445,8 +450,8 @@ void own_disks_tidy(struct host *host, int machine, const struct machine_entry *
 // Copies a host's disk to another computer at some time, in some runs.
 void copies_begin(struct world *world, uint64_t seed);
 bool copies_exist(const struct world *world, const struct host *host);
-// The host has read this view for its registration, and has decided whether it registers.
-void copies_judge_registration(struct host *host, const struct record_view *view, bool registers);
+// The host has read this view, and has decided to register. Returns false if its request gets lost.
+bool copies_allow_registration(struct host *host, const struct record_view *view);
 // Returns the computer that takes part in the cluster as this host.
 const struct host *copies_find_host(const struct world *world, const struct host *host);
 
@@ -461,6 +466,8 @@ void operators_free(struct world *world);
 void failsafe_begin(struct world *world, uint64_t seed);
 // Asks the other hosts, if the host's lease isn't renewed.
 void failsafe_ask(struct host *host);
+// Ends `renewals_lost` of the host with this index. The owner is the world.
+void failsafe_renewals_arrive(void *owner, uint64_t argument);
 
 // losses.c
 void losses_begin(struct world *world, uint64_t seed);
