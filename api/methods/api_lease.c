@@ -97,7 +97,7 @@ static json_t *api_lease_describe_boot(const struct record_view *view,
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *peer = &view->hosts[i];
         if (host_knows_member(host, peer) && !host_is_booting(peer) &&
-            record_view_renewal_is_old(view, peer))
+            (!peer->renewal.mod || record_view_renewal_is_old(view, peer)))
             text_list_add(silent, sizeof(silent), ", ", "%s", peer->name);
     }
     if (!silent[0])

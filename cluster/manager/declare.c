@@ -67,9 +67,10 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
 
 bool declare_is_needed(const struct record_view *view, const struct host_entry *host)
 {
-    if (!record_view_renewal_is_old(view, host))
+    // A host can be lost between its registration and its first renewal.
+    if (host->renewal.mod && !record_view_renewal_is_old(view, host))
         return false;
-    if (view->manager.brake != BRAKE_NONE)
+    if (host->renewal.mod && view->manager.brake != BRAKE_NONE)
         return true;
     for (size_t i = 0; i < view->host_count; i++)
         if (!view->hosts[i].host.client && !record_view_renewal_is_old(view, &view->hosts[i]) &&

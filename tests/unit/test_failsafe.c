@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "cluster/heartbeat/failsafe.h"
+#include "cluster/manager/declare.h"
 #include "tests/unit/run_suite.h"
 
 static struct failsafe failsafe;
@@ -245,6 +246,23 @@ START_TEST(test_most_boots_allow_a_fence)
 }
 END_TEST
 
+// "a" can't fence "b" while it waits after a boot, and it waits for "b".
+START_TEST(test_a_host_without_a_renewal_can_be_declared_dead)
+{
+    struct host_entry hosts[] = {
+        {"a", .status = {.mod = 2}, .renewal = {.mod = 4, .time_ms = 1000}},
+        {"b", .status = {.mod = 3}},
+    };
+    struct record_view view = {.time_ms = 1500,
+                               .settings = {.lease_ns = NSEC_PER_SEC, .failsafe = FAILSAFE_ON},
+                               .hosts = hosts,
+                               .host_count = 2};
+    ck_assert(!declare_is_needed(&view, &hosts[1]));
+    view.time_ms = 2500;
+    ck_assert(declare_is_needed(&view, &hosts[1]));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("failsafe");
@@ -257,6 +275,7 @@ int main(void)
                         sizeof(boot_cases) / sizeof(boot_cases[0]));
     tcase_add_test(tc, test_most_boots_allow_a_fence);
     tcase_add_test(tc, test_renewals_name_the_last_change_that_matters);
+    tcase_add_test(tc, test_a_host_without_a_renewal_can_be_declared_dead);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

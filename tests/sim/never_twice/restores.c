@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/manager/declare.h"
 #include "cluster/records/restored.h"
 #include "world.h"
 
@@ -44,11 +45,27 @@ static void restores_report(void *owner, uint64_t argument)
     store_client_change(world, &change);
 }
 
+// The only other member has booted, and waits for the lost computer that has this host's name. The
+// first declaration is about the host from before the restore, so an operator switches that off.
+static void restores_declare_dead(struct host *host, const struct host_entry *entry)
+{
+    struct world *world = host->world;
+    const struct declaration seen = {.host = host->name, .incarnation = entry->status.incarnation};
+    struct change change;
+    struct error err;
+    host_loses_power(host, SIM_SECOND / 2);
+    world->store.time_ms = host_time_ms(host);
+    if (declare_host_dead(&world->store, &seen, &change, &err) == 0)
+        store_client_change(world, &change);
+}
+
 static void restores_join(void *owner, uint64_t argument)
 {
     struct host *host = owner;
     const struct host_entry *entry = record_view_host(&host->world->store, host->name);
     if (entry && !entry->status.fenced) { // another computer still has its name
+        if (host->world->events.now > host->world->faults_end + 60 * SIM_SECOND)
+            restores_declare_dead(host, entry);
         sim_events_add(&host->world->events, SIM_SECOND, restores_join, host, 0);
         return;
     }
