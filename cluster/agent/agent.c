@@ -576,7 +576,7 @@ static enum agent_action step_target(struct step *s)
     // It only runs after the switch, so the view is older than that. A process whose deadline has
     // passed doesn't report whether it ran. If it didn't, the source aborts the migration.
     const bool may_have_run =
-        (local->process == LOCAL_LIVE && local->ran) ||
+        (local->process == LOCAL_LIVE && local->ran) || local->process == LOCAL_IN_DOUBT ||
         (local->process == LOCAL_LOST && migration->stage != MIGRATION_RESERVED);
     if (may_have_run && local->epoch == s->owner->epoch + 1)
         return AGENT_WAIT;
