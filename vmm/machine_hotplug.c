@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #include "base/log.h"
@@ -327,6 +328,24 @@ int machine_remove_device(struct machine *m, const char *id, bool force, bool *g
 
 // ---- resizing ----
 
+// The guest must never see a size that a power failure takes back. A synchronous write to the new
+// end makes the size durable. fdatasync() would also wait for all that the guest has written, so it
+// only serves where that write is impossible. Returns 0 or -errno.
+static int hotplug_grow_file(int fd, uint64_t from, uint64_t to)
+{
+    _Alignas(4096) uint8_t zeros[4096] = {0}; // aligned for O_DIRECT
+    const struct iovec end = {zeros, to - from < sizeof(zeros) ? to - from : sizeof(zeros)};
+    const off_t offset = (off_t)(to - end.iov_len);
+    if (ftruncate(fd, (off_t)to) < 0)
+        return -errno;
+    const ssize_t written = pwritev2(fd, &end, 1, offset, RWF_DSYNC);
+    if (written < 0 && errno == EIO) // the kernel reports a failed sync only once
+        return -EIO;
+    if (written <= 0 || (size_t)written < end.iov_len)
+        return fdatasync(fd) < 0 ? -errno : 0;
+    return 0;
+}
+
 int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struct error *err)
 {
     struct stat st;
@@ -351,9 +370,9 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
                              units_format_size((uint64_t)st.st_size, text, sizeof(text)));
         if (*size % 512)
             return error_set(err, EINVAL, "a disk's size is a multiple of 512 bytes");
-        // The guest must never see a size that a power failure takes back.
-        if (ftruncate(fd, (off_t)*size) < 0 || fdatasync(fd) < 0)
-            return error_set_errno(err, errno, "disk '%s' can't be made larger", disk->path);
+        rc = hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
+        if (rc < 0)
+            return error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);
     }
     rc = virtio_blk_refresh_size(machine_devices_find(m, id), err);
     if (rc < 0)

@@ -51,3 +51,26 @@ int digest_input_read(const struct digest_input *input)
     }
     return r || !input->of_data ? r : digest_add_number(input, size);
 }
+
+static bool digest_read_number(int fd, uint64_t at, uint64_t *number)
+{
+    uint8_t bytes[8];
+    if (file_range_read_all(fd, bytes, sizeof(bytes), at) != 0)
+        return false;
+    *number = bytes_get_u64(bytes);
+    return true;
+}
+
+bool digest_input_imitates_disk(int fd, uint64_t length, uint64_t least)
+{
+    uint64_t size, at = 0;
+    if (length < 8 || !digest_read_number(fd, length - 8, &size) || size < least)
+        return false;
+    for (uint64_t offset, next = 0; at < length - 8; next = offset + 1) {
+        if (!digest_read_number(fd, at, &offset) || offset % DIGEST_PIECE || offset < next ||
+            offset >= size)
+            return false;
+        at += 8 + (size - offset < DIGEST_PIECE ? size - offset : DIGEST_PIECE);
+    }
+    return at == length - 8;
+}

@@ -20,3 +20,6 @@ struct digest_input {
 
 // Passes all input to add(). Moves the file's position. Returns 0 or -errno.
 int digest_input_read(const struct digest_input *input);
+// Whether the `length` bytes of a file have the form of the input that `of_data` makes of a disk
+// with at least `least` bytes. The plain digest of that file would be the digest of the disk.
+bool digest_input_imitates_disk(int fd, uint64_t length, uint64_t least);

@@ -45,10 +45,10 @@ int disk_files_delete_map(const char *path);
 // the contents of `staged`, which lies beside it. With `keep_links`, a file with several hard links
 // is overwritten. Returns 0, also if it has been done before, or -errno with a message.
 int disk_files_restore(const char *staged, const char *path, bool keep_links, struct error *err);
-// Checks that there is space for that.
+// Checks that there is space for overwriting such a file.
 int disk_files_check_restore(const char *staged, const char *path, struct error *err);
 // Before that: returns a descriptor that keeps the present contents of `path`, which is open as
 // `fd`, or -errno. No file has them afterwards, so a crash leaves nothing behind.
-int disk_files_hold_contents(int fd, const char *staged, const char *path);
+int disk_files_hold_contents(int fd, const char *staged, const char *path, bool keep_links);
 // Deletes the staged file of a restore that was given up.
 void disk_files_delete_staged(const char *staged);

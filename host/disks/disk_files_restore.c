@@ -26,11 +26,11 @@ int disk_files_check_restore(const char *staged, const char *path, struct error 
     return error_set_errno(err, ENOSPC, "overwriting '%s', which has several hard links", path);
 }
 
-int disk_files_hold_contents(int fd, const char *staged, const char *path)
+int disk_files_hold_contents(int fd, const char *staged, const char *path, bool keep_links)
 {
     struct stat st;
     const char *name;
-    if (fstat(fd, &st) == 0 && st.st_nlink == 1) {
+    if (!keep_links || (fstat(fd, &st) == 0 && st.st_nlink == 1)) {
         int same = fcntl(fd, F_DUPFD_CLOEXEC, 1);
         return same < 0 ? -errno : same;
     }

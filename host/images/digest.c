@@ -50,12 +50,17 @@ static int digest_compute(void *arguments, struct error *err)
     struct digest_task *task = arguments;
     struct image_worker *worker = &task->worker;
     const bool is_sha1 = task->kind == CHECKSUM_SHA1;
+    const uint64_t size = atomic_load(&worker->total);
+    if (!task->of_data && digest_input_imitates_disk(HELPER_FIRST_FD, size, DIGEST_OF_DATA_SIZE))
+        return error_set(err, EINVAL,
+                         "the file is no disk image, and would get the digest of another image: "
+                         "check where it comes from");
     if (gnutls_hash_init(&task->hash256, GNUTLS_DIG_SHA256) != 0 ||
         (task->kind != CHECKSUM_SHA256 &&
          gnutls_hash_init(&task->other_hash, is_sha1 ? GNUTLS_DIG_SHA1 : GNUTLS_DIG_SHA512) != 0))
         return error_set(err, EIO, "GnuTLS can't compute checksums");
     int r = digest_input_read(&(struct digest_input){.fd = HELPER_FIRST_FD,
-                                                     .size = atomic_load(&worker->total),
+                                                     .size = size,
                                                      .of_data = task->of_data,
                                                      .add = digest_add,
                                                      .opaque = task,

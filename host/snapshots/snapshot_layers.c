@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "devices/block/block_overlay.h"
+#include "host/images/sparse.h"
 
 enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
 
@@ -27,6 +28,32 @@ char *snapshot_layers_name(unsigned number, const char *suffix, char out[SNAPSHO
     return out;
 }
 
+// Another user could link a file that only ferry's user may read.
+static bool layers_may_have_links(int dir)
+{
+    struct stat st;
+    return fstat(dir, &st) == 0 && st.st_uid == geteuid() && !(st.st_mode & (S_IWGRP | S_IWOTH));
+}
+
+// Replaces the file `name`, which is open as `linked`, by a copy. So its other hard links, such as
+// those of a backup, keep their contents. Returns the copy's descriptor, or -errno.
+static int layers_unshare(int dir, const char *name, int linked)
+{
+    static const char copy[] = "unshared";
+    unlinkat(dir, copy, 0); // of an interrupted merge
+    int fd = openat(dir, copy, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return -errno;
+    int r = sparse_copy(linked, &(struct sparse_writer){.fd = fd, .limit = UINT64_MAX});
+    if (!r && (fsync(fd) != 0 || renameat(dir, copy, dir, name) != 0 || fsync(dir) != 0))
+        r = -errno;
+    if (!r)
+        return fd;
+    unlinkat(dir, copy, 0);
+    close(fd);
+    return r;
+}
+
 static int layers_open(int dir, unsigned number, const char *suffix, int flags)
 {
     char name[SNAPSHOT_FILE_NAME_SIZE];
@@ -35,11 +62,14 @@ static int layers_open(int dir, unsigned number, const char *suffix, int flags)
     struct stat st;
     if (fd < 0)
         return -errno;
-    // A guest may have put a device or a hard link into a pool.
-    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_nlink <= 1)
+    // A guest may have put a device into a pool.
+    const bool is_allowed = fstat(fd, &st) == 0 && S_ISREG(st.st_mode) &&
+                            (st.st_nlink <= 1 || layers_may_have_links(dir));
+    if (is_allowed && (st.st_nlink <= 1 || (flags & O_ACCMODE) == O_RDONLY))
         return fd;
+    int copy = is_allowed ? layers_unshare(dir, name, fd) : -EPERM;
     close(fd);
-    return -EPERM;
+    return copy;
 }
 
 int snapshot_layers_is_layer(int dir, unsigned number)

@@ -18,6 +18,7 @@
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/machines/saved_machine.h"
+#include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -190,13 +191,22 @@ int snapshot_has_run_since(const struct snapshot_home *home, const json_t *recor
     return 0;
 }
 
-// A file on shared storage is never overwritten, because a lost host might go on doing that.
-static bool snapshots_keeps_links(const struct snapshot_home *home, const char *path)
+static bool snapshots_is_on_shared_storage(const struct snapshot_home *home, const char *path)
 {
     for (unsigned i = 0; home->config && i < home->config->disk_count; i++)
         if (strcmp(home->config->disks[i].path, path) == 0)
-            return home->config->disks[i].is_local;
-    return !home->config;
+            return !home->config->disks[i].is_local;
+    return home->config;
+}
+
+// Whether the other hard links of a file in the marker get the restored contents, too. Links to
+// ferry's own files are backups. A file on shared storage is never overwritten, because a lost host
+// might go on doing that.
+static bool snapshots_keeps_links(const struct snapshot_home *home, const json_t *file,
+                                  const char *path)
+{
+    return !json_is_true(json_object_get(file, "made_by_ferry")) &&
+           !snapshots_is_on_shared_storage(home, path);
 }
 
 // A cluster's machine may have started on a host that didn't see the marker, or didn't know it.
@@ -223,7 +233,7 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
         const char *place = snapshots_place_of(home, record, file, buffer);
         if (r || !snapshots_name_copy(record, place, path))
             continue;
-        r = disk_files_restore(path, place, snapshots_keeps_links(home, place), err);
+        r = disk_files_restore(path, place, snapshots_keeps_links(home, file, place), err);
     }
     if (!r)
         r = restore_save_description(home, record, err);
@@ -288,10 +298,26 @@ int snapshot_restore_recover(const struct snapshot_home *home, struct error *err
 
 // ---- before anything changes ----
 
+// `path` is an image, or has UEFI variables. In doubt, the file is the user's.
+static bool restore_is_made_by_ferry(const struct snapshot_home *home, const char *path)
+{
+    auto_inventory struct inventory inventory = {0};
+    struct disk_evidence found;
+    if (home->config) {
+        disk_epoch_examine(path, &found);
+        return found.label.made_by_ferry || pool_was_made_for(path, &home->config->uuid);
+    }
+    saved_machine_inventory(home->runtime_dir, home->machine, 0, &inventory, NULL);
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, home->machine);
+    const struct inventory_disk *disk = inventory_find_file(machine, path);
+    return disk ? disk->made_by_ferry : machine && inventory_is_inside(machine, path);
+}
+
 // A cluster's machine keeps its description. So only the disks that it still has are restored.
 static int restore_plan_in_cluster(struct restore_plan *plan, const struct snapshot_source *source,
                                    struct error *err)
 {
+    struct stat st;
     bool any = false;
     for (unsigned i = 0; i < source->then.disk_count; i++) {
         const struct disk_config *then = &source->then.disks[i];
@@ -303,6 +329,12 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
             return error_set(err, EINVAL,
                              "disk%u can't be restored, because it is a symbolic link or no file: "
                              "put the file itself at '%s'",
+                             now->number, now->path);
+        if (!now->is_local && stat(now->path, &st) == 0 && st.st_nlink > 1 &&
+            !restore_is_made_by_ferry(&source->home, now->path))
+            return error_set(err, EMLINK,
+                             "disk%u can't be restored, because a file in a shared pool would lose "
+                             "its hard links: remove the other links to '%s'",
                              now->number, now->path);
         plan->from[now - source->present.disks] = then;
         any = true;
@@ -334,8 +366,8 @@ static int restore_write_record(const struct snapshot_restore *restore, const ch
 
 // Adds the file `path` to the marker, and names the copy that will replace it. A symbolic link
 // stays, and its target is replaced.
-static int restore_add_file(struct snapshot_restore *restore, const char *path, char copy[PATH_MAX],
-                            struct error *err)
+static int restore_add_file(struct snapshot_restore *restore, const char *path, bool made_by_ferry,
+                            char copy[PATH_MAX], struct error *err)
 {
     const struct snapshot_home *home = &restore->home;
     struct stat st;
@@ -350,8 +382,9 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
     if (r)
         return r;
     if (!snapshots_name_copy(restore->record, target, copy) ||
-        json_array_append_new(json_object_get(restore->record, "files"),
-                              json_pack("{s:s}", "path", target)))
+        json_array_append_new(
+            json_object_get(restore->record, "files"),
+            json_pack("{s:s, s:b}", "path", target, "made_by_ferry", made_by_ferry)))
         return error_set(err, EINVAL, "the path '%s' is too long, or isn't UTF-8", target);
     if (home->config)
         snapshot_remove_copies_of(path);
@@ -363,7 +396,31 @@ static int restore_copy_access(const char *path, const char *copy, struct error 
 {
     int r = disk_files_copy_access(path, copy);
     return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of '%s'", copy, path)
-             : disk_files_check_restore(copy, path, err);
+             : 0;
+}
+
+// Returns the path of a file of the marker, and writes that of its staged copy.
+static const char *restore_file_at(const struct snapshot_restore *restore, size_t index,
+                                   char copy[PATH_MAX])
+{
+    const json_t *file = json_array_get(json_object_get(restore->record, "files"), index);
+    const char *path = json_field_text(file, "path");
+    snapshots_name_copy(restore->record, path, copy);
+    return path;
+}
+
+// Checks the space for the files that will be overwritten.
+static int restore_check_space(const struct snapshot_restore *restore, struct error *err)
+{
+    const json_t *files = json_object_get(restore->record, "files");
+    int r = 0;
+    for (size_t i = 0; i < json_array_size(files) && !r; i++) {
+        char copy[PATH_MAX];
+        const char *path = restore_file_at(restore, i, copy);
+        if (snapshots_keeps_links(&restore->home, json_array_get(files, i), path))
+            r = disk_files_check_restore(copy, path, err);
+    }
+    return r;
 }
 
 // Writes a map which says that its image has everything.
@@ -388,9 +445,10 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     const char *base = NULL;
     int kind = block_overlay_find_kind(disk->path, NULL);
     bool has_map = then->base || disk->base || kind == BLOCK_OVERLAY_NEEDED;
-    int r = restore_add_file(restore, disk->path, image_copy, err);
+    const bool made_by_ferry = restore_is_made_by_ferry(&restore->home, disk->path);
+    int r = restore_add_file(restore, disk->path, made_by_ferry, image_copy, err);
     if (!r && has_map && block_overlay_map_path(disk->path, map) == 0)
-        r = restore_add_file(restore, map, map_copy, err);
+        r = restore_add_file(restore, map, made_by_ferry, map_copy, err);
     if (!r)
         r = snapshot_source_copy_disk(source, then, image_copy, map_copy, &base, err);
     if (!r && has_map && !base)
@@ -413,7 +471,8 @@ static int restore_stage(struct snapshot_restore *restore, const struct snapshot
             r = restore_stage_disk(restore, source, plan->from[i], &plan->config.disks[i], err);
     if (r || !variables || !snapshot_source_has_variables(source))
         return r;
-    r = restore_add_file(restore, variables, copy, err);
+    r = restore_add_file(restore, variables, restore_is_made_by_ferry(&restore->home, variables),
+                         copy, err);
     if (!r)
         r = snapshot_source_copy_file(source, source->then.firmware_vars, copy, err);
     return r ? r : restore_copy_access(variables, copy, err);
@@ -469,6 +528,8 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
                             : error_set(err, ENOMEM, "out of memory");
     if (!r)
         r = restore_stage(restore, source, &plan, err);
+    if (!r)
+        r = restore_check_space(restore, err);
     if (!r &&
         json_object_set_new(restore->record, "description", machine_config_to_json(&plan.config)))
         r = error_set(err, ENOMEM, "out of memory");
@@ -568,26 +629,19 @@ struct restore_former {
     int fds[2 * MACHINE_DISKS_LIMIT + 1];
 };
 
-// Returns the path of a file of the marker, and writes that of its staged copy.
-static const char *restore_file_at(const struct snapshot_restore *restore, size_t index,
-                                   char copy[PATH_MAX])
-{
-    const json_t *file = json_array_get(json_object_get(restore->record, "files"), index);
-    const char *path = json_field_text(file, "path");
-    snapshots_name_copy(restore->record, path, copy);
-    return path;
-}
-
 static void restore_hold_former(const struct snapshot_restore *restore,
                                 struct restore_former *former)
 {
     char copy[PATH_MAX];
     snapshot_tree_present(restore->snapshots, former->snapshot);
-    former->count = json_array_size(json_object_get(restore->record, "files"));
+    const json_t *files = json_object_get(restore->record, "files");
+    former->count = json_array_size(files);
     for (size_t i = 0; i < former->count; i++) {
         const char *path = restore_file_at(restore, i, copy);
         const int fd = restore->claims[i];
-        former->fds[i] = fd < 0 ? fd : disk_files_hold_contents(fd, copy, path);
+        const bool keep_links =
+            snapshots_keeps_links(&restore->home, json_array_get(files, i), path);
+        former->fds[i] = fd < 0 ? fd : disk_files_hold_contents(fd, copy, path, keep_links);
     }
 }
 
@@ -618,6 +672,8 @@ static int restore_undo(struct snapshot_restore *restore, const struct restore_f
     restore->is_committed = false;
     for (size_t i = 0; i < former->count && !r; i++)
         r = restore_stage_former(restore, former, i, err);
+    if (!r)
+        r = restore_check_space(restore, err);
     if (r)
         return r;
     if (json_object_set(restore->record, "description", restore->before) ||

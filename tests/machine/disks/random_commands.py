@@ -273,7 +273,9 @@ class SnapshotOperations(MachineOperations):
 
     @operation(4)
     def snapshot_rm(self, dice):
-        machine, name, _ = self.pick_snapshot(dice)
+        self.remove_snapshot(*self.pick_snapshot(dice)[:2])
+
+    def remove_snapshot(self, machine, name):
         self.ferry(machine.host, "snapshot", "rm", machine.name, name, "--wait")
         del machine.snapshots[name]
 
@@ -319,6 +321,28 @@ class SnapshotOperations(MachineOperations):
     @operation(8)
     def restore(self, dice):
         self.try_restore(*self.pick_snapshot(dice)[:2])
+
+    @operation(2)
+    def linked_backup(self, dice):
+        """Neither a restore nor a merge changes what `cp -al` has linked."""
+        machine, name, _ = self.pick_snapshot(dice)
+        host = machine.host
+        snapshots = host.outside(host.data / "machines" / machine.name / "snapshots")
+        disks = [host.outside(disk.path) for disk in machine.attached() if not isinstance(disk, UserFile)]
+        self.note(host, f"link the disks and snapshots of {machine.name} during the next command")
+        backup = {}
+        for number, path in enumerate([*disks, *snapshots.glob("*/[0-9]*")]):
+            link = host.outside(host.home / f"backup{number}")
+            link.hardlink_to(path)
+            backup[link] = path.read_bytes()
+        if dice.chance(0.5):
+            self.try_restore(machine, name)
+        else:
+            self.remove_snapshot(machine, name)
+        for link, contents in backup.items():
+            compare("a hard link of a backup", link.read_bytes(), contents)
+            link.unlink()
+        host.sync()
 
     @operation(2)
     def restore_without_a_file(self, dice):

@@ -151,6 +151,17 @@ stop borrower
 check "and starts later" ferry start spare
 stop spare
 
+# ---- a backup that consists of hard links ----
+for name in third fourth; do
+    echo $name 1<>"$machines/origin/disk"
+    ferry snapshot origin $name >/dev/null
+done
+cp -al "$machines/origin" "$work/linked" && cp -a "$machines/origin" "$work/copied"
+check "a snapshot that a backup links is restored" ferry restore origin third --yes
+says "with its data" 0 third head -n 1 "$machines/origin/disk"
+for name in third first; do check "the snapshot $name is merged" ferry snapshot rm origin $name --wait; done
+check "the backup is unchanged" diff -r "$work/linked" "$work/copied"
+
 # ---- a data directory that has moved ----
 stop branch
 ferry set origin --remove disk0 >/dev/null
