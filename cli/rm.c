@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/ids.h"
+#include "base/json_fields.h"
 #include "base/process/terminal.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
@@ -11,8 +12,10 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
+#include "cluster/records/tombstones.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/saved_machine.h"
+#include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
 
 struct rm_options {
@@ -162,30 +165,55 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     return r;
 }
 
-// A machine can be deleted while its host is lost, so it is no error if the snapshots can't be
-// listed.
-static int rm_confirm_in_cluster(const struct rm_options *o, const char *name, struct error *err)
+// `machine` is from vm.show. The hosts decide by their files, so they may keep more.
+static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
+                                   const json_t *machine)
 {
+    const json_t *next = json_object_get(machine, "next"), *disk;
+    const json_t *description = next ? next : json_object_get(machine, "description");
+    const char *own_name = basename(json_field_text(machine, "name")); // without a tenant
+    size_t i;
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        const char *path = json_field_text(disk, "path");
+        const bool is_deleted =
+            !o->vm.keep_disks && pool_volume_key(path) && tombstone_is_named_for(path, own_name);
+        if (is_deleted || !json_is_true(json_object_get(disk, "read_only")))
+            fprintf(stderr, "%s: %s the disk %s\n", name, is_deleted ? "deleting" : "keeping",
+                    output_text_of(disk, "path"));
+    }
+    if (o->vm.all_disks)
+        fprintf(stderr, "%s: deleting all detached disks and diverged copies that ferry has made\n",
+                name);
+}
+
+// Says what will be deleted, and asks if necessary. A machine can be deleted while its host is
+// lost, so it is no error if the snapshots can't be listed.
+static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
+                                 const json_t *machine, struct error *err)
+{
+    enum { QUESTION_MS = 30000, NOTICE_MS = 3000 }; // how long the list of snapshots may take
+    const bool can_ask = !o->yes && isatty(STDIN_FILENO);
     json_auto_t *list = NULL;
-    if (!o->yes && isatty(STDIN_FILENO))
-        daemon_call(&o->vm.common, "vm.snapshot.list", json_pack("{s:s}", "name", name), &list,
-                    &(struct error){0});
+    if (!can_ask && o->vm.common.format != OUTPUT_TEXT)
+        return 0;
+    rm_print_cluster_disks(o, name, machine);
+    if (json_array_size(json_object_get(json_object_get(machine, "description"), "disks")))
+        daemon_call_for(&o->vm.common, can_ask ? QUESTION_MS : NOTICE_MS, "vm.snapshot.list",
+                        json_pack("{s:s}", "name", name), &list, &(struct error){0});
     const json_t *names = json_object_get(list, "names");
     rm_print_snapshots(name, names);
-    return json_array_size(names) ? rm_ask(err) : 0;
+    return can_ask && json_array_size(names) ? rm_ask(err) : 0;
 }
 
 static int rm_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct rm_options *o = opaque;
     json_auto_t *machine = NULL;
-    int r = o->stops ? 0
-                     : daemon_call(&o->vm.common, "vm.show", json_pack("{s:s}", "name", name),
-                                   &machine, err);
-    if (!r && strcmp(output_text_of(machine, "desired"), "running") == 0)
+    int r = daemon_call(&o->vm.common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (!r && !o->stops && strcmp(output_text_of(machine, "desired"), "running") == 0)
         r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
     if (!r)
-        r = rm_confirm_in_cluster(o, name, err);
+        r = rm_confirm_in_cluster(o, name, machine, err);
     return r ? r : vm_change_and_print(&o->vm, name, "vm.delete", "deleted", err);
 }
 
@@ -288,7 +316,7 @@ const struct subcommand vm_delete = {
     .arguments = "NAME...",
     .summary = "stops and deletes machines, and their own disks",
     .details = "A machine's own disks are those from --image and --disk POOL:SIZE. Its snapshots "
-               "are deleted, too.\n"
+               "are deleted, too. The command lists both.\n"
                "Disks that you have named, detached disks and diverged copies stay (ferry disk ls "
                "--cluster).",
     .options = options,

@@ -27,6 +27,7 @@
 #include "host/machines/run_record.h"
 #include "host/pools/pools.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/disks/variables_owner.h"
 #include "vmm/doctor/doctor.h"
 #include "vmm/machine_lock.h"
 #include "vmm/machine_migration.h"
@@ -107,11 +108,20 @@ static int machine_creation_identify_disks(struct process *p, struct error *err)
                                       request->lease->epoch, err);
 }
 
+// Whether a cluster's machine has its UEFI variables in a file that a user has named.
+static bool machine_creation_has_named_variables(const struct process *p)
+{
+    const char *path = p->config->firmware_vars;
+    return p->request->lease && path && !pool_was_made_for(path, &p->config->uuid);
+}
+
 static int open_epochs(struct process *p, struct error *err)
 {
     const struct machine_lease_params *lease = p->request->lease;
     if (!lease)
         return disk_guard_nbd_check_unmanaged(p->config, err);
+    if (machine_creation_has_named_variables(p))
+        p->files.vars_owner_fd = variables_owner_open(p->config->firmware_vars);
     int r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
     if (!r)
         r = machine_creation_identify_disks(p, err);
@@ -255,6 +265,8 @@ static int create_incoming(struct process *p, struct error *err)
     int r = migration_target_has_local_peer(target)
                 ? 0
                 : incoming_check_ports(p->request->runtime_dir, p->config, err);
+    if (!r && machine_creation_has_named_variables(p))
+        r = variables_owner_admit(p->config->firmware_vars, &p->config->uuid, err);
     if (!r)
         r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
     if (r)

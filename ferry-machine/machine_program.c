@@ -115,13 +115,14 @@ static void machine_program_read_expectation(struct machine_order *order)
     expected->machine = order->lease.uuid;
     if (holder)
         snprintf(expected->holder, sizeof(expected->holder), "%s", holder);
+    if (!json_object_get(order->document, "receive"))
+        return;
     // When disks arrive, their source is using them under the epoch before this one.
-    if (json_object_get(order->document, "receive"))
-        *expected = (struct disk_expectation){
-            .machine = order->lease.uuid,
-            .is_in_use = true,
-            .record = {.epoch = order->lease.epoch - 1,
-                       .forgotten_from = expected->record.forgotten_from}};
+    expected->is_in_use = true;
+    expected->is_restored = expected->record.is_forced = false;
+    expected->holder[0] = 0;
+    expected->record.epoch = order->lease.epoch - 1;
+    expected->record.list.count = 0;
 }
 
 static int machine_program_read_request(struct machine_order *order, struct error *err)

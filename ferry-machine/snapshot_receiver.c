@@ -5,11 +5,13 @@
 
 #include "base/cleanup.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "host/disks/disk_evidence.h"
 #include "host/snapshots/snapshot_transfer.h"
 
 struct receiver_arguments {
     uint64_t limit;
     bool is_managed;
+    char removed_in_cluster[REMOVED_SNAPSHOTS_SIZE];
     bool no_links[MACHINE_DISKS_LIMIT]; // which a description doesn't have
     char runtime_dir[PATH_MAX];         // empty for the default
     char document[];                    // {"description", "removed"}
@@ -28,7 +30,7 @@ static int snapshot_receiver_run(void *arguments, struct error *err)
     for (unsigned i = 0; i < config.disk_count; i++)
         config.disks[i].no_links = a->no_links[i];
     if (a->is_managed)
-        cluster_snapshots_receive(HELPER_SOCKET, &config);
+        cluster_snapshots_receive(HELPER_SOCKET, &config, a->removed_in_cluster);
     else
         snapshot_receive_serve(HELPER_SOCKET,
                                SNAPSHOTS_OF(*a->runtime_dir ? a->runtime_dir : NULL, config.name),
@@ -51,6 +53,8 @@ int snapshot_receiver_start(const struct start_request *start, const struct mach
         return error_set(err, ENOMEM, "out of memory");
     a->limit = limit;
     a->is_managed = start->lease != NULL;
+    if (a->is_managed)
+        memcpy(a->removed_in_cluster, start->expected->removed_snapshots, REMOVED_SNAPSHOTS_SIZE);
     for (unsigned i = 0; i < config->disk_count; i++)
         a->no_links[i] = config->disks[i].no_links;
     snprintf(a->runtime_dir, sizeof(a->runtime_dir), "%s",

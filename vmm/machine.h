@@ -74,6 +74,7 @@ struct machine_files {
     bool ring0_native;        // of that KVM: doctor_ring0_is_native()
     int kernel_fd, initrd_fd; // or the firmware's code and a VGA BIOS; the second may be -1
     int vars_fd;              // UEFI variables; -1 for none
+    int vars_owner_fd;        // of a managed machine (vmm/disks/variables_owner.h), or negative
     int boot_files_fd;        // what a machine from an image starts directly, once; -1 for none
     struct block_files disks[MACHINE_DISKS_LIMIT];
     // For the writable disks of a managed machine: the epoch file or the socket of the disk's guard

@@ -16,6 +16,7 @@ void machine_files_close(struct machine_files *files)
     machine_files_close_one(&files->kernel_fd);
     machine_files_close_one(&files->initrd_fd);
     machine_files_close_one(&files->vars_fd);
+    machine_files_close_one(&files->vars_owner_fd);
     machine_files_close_one(&files->boot_files_fd);
     machine_files_close_one(&files->vsock_fd);
     machine_files_close_one(&files->vsock_helper_fd);

@@ -1,6 +1,7 @@
 // vm.snapshot.list, create and remove. The snapshots are beside the machine's disks
 // (cluster/worker/cluster_snapshots.h), so a host that has these answers. vm.restore is a change of
 // the machine's record, which the agent carries out.
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -8,6 +9,7 @@
 #include "api/methods.h"
 #include "api/reach.h"
 #include "base/json_fields.h"
+#include "base/log.h"
 #include "cluster/records/own_disks.h"
 #include "vmm/runtime_dir.h"
 
@@ -177,9 +179,42 @@ int api_vm_snapshot_create(struct api_call *call)
     return api_snapshots_call(call, "create");
 }
 
+// Puts the ID of a removed snapshot into the machine's record, where the targets of migrations can
+// trust it. The oldest IDs drop out. Returns whether the change was committed.
+static bool api_snapshots_record_removal(struct api_call *call, uint64_t id)
+{
+    struct change change;
+    uint64_t revision;
+    const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
+    if (!entry)
+        return false;
+    change_clear(&change);
+    change_compare(&change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *machine = &change_put(&change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    const char *earlier = entry->machine.removed_snapshots;
+    if (snprintf(machine->removed_snapshots, REMOVED_SNAPSHOTS_SIZE, "%" PRIu64 "%s%s", id,
+                 *earlier ? " " : "", earlier) >= REMOVED_SNAPSHOTS_SIZE)
+        *strrchr(machine->removed_snapshots, ' ') = 0;
+    return record_client_commit(&call->records, &change, &revision, &call->err) == CHANGE_COMMITTED;
+}
+
 int api_vm_snapshot_remove(struct api_call *call)
 {
-    return api_snapshots_call(call, "remove");
+    enum { TRIES = 3 };
+    int r = api_snapshots_call(call, "remove");
+    const uint64_t id = json_field_number(call->result, "copied_id");
+    json_object_del(call->result, "copied_id");
+    if (r || !id)
+        return r;
+    bool is_recorded = false;
+    for (unsigned i = 0; i < TRIES && !is_recorded; i++)
+        is_recorded = api_snapshots_record_removal(call, id);
+    if (!is_recorded)
+        log_warning("other hosts will keep their copies of the removed snapshot '%s': %s",
+                    api_text(call, "snapshot"), call->err.message);
+    call->err = (struct error){0};
+    return 0;
 }
 
 int api_vm_snapshot_verify(struct api_call *call)

@@ -30,11 +30,21 @@ struct client {
     int image, owner; // open files; `owner` is locked while the owner is checked and changed
     int changes;      // inotify: another connection has changed the owner
     bool writes;
+    bool is_lost; // an answer couldn't be sent
 };
 
 static uint64_t in_seconds(unsigned seconds)
 {
     return clock_monotonic_ns() + seconds * NSEC_PER_SEC;
+}
+
+static bool disk_server_answer(struct client *c, const struct error *result)
+{
+    uint8_t answer[DISK_RIGHT_ANSWER];
+    disk_right_encode_answer(result, answer);
+    c->is_lost = c->is_lost || tls_stream_write(c->stream, answer, sizeof(answer),
+                                                in_seconds(REQUEST_LIMIT_S)) != 0;
+    return !c->is_lost;
 }
 
 // ---- owners ----
@@ -160,8 +170,20 @@ static int may_remove(const struct pool_removal *removal, const char *path, stru
     return r;
 }
 
-static int disk_server_manage(const struct disk_right_request *q, struct error *err)
+static void disk_server_send_volume(void *client, const struct pool_volume *volume)
 {
+    char machine[UUID_TEXT_SIZE];
+    struct error line = {0};
+    snprintf(line.message, sizeof(line.message), "%s %llu %s",
+             uuid_format(&volume->machine, machine), (unsigned long long)volume->size,
+             volume->name);
+    disk_server_answer(client, &line);
+}
+
+static int disk_server_manage(struct client *c, struct error *err)
+{
+    const struct disk_right_request *q = &c->request;
+    const struct pool_visitor sender = {.visit = disk_server_send_volume, .opaque = c};
     const struct pool pool = {.path = "."};
     const struct pool_removal removal = {.machine = q->uuid, .keys = q->name, .check = may_remove};
     struct pool_space space;
@@ -170,6 +192,8 @@ static int disk_server_manage(const struct disk_right_request *q, struct error *
                                     pool_volume_is_generated(q->name) ? &q->uuid : NULL, err);
     if (q->action == DISK_RIGHT_REMOVE)
         return pool_type_dir.remove(&pool, &removal, err);
+    if (q->action == DISK_RIGHT_LIST)
+        return pool_type_dir.list(&pool, &sender, err);
     int r = pool_type_dir.space(&pool, &space, err);
     if (r == 0)
         snprintf(err->message, sizeof(err->message), "%llu %llu", (unsigned long long)space.size,
@@ -189,7 +213,7 @@ static bool receive_request(struct client *c)
 static int carry_out(struct client *c, struct error *err)
 {
     if (c->request.action >= DISK_RIGHT_CREATE)
-        return disk_server_manage(&c->request, err);
+        return disk_server_manage(c, err);
     int r = disk_server_open_disk(c, err);
     if (r < 0)
         return r;
@@ -202,7 +226,6 @@ void disk_server_connection(int fd, const struct tls_credentials *credentials)
 {
     struct client c = {.image = -1, .owner = -1, .changes = -1};
     struct error err = {0};
-    uint8_t answer[DISK_RIGHT_ANSWER];
     if (thread_filter_is_available() && refused_calls_enter(CALLS_PROGRAMS) != 0)
         return;
     if (tls_stream_accept(&c.stream, fd, credentials, DISK_RIGHT_PROTOCOL,
@@ -212,8 +235,6 @@ void disk_server_connection(int fd, const struct tls_credentials *credentials)
         error_set(&err, EINVAL, "no valid request for a disk");
     else
         carry_out(&c, &err);
-    disk_right_encode_answer(&err, answer);
-    if (tls_stream_write(c.stream, answer, sizeof(answer), in_seconds(REQUEST_LIMIT_S)) == 0 &&
-        !err.code && c.request.action == DISK_RIGHT_CONNECT)
+    if (disk_server_answer(&c, &err) && !err.code && c.request.action == DISK_RIGHT_CONNECT)
         serve_nbd(&c);
 }

@@ -113,6 +113,7 @@ struct disk_expectation own_disks_expect(const struct record_view *view,
                                                      owner->disks.epoch == owner->epoch &&
                                                      !record_view_owner_is_over(view, owner)};
     uuid_parse(entry->uuid, &expected.machine);
+    memcpy(expected.removed_snapshots, entry->machine.removed_snapshots, REMOVED_SNAPSHOTS_SIZE);
     if (strcmp(holder, host) != 0)
         snprintf(expected.holder, sizeof(expected.holder), "%s", holder);
     return expected;
@@ -129,6 +130,11 @@ struct disk_record own_disks_restore_record(const struct disk_record *saved)
     record.is_forced = false;
     if (!record.forgotten_from)
         record.forgotten_from = record.epoch ? record.epoch : 1;
+    if (record.epoch > record.forgotten_from && record.epoch != saved->known_until[0]) {
+        record.known_until[0] = record.epoch;
+        for (unsigned i = 1; i < DISK_RECORD_RESTORES_LIMIT; i++)
+            record.known_until[i] = saved->known_until[i - 1];
+    }
     return record;
 }
 

@@ -187,6 +187,7 @@ static const struct field machine_fields[] = {
     FIELD("next_cpus", machine_record, next_cpus, FIELD_SMALL, true),
     FIELD("next_memory", machine_record, next_memory, FIELD_NUMBER, true),
     FIELD("ticket", machine_record, ticket, FIELD_TEXT, true),
+    FIELD("removed_snapshots", machine_record, removed_snapshots, FIELD_TEXT, true),
     {0},
 };
 

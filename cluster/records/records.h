@@ -243,6 +243,8 @@ struct machine_record {
     uint64_t next_memory;
     // It has come from another cluster, which knows this secret (handover.h); or "".
     char ticket[UUID_TEXT_SIZE];
+    // Former hosts remove their copies of these snapshots when the machine returns.
+    char removed_snapshots[REMOVED_SNAPSHOTS_SIZE];
 };
 
 enum owner_stage {

@@ -103,8 +103,7 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     return tombstone;
 }
 
-// Whether the path is or lies in "POOL:NAME-1f2e3d4c", as ferry names files for such a machine.
-static bool tombstone_is_named_for(const char *path, const char *name)
+bool tombstone_is_named_for(const char *path, const char *name)
 {
     char volume[NAME_MAX + 1];
     size_t pool = pool_name_length(path), length = strcspn(path, "/");

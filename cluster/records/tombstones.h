@@ -23,3 +23,5 @@ struct tombstone_record *change_add_tombstone(struct change *change,
 // delete with it.
 bool tombstone_deletes_disk_of(const struct machine_entry *entry,
                                const struct machine_record *user);
+// Whether the path is or lies in "POOL:NAME-1f2e3d4c", as ferry names files for such a machine.
+bool tombstone_is_named_for(const char *path, const char *name);

@@ -14,13 +14,15 @@
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/pools.h"
+#include "host/pools/volumes.h"
 #include "host/snapshots/snapshot_transfer.h"
 
 struct survey {
     const json_t *request, *machines;
     // By inode, because machines can have several names for a file. Each has "path", "file",
     // "local" and "uses" as in the request. If a pool has marks for it: "marked", and perhaps
-    // "made_for". A directory of "snapshots" is listed like a file.
+    // "made_for". A directory of "snapshots" is listed like a file. An unused volume of other
+    // storage than a directory has its name as "file", and "pool" and "size".
     json_t *files;
     json_t *problems; // of pools
 };
@@ -117,6 +119,55 @@ static void survey_scan_pool(struct survey *survey, const json_t *pool)
     }
 }
 
+struct volume_scan {
+    struct survey *survey;
+    const json_t *pool;
+};
+
+// A machine can name a volume by its pool, its device or its address. Each has the volume's key.
+static bool survey_is_unused_volume(void *opaque, const char *name)
+{
+    const struct volume_scan *scan = opaque;
+    const char *key = pool_volume_key(name);
+    const json_t *use;
+    size_t i;
+    json_array_foreach (json_object_get(scan->survey->request, "uses"), i, use)
+        if (strstr(json_field_text(use, "path"), key))
+            return false;
+    return true;
+}
+
+static void survey_add_volume(void *opaque, const struct pool_volume *volume)
+{
+    const struct volume_scan *scan = opaque;
+    char path[PATH_MAX], machine[UUID_TEXT_SIZE];
+    snprintf(path, sizeof(path), "%s:%s", json_field_text(scan->pool, "name"), volume->name);
+    json_t *entry = survey_add(scan->survey, path, "", !survey_flag(scan->pool, "shared"));
+    json_object_update_new(
+        entry, json_pack("{s:s, s:b, s:s, s:O, s:I}", "file", volume->name, "marked", true,
+                         "made_for", uuid_format(&volume->machine, machine), "pool", scan->pool,
+                         "size", (json_int_t)(volume->size & INT64_MAX)));
+}
+
+// Such storage has no copies, and may be slow. So only a list asks it, and a request for its
+// volumes.
+static void survey_scan_volumes(struct survey *survey, const json_t *object)
+{
+    const char *name = json_field_text(object, "name"),
+               *path = json_field_text(survey->request, "path");
+    const bool is_named =
+        pool_name_length(path) == strlen(name) && strncmp(path, name, strlen(name)) == 0;
+    struct volume_scan scan = {.survey = survey, .pool = object};
+    const struct pool_visitor visitor = {survey_is_unused_volume, survey_add_volume, &scan};
+    struct pool pool = {0};
+    struct error why = {0};
+    if (!is_named && strcmp(json_field_text(survey->request, "action"), "list") != 0)
+        return;
+    if (pool_from_json(object, &pool, &why) != 0 || pool.type->list(&pool, &visitor, &why) != 0)
+        json_array_append_new(survey->problems,
+                              json_sprintf("the pool '%s' can't be read: %s", name, why.message));
+}
+
 static int survey_collect(struct survey *survey, struct error *err)
 {
     json_t *use, *pool;
@@ -128,7 +179,9 @@ static int survey_collect(struct survey *survey, struct error *err)
             return error_set(err, ENOMEM, "out of memory");
     }
     json_array_foreach (json_object_get(survey->request, "pools"), i, pool) {
-        if (!json_object_get(pool, "type"))
+        if (json_object_get(pool, "type"))
+            survey_scan_volumes(survey, pool);
+        else
             survey_scan_pool(survey, pool);
     }
     return 0;
@@ -230,6 +283,14 @@ static void finding_judge_snapshots(struct finding *f)
                                                              : DISK_STATE_DETACHED;
 }
 
+// A machine that the cluster doesn't know was deleted, or belongs to another cluster.
+static void finding_judge_volume(struct finding *f)
+{
+    f->status.st_size = (off_t)json_field_number(f->entry, "size");
+    f->facts.made_by_ferry = true;
+    f->facts.state = f->machine ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+}
+
 // Volumes on servers and in volume groups can't be examined without their programs.
 static bool finding_is_file(const struct finding *f)
 {
@@ -255,6 +316,8 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
     f->is_copy = survey_is_elsewhere(survey, f->use);
     if (f->has_snapshots)
         finding_judge_snapshots(f);
+    else if (json_object_get(entry, "pool"))
+        finding_judge_volume(f);
     else if (f->is_copy)
         f->facts = disk_evidence_judge_copy(&f->evidence, &f->expected,
                                             (unsigned)json_field_number(f->use, "number"));
@@ -393,6 +456,9 @@ static int survey_list(const struct survey *survey, json_t **result, struct erro
 
 static int finding_delete(const struct finding *f, struct error *err)
 {
+    const json_t *pool = json_object_get(f->entry, "pool");
+    if (pool)
+        return volumes_remove_one(pool, f->file, &f->machine_uuid, err);
     return f->has_snapshots
                ? cluster_snapshots_remove_directory(f->file, f->facts.state == DISK_STATE_OLD, err)
                : pool_delete_volume(f->file, &f->machine_uuid, &f->facts, err);

@@ -1,5 +1,5 @@
 // The disks that one host of a cluster reaches: what machines name, and what ferry has left in the
-// host's directory pools. The list is made anew each time, from the records and the epoch files.
+// host's pools. The list is made anew each time, from the records and the epoch files.
 #pragma once
 
 #include <jansson.h>

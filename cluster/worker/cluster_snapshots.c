@@ -410,6 +410,16 @@ static bool order_has_checksums(const struct order *order)
     return json_object_get(json_array_get(json_object_get(record, "files"), 0), "sums");
 }
 
+// The result has "copied_id" if other hosts may have copies of the snapshot.
+static int order_run_removal(struct order *order, json_t **result, struct error *err)
+{
+    const uint64_t id = snapshot_transfer_find_arrived(&order->place.home, order->name);
+    int r = order_run(order, "removing", order_remove, result, err);
+    if (!r && id)
+        json_object_set_new(*result, "copied_id", json_integer((json_int_t)id));
+    return r;
+}
+
 static int order_carry_out(struct order *order, json_t **result, struct error *err)
 {
     const char *action = json_field_text(order->request, "action");
@@ -423,7 +433,7 @@ static int order_carry_out(struct order *order, json_t **result, struct error *e
     if (strcmp(action, "create") == 0)
         return order_run(order, "making", order_create, result, err);
     if (strcmp(action, "remove") == 0)
-        return order_run(order, "removing", order_remove, result, err);
+        return order_run_removal(order, result, err);
     r = order_run(order, "verifying", order_verify, result, err);
     if (!r)
         json_object_set_new(*result, "checksums", json_boolean(order_has_checksums(order)));
@@ -504,11 +514,15 @@ bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned n
     return false;
 }
 
-void cluster_snapshots_receive(int socket, const struct machine_config *config)
+void cluster_snapshots_receive(int socket, const struct machine_config *config, const char *removed)
 {
     struct place place;
+    json_auto_t *ids = json_array();
+    char *end;
+    for (json_int_t id; (id = strtoll(removed, &end, 10)) > 0; removed = end)
+        json_array_append_new(ids, json_integer(id));
     if (place_find(&place, config, config->name, NULL) == 0)
-        snapshot_receive_serve(socket, &place.home, config, UINT64_MAX, NULL);
+        snapshot_receive_serve(socket, &place.home, config, UINT64_MAX, ids);
 }
 
 // ---- restoring ----

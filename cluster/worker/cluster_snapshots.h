@@ -50,7 +50,9 @@ int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err);
 // each disk that is copied. Otherwise this host reaches them already.
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);
 // Receives these snapshots.
-void cluster_snapshots_receive(int socket, const struct machine_config *config);
+// `removed` has the IDs of removed snapshots, as in the machine's record.
+void cluster_snapshots_receive(int socket, const struct machine_config *config,
+                               const char *removed);
 
 // ---- restoring ----
 // The machine's record asks for it with NAME@EPOCH, where EPOCH is that of the machine's last

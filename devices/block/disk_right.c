@@ -48,8 +48,8 @@ bool disk_right_decode(const uint8_t bytes[DISK_RIGHT_REQUEST], struct disk_righ
     request->epoch = byte_reader_u64(&r);
     request->most = byte_reader_u64(&r);
     byte_reader_bytes(&r, request->name, DISK_RIGHT_NAME);
-    return !r.failed && action >= DISK_RIGHT_CONNECT && action <= DISK_RIGHT_SPACE &&
-           (*request->name ? action != DISK_RIGHT_SPACE && name_is_good(request->name)
+    return !r.failed && action >= DISK_RIGHT_CONNECT && action <= DISK_RIGHT_LIST &&
+           (*request->name ? action < DISK_RIGHT_SPACE && name_is_good(request->name)
                            : action > DISK_RIGHT_CREATE);
 }
 
@@ -92,22 +92,32 @@ static int load_credentials(struct tls_credentials **credentials, const char *di
                                 tls_source(ca), err);
 }
 
-static int exchange(struct disk_right_connection *c, const struct disk_right_request *request,
-                    uint64_t deadline, struct error *err)
+static int disk_right_stream_error(struct tls_stream *stream, int result, struct error *err)
 {
-    struct tls_stream *stream = c->stream;
-    uint8_t bytes[DISK_RIGHT_REQUEST], answer[DISK_RIGHT_ANSWER];
-    disk_right_encode(request, bytes);
-    int r = tls_stream_write(stream, bytes, sizeof(bytes), deadline);
-    if (r == 0)
-        r = tls_stream_read_all(stream, answer, sizeof(answer), deadline);
+    return error_set(err, EAGAIN, "its server: %s",
+                     *tls_stream_fault(stream) ? tls_stream_fault(stream) : strerror(-result));
+}
+
+int disk_right_read_answer(struct disk_right_connection *c, uint64_t deadline, struct error *err)
+{
+    uint8_t answer[DISK_RIGHT_ANSWER];
+    int r = tls_stream_read_all(c->stream, answer, sizeof(answer), deadline);
     if (r < 0)
-        return error_set(err, EAGAIN, "its server: %s",
-                         *tls_stream_fault(stream) ? tls_stream_fault(stream) : strerror(-r));
+        return disk_right_stream_error(c->stream, r, err);
     uint32_t code = bytes_get_u32(answer);
     memcpy(c->text, answer + 4, sizeof(c->text));
     c->text[sizeof(c->text) - 1] = 0;
     return code ? error_set(err, code < 4096 ? (int)code : EPROTO, "%s", c->text) : 0;
+}
+
+static int exchange(struct disk_right_connection *c, const struct disk_right_request *request,
+                    uint64_t deadline, struct error *err)
+{
+    uint8_t bytes[DISK_RIGHT_REQUEST];
+    disk_right_encode(request, bytes);
+    int r = tls_stream_write(c->stream, bytes, sizeof(bytes), deadline);
+    return r < 0 ? disk_right_stream_error(c->stream, r, err)
+                 : disk_right_read_answer(c, deadline, err);
 }
 
 int disk_right_ask(struct disk_right_connection *c, const struct disk_right_server *server,

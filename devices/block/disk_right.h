@@ -16,7 +16,9 @@
 // The directory can also be a storage pool (host/pools/pool_nbd.c). CREATE makes the disk for
 // the machine `uuid`, with `most` bytes. REMOVE removes the disks that were made for it: all, or
 // with a name only the disk that has this key (pool_volume_key()). Version 0.2.0 refuses such a
-// name. SPACE has no name, and answers with the text "SIZE FREE", in bytes.
+// name. SPACE has no name, and answers with the text "SIZE FREE", in bytes. LIST has no name
+// either. It gets an answer "UUID SIZE NAME" for each disk that was made for a machine, and then
+// one without a text. Version 0.2.0 refuses LIST.
 #pragma once
 
 #include <stdbool.h>
@@ -39,6 +41,7 @@ enum disk_right_action {
     DISK_RIGHT_CREATE,
     DISK_RIGHT_REMOVE,
     DISK_RIGHT_SPACE,
+    DISK_RIGHT_LIST,
 };
 enum {
     DISK_RIGHT_KEY = 16,
@@ -83,4 +86,7 @@ struct disk_right_connection {
 int disk_right_ask(struct disk_right_connection *connection, const struct disk_right_server *server,
                    const char *name, struct disk_right_request *request, uint64_t deadline_ns,
                    struct error *err);
+// Waits for a further answer. Returns as above, but leaves the connection open.
+int disk_right_read_answer(struct disk_right_connection *connection, uint64_t deadline_ns,
+                           struct error *err);
 void disk_right_close(struct disk_right_connection *connection);

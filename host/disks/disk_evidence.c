@@ -7,9 +7,11 @@
 json_t *disk_expectation_to_json(const struct disk_expectation *expected)
 {
     char text[UUID_TEXT_SIZE];
-    return json_pack("{s:s, s:o, s:s, s:b, s:b}", "machine", uuid_format(&expected->machine, text),
-                     "record", disk_record_to_json(&expected->record), "holder", expected->holder,
-                     "restored", expected->is_restored, "in_use", expected->is_in_use);
+    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:s}", "machine",
+                     uuid_format(&expected->machine, text), "record",
+                     disk_record_to_json(&expected->record), "holder", expected->holder, "restored",
+                     expected->is_restored, "in_use", expected->is_in_use, "removed_snapshots",
+                     expected->removed_snapshots);
 }
 
 void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object)
@@ -19,6 +21,8 @@ void disk_expectation_from_json(struct disk_expectation *expected, const json_t 
                                   .is_in_use = json_is_true(json_object_get(object, "in_use"))};
     uuid_parse(json_field_text(object, "machine"), &expected->machine);
     snprintf(expected->holder, sizeof(expected->holder), "%s", json_field_text(object, "holder"));
+    snprintf(expected->removed_snapshots, sizeof(expected->removed_snapshots), "%s",
+             json_field_text(object, "removed_snapshots"));
     disk_record_from_json(&expected->record, json_object_get(object, "record"));
 }
 
@@ -86,6 +90,9 @@ static bool disk_evidence_is_remembered(const struct disk_record *record, uint64
 {
     bool is_forgotten = record->forgotten_from && epoch >= record->forgotten_from &&
                         epoch >> 32 != record->epoch >> 32;
+    for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT; i++)
+        if (epoch >> 32 == record->known_until[i] >> 32 && epoch < record->known_until[i])
+            is_forgotten = false;
     return !is_forgotten && epoch <= record->epoch + 1;
 }
 

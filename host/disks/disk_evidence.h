@@ -15,6 +15,7 @@ struct disk_expectation {
     char holder[NAME_LIMIT + 1]; // another host that has the machine's local disks, or ""
     bool is_restored;            // the record is from a backup, and the machine hasn't run since
     bool is_in_use; // a process has claimed the disks and still has them, so they exist
+    char removed_snapshots[REMOVED_SNAPSHOTS_SIZE]; // as in the machine's record
 };
 // Returns a new object, or NULL without memory.
 json_t *disk_expectation_to_json(const struct disk_expectation *expected);

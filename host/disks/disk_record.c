@@ -49,14 +49,22 @@ json_t *disk_record_to_json(const struct disk_record *record)
         if (json_array_append_new(list, object) != 0)
             return NULL;
     }
-    return json_pack("{s:I, s:I, s:b, s:O}", "epoch", (json_int_t)record->epoch, "forgotten_from",
-                     (json_int_t)record->forgotten_from, "forced", record->is_forced, "list", list);
+    json_auto_t *known = record->known_until[0] ? json_array() : NULL;
+    for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT && record->known_until[i]; i++)
+        if (json_array_append_new(known, json_integer((json_int_t)record->known_until[i])) != 0)
+            return NULL;
+    return json_pack("{s:I, s:I, s:O*, s:b, s:O}", "epoch", (json_int_t)record->epoch,
+                     "forgotten_from", (json_int_t)record->forgotten_from, "known_until", known,
+                     "forced", record->is_forced, "list", list);
 }
 
 void disk_record_from_json(struct disk_record *record, const json_t *object)
 {
     record->epoch = json_field_number(object, "epoch");
     record->forgotten_from = json_field_number(object, "forgotten_from");
+    const json_t *known = json_object_get(object, "known_until");
+    for (unsigned i = 0; i < DISK_RECORD_RESTORES_LIMIT; i++)
+        record->known_until[i] = (uint64_t)json_integer_value(json_array_get(known, i));
     record->is_forced = json_is_true(json_object_get(object, "forced"));
     recorded_disks_from_json(&record->list, json_object_get(object, "list"));
 }

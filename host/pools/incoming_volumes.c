@@ -56,7 +56,14 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
         .path = disk->path,
         .made_by_ferry = facts.made_by_ferry || pool_was_made_for(disk->path, &expected.machine)};
     // The machine's description names the path, so a new file can't get another one.
-    return incoming_disks_find_way(&old) == INCOMING_STAGED ? INCOMING_STAGED : INCOMING_IN_PLACE;
+    if (incoming_disks_find_way(&old) == INCOMING_STAGED)
+        return INCOMING_STAGED;
+    return old.made_by_ferry && st.st_nlink > 1
+               ? error_set(err, EEXIST,
+                           "'%s' exists on this host, and its hard links would be overwritten, "
+                           "too: rename it",
+                           basename(disk->path))
+               : INCOMING_IN_PLACE;
 }
 
 static int incoming_volumes_choose_locked(struct incoming_disks *incoming,

@@ -144,6 +144,32 @@ static int pool_dir_remove_marked(const struct pool *pool, const struct pool_rem
     return r;
 }
 
+static int pool_dir_list(const struct pool *pool, const struct pool_visitor *visitor,
+                         struct error *err)
+{
+    auto_close int directory = pool_dir_open_pool(pool, err);
+    if (directory < 0)
+        return directory;
+    auto_free char **names = directory_names(directory, ".");
+    if (!names)
+        return error_set_errno(err, errno, "reading the pool's directory '%s'", pool->path);
+    for (char **name = names; *name; name++) {
+        struct pool_volume volume = {.name = *name};
+        struct stat st;
+        char *mark = strrchr(*name, '.');
+        if (!mark || strncmp(mark, POOL_VOLUME_MARK, strlen(POOL_VOLUME_MARK)) != 0 ||
+            uuid_parse(mark + strlen(POOL_VOLUME_MARK), &volume.machine) != 0)
+            continue;
+        *mark = 0;
+        if (!pool_visitor_wants(visitor, volume.name) ||
+            fstatat(directory, volume.name, &st, AT_SYMLINK_NOFOLLOW) != 0)
+            continue;
+        volume.size = (uint64_t)st.st_size;
+        visitor->visit(visitor->opaque, &volume);
+    }
+    return 0;
+}
+
 static int pool_dir_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
     struct statvfs st;
@@ -240,7 +266,7 @@ bool pool_was_made_for(const char *path, const struct uuid *machine)
     char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
     uuid_format(machine, mark + strlen(mark));
     return pool_dir_has(path, mark) || pool_dir_is_own_file(path, "disk", machine) ||
-           pool_is_seed(path, machine);
+           pool_dir_is_own_file(path, "uefi-variables", machine) || pool_is_seed(path, machine);
 }
 
 const struct pool_type pool_type_dir = {
@@ -249,5 +275,6 @@ const struct pool_type pool_type_dir = {
     .find = pool_dir_find,
     .create = pool_dir_create,
     .remove = pool_dir_remove_marked,
+    .list = pool_dir_list,
     .space = pool_dir_space,
 };

@@ -333,6 +333,25 @@ static int remove_tagged(const struct pool *pool, const struct pool_removal *rem
     return r;
 }
 
+static int pool_lvm_list(const struct pool *pool, const struct pool_visitor *visitor,
+                         struct error *err)
+{
+    json_auto_t *volumes = list_volumes(pool, err);
+    const json_t *entry;
+    size_t i;
+    json_array_foreach (volumes, i, entry) {
+        struct pool_volume volume = {.name = json_field_text(entry, "lv_name"),
+                                     .size = pool_lvm_number_of(entry, "lv_size")};
+        const char *tag = strstr(json_field_text(entry, "lv_tags"), TAG_MACHINE);
+        char machine[UUID_TEXT_SIZE];
+        snprintf(machine, sizeof(machine), "%.*s", UUID_TEXT_SIZE - 1,
+                 tag ? tag + strlen(TAG_MACHINE) : "");
+        if (uuid_parse(machine, &volume.machine) == 0 && pool_visitor_wants(visitor, volume.name))
+            visitor->visit(visitor->opaque, &volume);
+    }
+    return volumes ? 0 : -err->code;
+}
+
 static int pool_lvm_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
     json_t *groups = pool_lvm_report("vgs", "vg_size,vg_free", group_of(pool), err);
@@ -372,6 +391,7 @@ const struct pool_type pool_type_lvm = {
     .find = pool_lvm_find,
     .create = pool_lvm_create,
     .remove = remove_tagged,
+    .list = pool_lvm_list,
     .space = pool_lvm_space,
     .join = pool_lvm_join,
     .activate = activate,

@@ -1,6 +1,7 @@
 // Pools that are directories of another host, which serves them with `ferry serve-disks`. The
 // server keeps the volumes as pool_dir.c does, and lets only the present owner of each write to it
 // (devices/block/disk_right.h).
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -94,6 +95,27 @@ static int pool_nbd_remove_marked(const struct pool *pool, const struct pool_rem
     return result;
 }
 
+static int pool_nbd_list(const struct pool *pool, const struct pool_visitor *visitor,
+                         struct error *err)
+{
+    const uint64_t deadline = clock_monotonic_ns() + ANSWER_LIMIT_S * NSEC_PER_SEC;
+    struct disk_right_request request = {.action = DISK_RIGHT_LIST};
+    struct disk_right_connection connection;
+    int r = pool_nbd_ask(pool, "", &request, &connection, err);
+    if (r)
+        return r == -EINVAL ? error_prefix(err, "upgrade `ferry serve-disks`") : r;
+    while (!r && connection.text[0]) {
+        char name[DISK_RIGHT_NAME], machine[UUID_TEXT_SIZE];
+        struct pool_volume volume = {.name = name};
+        if (sscanf(connection.text, "%36s %" SCNu64 " %63s", machine, &volume.size, name) == 3 &&
+            uuid_parse(machine, &volume.machine) == 0 && pool_visitor_wants(visitor, name))
+            visitor->visit(visitor->opaque, &volume);
+        r = disk_right_read_answer(&connection, deadline, err);
+    }
+    disk_right_close(&connection);
+    return r;
+}
+
 static int pool_nbd_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
     struct disk_right_request request = {.action = DISK_RIGHT_SPACE};
@@ -116,5 +138,6 @@ const struct pool_type pool_type_nbd = {
     .find = pool_nbd_find,
     .create = pool_nbd_create,
     .remove = pool_nbd_remove_marked,
+    .list = pool_nbd_list,
     .space = pool_nbd_space,
 };

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "host/pools/pools.h"
 
 #define PACKAGE "ceph-common"
@@ -132,13 +133,18 @@ static int pool_rbd_create(const struct pool *pool, const char *volume, uint64_t
     return r || present >= size ? r : pool_rbd_run(pool, resize, volume, with_size, NULL, err);
 }
 
+// Returns NULL if the volume has none, or is gone.
+static json_t *pool_rbd_read_metadata(const struct pool *pool, const char *volume)
+{
+    static const char *const list[] = {"image-meta", "ls", NULL};
+    return pool_rbd_ask(pool, list, volume, &(struct error){0});
+}
+
 // Whether the volume was made for the machine, and no other has used it since.
 static bool is_of(const struct pool *pool, const char *volume, const struct uuid *machine)
 {
-    static const char *const list[] = {"image-meta", "ls", NULL};
-    struct error ignored = {0};
     char text[UUID_TEXT_SIZE];
-    json_auto_t *metadata = pool_rbd_ask(pool, list, volume, &ignored);
+    json_auto_t *metadata = pool_rbd_read_metadata(pool, volume);
     const char *mark = json_string_value(json_object_get(metadata, MARK));
     const char *owner = json_string_value(json_object_get(metadata, OWNER));
     uuid_format(machine, text);
@@ -166,6 +172,25 @@ static int pool_rbd_remove_marked(const struct pool *pool, const struct pool_rem
     }
     json_decref(volumes);
     return r;
+}
+
+static int pool_rbd_list(const struct pool *pool, const struct pool_visitor *visitor,
+                         struct error *err)
+{
+    static const char *const list[] = {"ls", NULL};
+    json_auto_t *names = pool_rbd_ask(pool, list, NULL, err);
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        struct pool_volume volume = {.name = json_string_value(json_array_get(names, i))};
+        if (!volume.name || !pool_visitor_wants(visitor, volume.name))
+            continue;
+        json_auto_t *metadata = pool_rbd_read_metadata(pool, volume.name);
+        if (uuid_parse(json_field_text(metadata, MARK), &volume.machine) != 0)
+            continue;
+        json_auto_t *image = pool_rbd_describe(pool, volume.name, &(struct error){0});
+        volume.size = json_field_number(image, "size");
+        visitor->visit(visitor->opaque, &volume);
+    }
+    return names ? 0 : -err->code;
 }
 
 static int pool_rbd_space(const struct pool *pool, struct pool_space *out, struct error *err)
@@ -197,5 +222,6 @@ const struct pool_type pool_type_rbd = {
     .find = pool_rbd_find,
     .create = pool_rbd_create,
     .remove = pool_rbd_remove_marked,
+    .list = pool_rbd_list,
     .space = pool_rbd_space,
 };

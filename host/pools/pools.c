@@ -107,6 +107,12 @@ bool pool_removal_includes(const struct pool_removal *removal, const char *path)
     return !removal->keys[0];
 }
 
+bool pool_visitor_wants(const struct pool_visitor *visitor, const char *name)
+{
+    return pool_volume_is_generated(name) &&
+           (!visitor->wants || visitor->wants(visitor->opaque, name));
+}
+
 int pool_run(const char *const *arguments, const char *package, char **output, struct error *err)
 {
     char *text = NULL;

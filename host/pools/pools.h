@@ -43,6 +43,20 @@ struct pool_removal {
     const void *opaque; // for check()
 };
 
+// A volume that create() has made for a machine.
+struct pool_volume {
+    const char *name;
+    struct uuid machine;
+    uint64_t size; // bytes
+};
+
+struct pool_visitor {
+    // Optional. Spares the storage the questions about volumes that aren't of interest.
+    bool (*wants)(void *opaque, const char *name);
+    void (*visit)(void *opaque, const struct pool_volume *volume);
+    void *opaque;
+};
+
 struct pool_type {
     const char *name;   // in --host-pool
     const char *syntax; // for messages, as "lvm:GROUP"
@@ -56,6 +70,8 @@ struct pool_type {
     // Removes volumes that create() has made for a machine. An error doesn't keep the others from
     // being removed.
     int (*remove)(const struct pool *pool, const struct pool_removal *removal, struct error *err);
+    // Visits the marked volumes for which pool_visitor_wants() is true.
+    int (*list)(const struct pool *pool, const struct pool_visitor *visitor, struct error *err);
     int (*space)(const struct pool *pool, struct pool_space *space, struct error *err);
     // Optional. Makes this host a member of what guards the pool's disks. Runs again and again.
     int (*join)(const struct pool *pool, struct error *err);
@@ -104,6 +120,8 @@ bool pool_volume_is_generated(const char *volume);
 // generated name, or the name of a disk in the machine's directory. NULL for other paths.
 const char *pool_volume_key(const char *path);
 bool pool_removal_includes(const struct pool_removal *removal, const char *path);
+// Whether the name is a generated one, and the visitor wants that volume.
+bool pool_visitor_wants(const struct pool_visitor *visitor, const char *name);
 // Runs a program of the storage for at most a minute. *output returns what it has printed, which
 // the caller frees; NULL if that isn't needed. Returns 0, or -errno with a message.
 int pool_run(const char *const *arguments, const char *package, char **output, struct error *err);

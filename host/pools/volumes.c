@@ -164,6 +164,51 @@ int volumes_remove(const json_t *pools, const struct pool_removal *removal, stru
     return result;
 }
 
+struct volume_search {
+    const char *name;
+    bool is_found;
+};
+
+static bool volumes_is_searched(void *search, const char *name)
+{
+    return strcmp(((struct volume_search *)search)->name, name) == 0;
+}
+
+static void volumes_note_found(void *search, const struct pool_volume *volume)
+{
+    ((struct volume_search *)search)->is_found = true;
+}
+
+static int volumes_check_unused(const struct pool_removal *removal, const char *path,
+                                struct error *err)
+{
+    return volumes_may_remove(path, &removal->machine, err);
+}
+
+int volumes_remove_one(const json_t *object, const char *name, const struct uuid *machine,
+                       struct error *err)
+{
+    const struct pool_removal removal = {
+        .machine = *machine, .keys = pool_volume_key(name), .check = volumes_check_unused};
+    struct volume_search search = {.name = name};
+    const struct pool_visitor visitor = {volumes_is_searched, volumes_note_found, &search};
+    struct pool pool = {0};
+    char path[PATH_MAX + NAME_MAX + 1];
+    int r = pool_from_json(object, &pool, err);
+    snprintf(path, sizeof(path), "%s/%.*s", pool.path, NAME_MAX, name);
+    if (!r)
+        r = pool_activate(path, err);
+    if (!r)
+        r = pool.type->remove(&pool, &removal, err);
+    if (!r) // some storage skips such a volume without an error
+        r = pool.type->list(&pool, &visitor, err);
+    return r || !search.is_found ? r
+                                 : error_set(err, EPERM,
+                                             "another machine has used '%s': delete the volume "
+                                             "with the tools of its storage",
+                                             name);
+}
+
 void volumes_print_space(const json_t *facts)
 {
     const json_t *object;

@@ -263,8 +263,11 @@ static int receive_list_end(struct snapshot_receiver *s)
         if (was_sent || transfer_is_noted(s->old_notes, "stale", record))
             json_array_append(stale, transfer_id_of(record));
     }
-    json_auto_t *notes =
-        json_pack("{s:[], s:O, s:O*}", "sent", "stale", stale, "removed", s->removed);
+    json_t *arrived = json_array(), *id;
+    json_object_foreach (s->offered, name, id)
+        json_array_append(arrived, id);
+    json_auto_t *notes = json_pack("{s:[], s:O, s:O*, s:o}", "sent", "stale", stale, "removed",
+                                   s->removed, "arrived", arrived);
     int r = snapshot_tree_write(s->snapshots, TRANSFER_NOTES, notes);
     if (!r)
         r = snapshot_tree_set_present(s->snapshots, s->present);

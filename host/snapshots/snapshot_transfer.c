@@ -122,6 +122,18 @@ json_t *snapshot_transfer_list_removed(const struct snapshot_home *home)
     return removed;
 }
 
+uint64_t snapshot_transfer_find_arrived(const struct snapshot_home *home, const char *name)
+{
+    auto_close int snapshots = snapshots_open(home, false, NULL);
+    if (snapshots < 0 || !snapshot_name_is_valid(name))
+        return 0;
+    json_auto_t *notes = transfer_read_notes(snapshots);
+    json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);
+    return transfer_is_noted(notes, "arrived", record)
+               ? (uint64_t)json_integer_value(transfer_id_of(record))
+               : 0;
+}
+
 // ---- after the migration ----
 
 bool snapshot_transfer_has_sent_all(const struct snapshot_home *home)

@@ -24,9 +24,12 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home);
 // Returns a new array with the IDs of the snapshots that the user has removed, and of which other
 // hosts may have copies.
 json_t *snapshot_transfer_list_removed(const struct snapshot_home *home);
+// Returns the ID of a snapshot that has migrated to this host, so that others have copies. Else 0.
+uint64_t snapshot_transfer_find_arrived(const struct snapshot_home *home, const char *name);
 // The target's side. `config` is the arriving machine with this host's paths. At most `limit` bytes
-// are stored. `removed` is NULL, or that array from a user who has logged in to this host: those
-// copies are removed first. If the migration fails, all others are as before when this returns.
+// are stored. `removed` is NULL, or that array from a user who has logged in to this host, or
+// from the cluster's record: those copies are removed first. If the migration fails, all others are
+// as before when this returns.
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,
                             const struct machine_config *config, uint64_t limit,
                             const json_t *removed);

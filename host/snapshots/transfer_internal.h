@@ -36,6 +36,7 @@ const struct disk_config *transfer_open_parent_disk(const struct snapshot_source
 // The file TRANSFER_NOTES among the snapshots has lists of IDs. "sent": the snapshots that the
 // machine took along when it left. "stale": those that it has come back without. "removed",
 // which may be missing: the latest ones that the user has removed from the machine, on any host.
+// "arrived", which may be missing, too: those that the machine has brought to this host.
 #define TRANSFER_NOTES ".transfer"
 // Returns a new object that has the first two lists.
 json_t *transfer_read_notes(int snapshots);

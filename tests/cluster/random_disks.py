@@ -359,6 +359,8 @@ class World:
                     self.kept[source] = bytes(disk.data)
         machine.host = 3 - machine.host
         self.await_rest(machine)
+        if (names := set(self.hosts.call(1, "vm.snapshot.list", name=machine.name)["names"])) != set(machine.snapshots):
+            raise Wrong(f"{machine} has arrived with other snapshots than it had\n{names}")
 
     def await_rest(self, machine):
         """Waits until the other host has nothing to do with the machine."""

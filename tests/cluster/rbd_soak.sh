@@ -25,6 +25,9 @@ loops() { # HOST NUMBER: so many seconds of writes there
 volumes() { hub rbd ls test | grep -c "^web-"; }
 on 1 vm create web --kernel "$guest" --append "test=blk mode=write exit=none" --memory 64M --disk fast:64M --wait >/dev/null
 check "a machine gets a new image from a pool" test "$(volumes)" = 1
+hub rbd create test/web-00000000 --size 8M && hub rbd image-meta set test/web-00000000 ferry.machine "$(machine_field web uuid)"
+says "a detached image is listed" 0 "*fast:web-00000000*detached*" on 1 disk ls --cluster
+check "and can be deleted" on 1 disk rm fast:web-00000000 --cluster
 check "it is deleted" on 1 vm delete web --wait
 has_none() { [ "$(volumes)" = 0 ]; }
 check "with its image" await has_none

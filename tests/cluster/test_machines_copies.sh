@@ -90,6 +90,18 @@ power_off 2
 host_boot 2
 check "when the source fails, the next try replaces the target's copy" await quiet on 1 vm migrate web --offline --to h3 --wait
 
+if [ -n "$uefi" ]; then
+    moves() { on 1 vm migrate web --offline --to "$1" --wait; }
+    cp /usr/share/OVMF/OVMF_VARS_4M.fd "$work/near1/web.vars"
+    for i in 1 2; do echo mine 1<>"$work/near$i/web.vars"; done
+    check "unknown UEFI variables aren't overwritten" await refuses "isn't known to have this machine's" moves h1
+    check "nor those that were edited" await refuses "has changed since the machine left" moves h2
+    for i in 1 2; do says "the file on h$i stays" 0 mine head -n 1 "$work/near$i/web.vars"; done
+    rm "$work/near2/web.vars"
+    check "without that file, the machine migrates" await quiet moves h2
+    check "and returns to the variables that it has left" await quiet moves h3
+fi
+
 check "no machine ran twice" check_traces
 passing || { sed 's/^/# /' "$work/output"; on 1 vm ls | sed 's/^/# /'; }
 finish

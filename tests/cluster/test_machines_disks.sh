@@ -45,6 +45,10 @@ require "the machine has a snapshot" quiet on 1 snapshot web first
 write all/b.img "after that moment"
 check "which can't be left behind in another pool" refuses "snapshots of 'web' are in 'all:'" \
     on 1 vm set web --remove disk0 --remove disk1 --disk own:1M
+truncate -s 1M "$work/all/mine.img" && ln "$work/all/mine.img" "$work/mine"
+create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-only
+check "a restore doesn't part a user's shared file from its links" refuses "hard links" on 1 restore linked first --yes
+says "a deletion says what it does" 0 "*keeping the disk all:mine.img*deleting the snapshot first*" on 1 vm delete linked --wait
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
 check "and the snapshot is still restored" quiet on 1 restore web first --yes
 check "with the other disk's contents" has all/b.img "at the snapshot"
@@ -59,9 +63,13 @@ check "so the machine still runs" machine_is web running
 
 require "a machine has two local disks" create db --disk own:1M --disk own:archive.img,size=1M
 chmod 640 "$work/own1/archive.img"
+for name in kept removed; do quiet on 1 snapshot db $name --disks-only; done
 check "it migrates" quiet migrate db h2
+quiet on 1 snapshot rm db removed
 check "and returns in the place of its old copies" quiet migrate db h1
 says "which keep their mode" 0 640 stat -c %a "$work/own1/archive.img"
+says "a snapshot that was removed meanwhile is gone" 0 kept ls "$work"/own1/db-*.ferry-*/snapshots
+rm -r "$work"/own?/db-*.ferry-*
 write own2/archive.img "an edit"
 check "an old copy that was edited isn't replaced" refuses "have diverged" migrate db h2
 check "and stays" has own2/archive.img "an edit"
@@ -127,7 +135,7 @@ stop app
 quiet on 1 vm set app --remove disk1 --remove disk3
 check "a detached file with a hard link can be forgotten" await quiet on 1 disk rm own:hard.img --host h1
 check "and stays" has own1/hard.img news
-check "the machine is deleted" quiet on 1 vm delete app --wait
+says "the machine is deleted" 0 "app: deleting the disk own:$first*" on 1 vm delete app --wait
 check "with its disk" await test ! -e "$work/own1/$first"
 check "but not with the diverged copy" has "own2/$first" "an edit"
 tap() { ip -n "$net-1" tuntap "$1" spare mode tap; }

@@ -48,10 +48,14 @@ free_space() { ip netns exec "$net-2" "$ferryd" __worker space "$work/facts" | j
 check "the server says how much space it has" await free_space
 detached=$work/disks/old-00000000
 touch "$detached" "$detached.machine-$(machine_field db uuid)"
+states() { on 1 disk ls --cluster --format json | jq -r 'map(select(.machine == "db") | "\(.name) \(.state)") | sort | join(", ")'; }
+says "the server's detached disks are listed" 0 "db/disk0 current, far:old-00000000 detached" states
 check "its deletion" on 1 vm delete db --wait
 is_gone() { ! ls "$work/disks" | grep -q '^db-'; }
 check "removes the disk" await is_gone
 check "but no detached one" test -e "$detached"
+check "disk rm deletes that one" quiet on 1 disk rm far:old-00000000 --cluster
+check "on the server" test ! -e "$detached"
 check "and no other" await [ -e "$work/disks/one" ]
 kill "$server"
 finish

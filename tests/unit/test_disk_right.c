@@ -41,7 +41,7 @@ START_TEST(names_stay_in_the_directory)
     long_one[DISK_RIGHT_NAME] = 0;
     ck_assert(!accepts(DISK_RIGHT_CONNECT, long_one, &got));
     ck_assert(!accepts(0, "one", &got));
-    ck_assert(!accepts(DISK_RIGHT_SPACE + 1, "one", &got));
+    ck_assert(!accepts(DISK_RIGHT_LIST + 1, "", &got));
     ck_assert(accepts(DISK_RIGHT_REMOVE, "1f2e3d4c", &got));
     ck_assert(!accepts(DISK_RIGHT_SPACE, "one", &got));
     ck_assert(accepts(DISK_RIGHT_REMOVE, "", &got));

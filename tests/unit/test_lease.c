@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "cluster/records/own_disks.h"
 #include "devices/lease.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/incoming_volumes.h"
@@ -295,6 +296,32 @@ START_TEST(test_a_copy_is_only_deleted_without_a_doubt)
 }
 END_TEST
 
+// The backups are from epoch 5 of the generations 0, 2, 4 and so on. The odd generations were lost.
+START_TEST(test_each_restore_forgets_only_what_followed_its_backup)
+{
+    enum { LAST = 2 * (DISK_RECORD_RESTORES_LIMIT + 2) };
+    struct disk_expectation expected = make_copy(DISK_COPY_OLD);
+    struct disk_evidence found;
+    disk_epoch_examine(image, &found);
+    for (uint64_t generation = 0; generation < LAST; generation += 2) {
+        expected.record.epoch = generation << 32 | 5;
+        const struct disk_record once = own_disks_restore_record(&expected.record);
+        const struct disk_record twice = own_disks_restore_record(&once);
+        json_auto_t *stored = disk_record_to_json(&twice);
+        disk_record_from_json(&expected.record, stored);
+    }
+    expected.record.epoch = (uint64_t)LAST << 32 | 5;
+    for (uint64_t generation = 0; generation < LAST; generation++) {
+        const bool is_known = generation % 2 == 0 && generation != 2; // the list is limited
+        found.epoch = generation << 32 | 4;
+        ck_assert_int_eq(disk_evidence_judge_copy(&found, &expected, 0).state,
+                         is_known ? DISK_STATE_OLD : DISK_STATE_UNKNOWN);
+        found.epoch++;
+        ck_assert_int_eq(disk_evidence_judge_copy(&found, &expected, 0).state, DISK_STATE_UNKNOWN);
+    }
+}
+END_TEST
+
 START_TEST(test_a_deleted_machine_leaves_copies_with_other_data)
 {
     struct disk_expectation expected = make_copy(_i ? DISK_COPY_OLD : DISK_COPY_NONE);
@@ -386,6 +413,7 @@ int main(void)
     tcase_add_test(epoch, test_nobody_in_between);
     tcase_add_test(epoch, test_copies_of_a_disk);
     tcase_add_loop_test(epoch, test_a_copy_is_only_deleted_without_a_doubt, 0, DOUBTS);
+    tcase_add_test(epoch, test_each_restore_forgets_only_what_followed_its_backup);
     tcase_add_test(epoch, test_an_old_copy_stays_for_the_return);
     tcase_add_loop_test(epoch, test_a_deleted_machine_leaves_copies_with_other_data, 0, 2);
     tcase_add_test(epoch, test_an_undecided_copy_needs_the_record_or_an_operator);

@@ -16,6 +16,7 @@
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/disks/machine_space.h"
+#include "vmm/disks/variables_owner.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
@@ -72,7 +73,15 @@ static int lock_all(struct machine *m, struct error *err)
     int rc = m->config.firmware_vars ? firmware_vars_lock(&m->config, m->files.vars_fd, err) : 0;
     if (rc < 0)
         machine_disks_unlock(m);
+    else if (m->config.firmware_vars)
+        variables_owner_claim(m->files.vars_owner_fd, &m->config.uuid);
     return rc;
+}
+
+static void machine_disks_unlock_variables(struct machine *m)
+{
+    variables_owner_release(m->files.vars_owner_fd, m->files.vars_fd, &m->config.uuid);
+    block_image_unlock(m->files.vars_fd);
 }
 
 void machine_disks_unlock(struct machine *m)
@@ -83,7 +92,7 @@ void machine_disks_unlock(struct machine *m)
             disk_epoch_release(m->files.epoch_fds[i], m->config.disks[i].path);
     }
     if (m->config.firmware_vars)
-        block_image_unlock(m->files.vars_fd);
+        machine_disks_unlock_variables(m);
 }
 
 void machine_disk_close(struct machine *m, unsigned index)
@@ -290,8 +299,9 @@ static int machine_disks_store_variables(struct machine *m, struct error *err)
     if (!m->firmware.flash || !m->config.firmware_vars ||
         block_image_lock(m->files.vars_fd, m->config.firmware_vars, false, NULL) < 0)
         return 0;
+    variables_owner_claim(m->files.vars_owner_fd, &m->config.uuid);
     int r = flash_store(m->firmware.flash);
-    block_image_unlock(m->files.vars_fd);
+    machine_disks_unlock_variables(m);
     return r < 0 ? error_set_errno(err, -r, "writing the UEFI variables '%s'",
                                    m->config.firmware_vars)
                  : 0;

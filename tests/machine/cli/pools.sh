@@ -89,6 +89,15 @@ check "its deletion" undo "$pool" $uuid "1f2e3d4c 11111111"
 check "keeps the detached volume" [ -e "/dev/$group/web-22222222" ]
 check "removes the other one" [ ! -e "/dev/$group/web-11111111" ]
 check "but not what has the user's name" [ -e "/dev/$group/mine" ]
+disks() { # ACTION [USE]
+    echo "{\"action\": \"$1\", \"path\": \"fast:web-22222222\", \"pools\": [$pool], \"uses\": [${2:-}]}" >"$work/request"
+    ferryd __worker disks "$work/request"
+}
+says "the detached volume is listed" 0 "*fast:web-22222222*8388608*" disks list
+disks remove "{\"path\": \"/dev/mapper/$group-web--22222222\"}" >"$work/output" 2>&1
+check "it stays while a machine names its device" [ -e "/dev/$group/web-22222222" ]
+check "otherwise it can be deleted" disks remove
+check "and is gone" [ ! -e "/dev/$group/web-22222222" ]
 
 # ---- a group that hosts share ----
 if ! command -v sanlock >/dev/null; then
