@@ -103,9 +103,11 @@ static int machine_creation_identify_disks(struct process *p, struct error *err)
     for (unsigned i = 0; i < p->config->disk_count && !r; i++)
         if (request->arrival.new_disks & 1u << i && p->files.epoch_fds[i] >= 0)
             r = managed_disk_hold(p->files.epoch_fds[i], p->config->disks[i].path, err);
+    // An arriving disk keeps its branch, also if it replaces the copy of an earlier attempt.
+    const unsigned added = request->lease->new_disks & ~request->arrival.new_disks;
     return r ? r
-             : managed_disks_identify(p->config, request->expected, request->lease->new_disks,
-                                      request->lease->epoch, err);
+             : managed_disks_identify(p->config, request->expected, added, request->lease->epoch,
+                                      err);
 }
 
 // Whether a cluster's machine has its UEFI variables in a file that a user has named.

@@ -330,8 +330,8 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
                              "disk%u can't be restored, because it is a symbolic link or no file: "
                              "put the file itself at '%s'",
                              now->number, now->path);
-        if (!now->is_local && stat(now->path, &st) == 0 && st.st_nlink > 1 &&
-            !restore_is_made_by_ferry(&source->home, now->path))
+        if (snapshots_is_on_shared_storage(&source->home, now->path) && stat(now->path, &st) == 0 &&
+            st.st_nlink > 1 && !restore_is_made_by_ferry(&source->home, now->path))
             return error_set(err, EMLINK,
                              "disk%u can't be restored, because a file in a shared pool would lose "
                              "its hard links: remove the other links to '%s'",

@@ -94,7 +94,7 @@ if [ -n "$uefi" ]; then
     moves() { on 1 vm migrate web --offline --to "$1" --wait; }
     cp /usr/share/OVMF/OVMF_VARS_4M.fd "$work/near1/web.vars"
     for i in 1 2; do echo mine 1<>"$work/near$i/web.vars"; done
-    check "unknown UEFI variables aren't overwritten" await refuses "isn't known to have this machine's" moves h1
+    check "unknown UEFI variables aren't overwritten" await refuses "may not be this machine's" moves h1
     check "nor those that were edited" await refuses "has changed since the machine left" moves h2
     for i in 1 2; do says "the file on h$i stays" 0 mine head -n 1 "$work/near$i/web.vars"; done
     rm "$work/near2/web.vars"

@@ -82,21 +82,21 @@ static bool variables_are_locked(const char *path)
     return fd >= 0 && fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
-// Returns why the file must stay, or NULL.
+// Returns why the file must stay, or NULL. The record of a migration keeps only a short text.
 static const char *variables_owner_find_refusal(const char *path, const struct uuid *machine)
 {
     struct variables_owner owner;
     auto_close int fd = variables_owner_open_with(path, O_RDONLY);
     const bool has_owner = variables_owner_read(fd, &owner);
     if (has_owner && !uuid_equal(&owner.machine, machine))
-        return "has the UEFI variables of another machine";
+        return "is another machine's";
     // Both hosts reach the source's file, which has no owner file with version 0.2.0.
     if (variables_are_locked(path))
         return NULL;
     if (!has_owner)
-        return "isn't known to have this machine's UEFI variables";
+        return "may not be this machine's";
     return owner.stamp.size && disk_stamp_compare(&owner.stamp, path) != DISK_UNCHANGED
-               ? "has changed since the machine left its UEFI variables there"
+               ? "has changed since the machine left"
                : NULL;
 }
 

@@ -156,8 +156,9 @@ dd if=/dev/zero of="$work/copy" bs=1M seek=100 count=8 conv=notrunc 2>/dev/null
 before=$(images)
 check "a copy with other holes" imports "$work/copy" --name copy
 check "is the same image" [ "$(images)" = "$before" ]
-{ head -c 8 /dev/zero && head -c 64K "$work/large" && printf '\0\0\0\0\1\0\0\0'; } >"$work/imitation"
-says "a small file with the same digest" 1 "*digest of another image*" imports "$work/imitation"
+# These are the bytes that are hashed of another such disk: the offset 0, a piece of data, and the size.
+{ head -c $((8 + 65536)) "$work/large" && printf '\0\0\0\0\1\0\0\0'; } >"$work/imitation"
+says "a small file with the digest of a large disk" 1 "*digest of another image*" imports "$work/imitation"
 # A machine's record may name it by the checksum of all bytes.
 cat >"$work/description" <<END
 {"name": "m", "uuid": "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
