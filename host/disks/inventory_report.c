@@ -12,13 +12,27 @@
 
 // ---- names ----
 
+static bool inventory_has_disk_id(const struct inventory_machine *machine, const char *text)
+{
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        char id[16];
+        snprintf(id, sizeof(id), "disk%d", machine->disks[i].number);
+        if (machine->disks[i].number >= 0 && strcmp(id, text) == 0)
+            return true;
+    }
+    return false;
+}
+
+// A file whose name is the ID of another disk becomes "web/./disk1".
 const char *inventory_name_disk(const struct inventory_machine *machine,
                                 const struct inventory_disk *disk, char out[INVENTORY_NAME_SIZE])
 {
     if (disk->number >= 0)
         snprintf(out, INVENTORY_NAME_SIZE, "%s/disk%d", machine->name, disk->number);
     else
-        snprintf(out, INVENTORY_NAME_SIZE, "%s/%s", machine->name, basename(disk->path));
+        snprintf(out, INVENTORY_NAME_SIZE, "%s/%s%s", machine->name,
+                 inventory_has_disk_id(machine, basename(disk->path)) ? "./" : "",
+                 basename(disk->path));
     return out;
 }
 

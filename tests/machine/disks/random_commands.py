@@ -297,6 +297,9 @@ class SnapshotOperations(MachineOperations):
                 disk, read_only = by_path.get(entry["path"]), entry["read_only"]
                 if not disk and disk_id in snapshot.contents:  # a removed disk comes back in a new file
                     disk = Disk(b"", snapshot.disks[disk_id].disk.image, snapshot.disks[disk_id].disk.lineage)
+                elif not disk and read_only and snapshot.has_memory and disk_id in snapshot.disks:
+                    former = snapshot.disks[disk_id].disk  # it was removed on another host, and this one still has a copy
+                    disk = Disk(former.data, former.image, former.lineage)
                 elif not disk:
                     raise Wrong(f"after the restore, {machine} has the unknown disk {entry['path']}")
                 elif not read_only and disk not in was_writable:

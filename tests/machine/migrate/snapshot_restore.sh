@@ -151,6 +151,13 @@ stop borrower
 check "and starts later" ferry start spare
 stop spare
 
+# ---- a file with the name of another disk ----
+touch "$machines/origin/disk0"
+path_of() { ferry disk inspect "$1" | jq -r .path; }
+says "an ID means the machine's disk" 0 "$machines/origin/disk" path_of origin/disk0
+says "and the file has another name" 0 "$machines/origin/disk0" path_of origin/./disk0
+rm "$machines/origin/disk0"
+
 # ---- a backup that consists of hard links ----
 for name in third fourth; do
     echo $name 1<>"$machines/origin/disk"
