@@ -131,7 +131,7 @@ mkfs.ext4 -q "$work/tiny"
 export FERRY_DATA_DIR="$work/home"
 machines=$FERRY_DATA_DIR/machines
 ferry image import -q "$work/tiny" --name tiny >/dev/null
-require "a machine from an image" run origin idle tiny --net none --no-wait
+require "a machine from an image" run origin idle tiny --net none --no-wait --disk-size 16M
 stop origin
 mv "$machines/origin/seed.iso" "$machines/origin/disk1"
 sed -i 's/seed\.iso/disk1/' "$machines/origin/description.json"
