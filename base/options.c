@@ -295,8 +295,8 @@ static int complain(const struct subcommand *command, char **argv, int code)
     if (is_long && optopt >= LETTER_BASE)
         return options_usage_error(command, "option %.*s takes no value", length, shown);
     if (is_long && is_ambiguous(command, word + 2, (size_t)length - 2))
-        return options_usage_error(command, "option %.*s is ambiguous: several begin with it",
-                                   length, shown);
+        return options_usage_error(
+            command, "option %.*s is ambiguous: several options have this prefix", length, shown);
     const char *hint = find_hint(command, shown, (size_t)length);
     hint = hint ? hint : find_hint(command, "*", 1);
     return options_usage_error(command, "unknown option %.*s%s%s", length, shown, hint ? ": " : "",
@@ -403,7 +403,8 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
             return complain(command, argv, code);
         const struct option_spec *option = find_option(command, code);
         if (!options_has(command, option))
-            return options_usage_error(command, "--%s is for machines of this host", option->name);
+            return options_usage_error(command, "--%s is only for machines of this host",
+                                       option->name);
         struct error err = {0};
         // QEMU's "-name web" would be the option -n with the value "ame".
         word = argv[optind - 1];

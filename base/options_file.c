@@ -134,7 +134,7 @@ static int options_file_read_text(struct options_file *file, FILE *faults)
     }
     if (strlen(file->text) == length)
         return 0;
-    fprintf(faults, "%s: the configuration file '%s' is not a text\n", file->command->name,
+    fprintf(faults, "%s: the configuration file '%s' is not a text file\n", file->command->name,
             file->path);
     return -EINVAL;
 }

@@ -93,7 +93,7 @@ static int load_field(const struct state_section *section, void *object, struct 
     uint8_t flags = byte_reader_u8(reader);
     uint32_t count = byte_reader_u32(reader);
     if (reader->failed || type < STATE_U8 || type > STATE_BOOL)
-        return error_set(err, EPROTO, "section '%s': a field is cut off or of an unknown type",
+        return error_set(err, EPROTO, "section '%s': a field is truncated or of an unknown type",
                          section->name);
     const struct state_field *f = find_field(section, name);
     if (!f) {
@@ -102,19 +102,19 @@ static int load_field(const struct state_section *section, void *object, struct 
                              "section '%s' has the field '%s', which this version doesn't know",
                              section->name, name);
         byte_reader_view(reader, (size_t)count * widths[type]);
-        return reader->failed ? error_set(err, EPROTO, "section '%s': field '%s' is cut off",
+        return reader->failed ? error_set(err, EPROTO, "section '%s': field '%s' is truncated",
                                           section->name, name)
                               : 0;
     }
     if (f->type != type || f->count != count || seen[f - section->fields])
         return error_set(err, EPROTO,
-                         "section '%s': field '%s' has another type or size, or comes twice",
+                         "section '%s': field '%s' has another type or size, or appears twice",
                          section->name, name);
     uint8_t *p = (uint8_t *)object + f->offset;
     for (uint32_t i = 0; i < count; i++)
         load_element(reader, f->type, p + (size_t)i * widths[type]);
     if (reader->failed)
-        return error_set(err, EPROTO, "section '%s': field '%s' is cut off", section->name, name);
+        return error_set(err, EPROTO, "section '%s': field '%s' is truncated", section->name, name);
     seen[f - section->fields] = true;
     return 0;
 }
@@ -127,13 +127,14 @@ int state_section_load(const struct state_section *section, void *object,
     uint16_t version = byte_reader_u16(reader);
     uint16_t count = byte_reader_u16(reader);
     if (reader->failed)
-        return error_set(err, EPROTO, "the state is cut off where section '%s' should begin",
+        return error_set(err, EPROTO, "the state is truncated where section '%s' should begin",
                          section->name);
     if (strcmp(name, section->name) != 0)
         return error_set(err, EPROTO, "found section '%s' where '%s' should be", name,
                          section->name);
     if (version > section->version)
-        return error_set(err, ENOTSUP, "section '%s' is of version %u, newer than the known %u",
+        return error_set(err, ENOTSUP,
+                         "section '%s' has version %u, but the newest supported version is %u",
                          name, version, section->version);
     bool seen[FIELDS_LIMIT] = {false};
     for (unsigned i = 0; i < count; i++) {

@@ -127,7 +127,7 @@ static int control_client_describe(const struct control_client *client, int code
     case EPROTO:
         if (client->stream && tls_stream_fault(client->stream)[0])
             return error_set(err, EPROTO, "TLS: %s", tls_stream_fault(client->stream));
-        return error_set(err, EPROTO, "the answer is not of the control protocol");
+        return error_set(err, EPROTO, "the answer doesn't follow the control protocol");
     default:
         return error_set_errno(err, -code, "talking to %s", client->peer);
     }
@@ -150,13 +150,13 @@ static int control_client_take_hello(struct control_client *client, uint64_t lim
         json_string_value(json_object_get(json_object_get(message, "hello"), "protocol"));
     size_t major = strcspn(CONTROL_PROTOCOL, ".") + 1; // includes the dot
     if (refused)
-        r = error_set(err, EACCES, "%.500s", why ? why : "it refused");
+        r = error_set(err, EACCES, "%.500s", why ? why : "the request was refused");
     else if (!protocol)
         r = control_client_describe(client, -EPROTO, err);
     else if (strncmp(protocol, CONTROL_PROTOCOL, major) != 0)
         r = error_set(err, EPROTO,
-                      "%s speaks version %.20s of the control protocol and this ferry "
-                      "%s: use the ferry that started it",
+                      "%s speaks version %.20s of the control protocol but this ferry speaks %s: "
+                      "use the version of ferry that started it",
                       client->peer, protocol, CONTROL_PROTOCOL);
     client->features = json_incref(json_object_get(json_object_get(message, "hello"), "features"));
     json_decref(message);

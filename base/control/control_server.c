@@ -85,7 +85,7 @@ static void connection_append(struct connection *connection, const char *bytes, 
     }
     size_t needed = connection->output_length + length;
     if (needed > CONTROL_OUTPUT_LIMIT) {
-        log_warning("a control client doesn't read: cut off");
+        log_warning("disconnected a control client that stopped reading");
         connection_fail(connection);
         return;
     }
@@ -222,8 +222,9 @@ static void request_answer(struct control_request *request, const char *key, jso
         json_t *message = json_pack("{s:O, s:o}", "id", request->id, key, answer);
         if (!append_line(connection, message)) {
             json_decref(message);
-            message = json_pack("{s:O, s:{s:s, s:s}}", "id", request->id, "error", "code",
-                                "too-large", "message", "the answer is longer than a line may be");
+            message =
+                json_pack("{s:O, s:{s:s, s:s}}", "id", request->id, "error", "code", "too-large",
+                          "message", "the answer exceeds the maximum line length");
             append_line(connection, message);
         }
         json_decref(message);
@@ -290,12 +291,12 @@ int control_request_take_fd(struct control_request *request, const json_t *value
     const json_t *index = json_object_get(value, "fd");
     json_int_t i = json_integer_value(index);
     if (!json_is_integer(index) || json_object_size(value) != 1)
-        return error_set(err, EINVAL, "a descriptor is given as {\"fd\": NUMBER}");
+        return error_set(err, EINVAL, "a descriptor must be given as {\"fd\": NUMBER}");
     if (i < 0 || i >= request->fd_count || request->fds[i] < 0)
-        return error_set(err, EINVAL,
-                         "descriptor %lld didn't come with the request (\"fds\" says %u) or was "
-                         "named before",
-                         (long long)i, request->fd_count);
+        return error_set(
+            err, EINVAL,
+            "descriptor %lld didn't come with the request (\"fds\" says %u) or is used twice",
+            (long long)i, request->fd_count);
     int fd = request->fds[i];
     request->fds[i] = -1;
     return fd;
@@ -349,8 +350,8 @@ static int request_claim_fds(struct control_request *request, const json_t *mess
     if (announced && (!json_is_integer(announced) || count < 0))
         return error_set(err, EINVAL, "fds must be the number of descriptors");
     if (count > connection->fd_count)
-        return error_set(err, EINVAL, "%lld descriptors were announced, %u came", (long long)count,
-                         connection->fd_count);
+        return error_set(err, EINVAL, "the request announced %lld descriptors, but %u arrived",
+                         (long long)count, connection->fd_count);
     memcpy(request->fds, connection->fds, (size_t)count * sizeof(int));
     request->fd_count = (unsigned)count;
     connection->fd_count -= (unsigned)count;
@@ -385,7 +386,7 @@ static void message_handle(struct connection *connection, json_t *message)
     }
     if (!json_is_object(message) || !id_valid || !method || !json_is_object(params))
         control_request_fail(request, "invalid-request",
-                             "a request is an object: \"method\" (string), \"id\" (number or "
+                             "a request must be an object: \"method\" (string), \"id\" (number or "
                              "string), \"params\" (object), \"fds\" (number)");
     else if (request_claim_fds(request, message, &err) != 0) {
         // It is no longer known to which request the queued descriptors belong.
@@ -541,7 +542,7 @@ static int connection_add(struct control_server *server, int fd,
         connection = calloc(1, sizeof(*connection));
     if (!connection || uv_poll_init(server->loop, &connection->poll, fd) != 0) {
         log_warning("refused a control client: %s",
-                    connection ? "no memory" : "there are too many");
+                    connection ? "out of memory" : "too many clients are connected");
         bool full = !connection;
         free(connection);
         return full ? -EBUSY : -ENOMEM;

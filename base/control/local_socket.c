@@ -23,7 +23,7 @@ static int fill_address(struct sockaddr_un *address, const char *path, struct er
     _Static_assert(sizeof(address->sun_path) == LOCAL_SOCKET_PATH_LIMIT, "sockaddr_un");
     if (length >= sizeof(address->sun_path))
         return error_set(err, ENAMETOOLONG,
-                         "the socket's path '%s' has %zu bytes and %zu is the most: choose a "
+                         "the socket's path '%s' is %zu bytes long, and the limit is %zu: choose a "
                          "shorter runtime directory or name",
                          path, length, sizeof(address->sun_path) - 1);
     memcpy(address->sun_path, path, length + 1);
@@ -50,11 +50,11 @@ static int remove_abandoned(const struct sockaddr_un *address, const char *path,
     char aside[PATH_MAX];
     struct stat checked, moved;
     if (lstat(path, &checked) != 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "making the socket '%s'", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "creating the socket '%s'", path);
     if (!S_ISSOCK(checked.st_mode))
         return error_set(err, EEXIST,
-                         "making the socket '%s': another file has this name: remove the file, or "
-                         "choose another path for the socket",
+                         "creating the socket '%s': another file has this name: remove the file, "
+                         "or choose another path for the socket",
                          path);
     if (!is_abandoned(address))
         return -EBUSY;
@@ -72,8 +72,8 @@ static int remove_abandoned(const struct sockaddr_un *address, const char *path,
 static int report_busy(const char *path, struct error *err)
 {
     return error_set(err, EADDRINUSE,
-                     "making the socket '%s': another process listens there: end it, or choose "
-                     "another path",
+                     "creating the socket '%s': another process listens there: stop that process, "
+                     "or choose another path",
                      path);
 }
 
@@ -85,7 +85,7 @@ static int bind_path(int fd, const struct sockaddr_un *address, const char *path
     uint64_t give_up = clock_monotonic_ns() + BUSY_LIMIT;
     while (bind(fd, (const struct sockaddr *)address, sizeof(*address)) != 0) {
         if (errno != EADDRINUSE)
-            return error_set_errno(err, errno, "making the socket '%s'", path);
+            return error_set_errno(err, errno, "creating the socket '%s'", path);
         int r = remove_abandoned(address, path, err);
         if (r == 0)
             continue;
@@ -131,10 +131,10 @@ int local_socket_bind(const char *path, struct error *err)
         return r;
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     // bind() creates the file with the mode of the socket (under the umask). So there is no moment
     // at which other users could connect.
-    r = fchmod(fd, 0600) != 0 ? error_set_errno(err, errno, "making the socket '%s'", path)
+    r = fchmod(fd, 0600) != 0 ? error_set_errno(err, errno, "creating the socket '%s'", path)
                               : bind_path(fd, &address, path, err);
     if (r)
         close(fd);
@@ -160,7 +160,7 @@ int local_socket_connect(const char *path, struct error *err)
         return r;
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     while (connect(fd, (struct sockaddr *)&address, sizeof(address)) != 0) {
         if (errno == EINTR)
             continue;
@@ -199,7 +199,7 @@ static bool peer_is_allowed(int fd)
     // it. So an unmapped user must be root.
     if (!user_has_a_name(peer.uid))
         return true;
-    log_warning("refused a connection of process %d, user %u", (int)peer.pid, (unsigned)peer.uid);
+    log_warning("refused a connection from process %d, user %u", (int)peer.pid, (unsigned)peer.uid);
     return false;
 }
 

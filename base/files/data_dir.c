@@ -159,13 +159,13 @@ int data_dir_check_owner(const char *path, struct error *err)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "data directory '%s'", path);
     if (st.st_uid != geteuid())
         return error_set(err, EPERM,
-                         "data directory '%s' belongs to user %u, who could replace what is in it: "
+                         "data directory '%s' belongs to user %u, who could replace its contents: "
                          "choose another with FERRY_DATA_DIR",
                          path, (unsigned)st.st_uid);
     if (st.st_mode & 022)
         return error_set(err, EPERM,
-                         "other users can write to the data directory '%s': check what is in it, "
-                         "and forbid it (chmod go-w '%s')",
+                         "other users can write to the data directory '%s': check its contents, "
+                         "and remove that permission (chmod go-w '%s')",
                          path, path);
     return 0;
 }

@@ -25,6 +25,6 @@ int standard_output_end(const char *program, int status)
         return status;
     // If errno is 0, an earlier write failed, and its reason is no longer known.
     fprintf(stderr, "%s: the output can't be written: %s\n", program,
-            errno ? strerror(errno) : "the disk is full, or its reader has gone");
+            errno ? strerror(errno) : "the disk is full, or the pipe was closed");
     return status == STATUS_OK ? STATUS_FAILED : status;
 }

@@ -44,9 +44,7 @@ static int check_place(const char *path, struct error *err)
     if (S_ISDIR(there.st_mode))
         return error_set(err, EISDIR, "'%s' is a directory: name a file in it", path);
     if (!S_ISREG(there.st_mode) && !S_ISLNK(there.st_mode))
-        return error_set(err, EINVAL,
-                         "'%s' is there and is no file: it would be replaced by one, so name "
-                         "another",
+        return error_set(err, EINVAL, "'%s' exists and is not a regular file: choose another path",
                          path);
     struct flock lock = {.l_type = F_WRLCK};
     auto_close int fd = regular_file_open(AT_FDCWD, path);
@@ -68,7 +66,7 @@ int whole_file_check_kind(const char *path, const char *magic, const char *kind,
         memcmp(start, magic, (size_t)length) == 0)
         return 0;
     return error_set(err, EEXIST,
-                     "'%s' exists, and is no %s: name another file, or remove it first", path,
+                     "'%s' exists, and is not a %s: name another file, or remove it first", path,
                      kind);
 }
 
@@ -115,7 +113,7 @@ int whole_file_open(struct whole_file *file, const char *path, struct error *err
                          path);
     if (fd == -EEXIST)
         return error_set(err, EEXIST,
-                         "'%s' is there already and isn't a file of this user's alone: remove it, "
+                         "'%s' is there already and isn't a private file of this user: remove it, "
                          "or choose another file",
                          file->partial);
     if (fd < 0)

@@ -46,8 +46,8 @@ static void on_denied(int signal_number, siginfo_t *info, void *context)
                   info->si_uid);
     else
         log_error(FATAL_SIGNAL_PREFIX
-                  "sandbox: thread '%s' tried the system call %s (%d), which its filter "
-                  "doesn't allow. If it was no attack, report it; until then --sandbox off",
+                  "sandbox: thread '%s' tried the system call %s (%d), which its filter doesn't "
+                  "allow. If this was not an attack, report it; as a workaround, use --sandbox off",
                   thread, call_name(info->si_syscall), info->si_syscall);
     // SA_RESETHAND has removed the handler, so the signal, sent again, ends the process when this
     // function returns.

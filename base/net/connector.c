@@ -110,7 +110,7 @@ int connector_start_thread(const struct sockaddr_storage *target, int *out, stru
     struct connector_thread *connector = malloc(sizeof(*connector));
     if (!connector || socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0) {
         free(connector);
-        return error_set_errno(err, errno, "making a socket for the migration's connections");
+        return error_set_errno(err, errno, "creating a socket for the migration's connections");
     }
     *connector = (struct connector_thread){*target, ends[1]};
     int code = pthread_create(&thread, NULL, connector_main, connector);

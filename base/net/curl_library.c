@@ -11,9 +11,9 @@ int curl_library_load(struct error *err)
     if (!library)
         library = dlopen("libcurl.so.4", RTLD_NOW | RTLD_LOCAL);
     if (!library)
-        return error_set(err, ENOSYS,
-                         "this needs libcurl, which this host doesn't have: install "
-                         "libcurl3-gnutls (or libcurl4)");
+        return error_set(
+            err, ENOSYS,
+            "libcurl is required, but not installed: install libcurl3-gnutls (or libcurl4)");
 #define FIND(name)                                                                                 \
     curl_library.name = (__typeof__(name) *)dlsym(library, #name);                                 \
     if (!curl_library.name)                                                                        \

@@ -37,7 +37,7 @@ static const char *meaning(const siginfo_t *info)
     if (info->si_signo != SIGBUS)
         return "";
     if (info->si_code == BUS_MCEERR_AR || info->si_code == BUS_MCEERR_AO)
-        return " (the host's memory is damaged there)";
+        return " (the host's memory is faulty at this address)";
     return " (a file that is mapped there has become shorter, or its file system or the huge pages "
            "are used up)";
 }
@@ -82,8 +82,7 @@ static void on_end(int number, siginfo_t *info, void *context)
         log_error(FATAL_SIGNAL_PREFIX "%s at address %p%s in thread '%s', code at %s", name,
                   info->si_addr, meaning(info), thread, where);
     else if (info->si_pid == getpid())
-        log_error(FATAL_SIGNAL_PREFIX "%s of its own in thread '%s', code at %s", name, thread,
-                  where);
+        log_error(FATAL_SIGNAL_PREFIX "%s raised in thread '%s', code at %s", name, thread, where);
     else
         log_error(FATAL_SIGNAL_PREFIX "%s was sent by process %d of user %u", name,
                   (int)info->si_pid, info->si_uid);

@@ -117,7 +117,7 @@ static int check_status(const char *program, int status, int errors, struct erro
     if (WIFSIGNALED(status))
         return error_set(err, EIO, "%s was ended by signal %d", program, WTERMSIG(status));
     program_read_reason(errors, line, sizeof(line));
-    return error_set(err, EIO, "%s failed: %s", program, *line ? line : "it gave no reason");
+    return error_set(err, EIO, "%s failed: %s", program, *line ? line : "no reason given");
 }
 
 int program_wait(pid_t child, int *status)
@@ -145,7 +145,7 @@ static int run_program_await_end(pid_t child, const char *program, int limit_ms,
 {
     int r = program_wait_within(child, limit_ms, status);
     if (r == -ETIMEDOUT)
-        return error_set(err, ETIMEDOUT, "%s has not ended within %d s", program, limit_ms / 1000);
+        return error_set(err, ETIMEDOUT, "%s did not finish within %d s", program, limit_ms / 1000);
     return r ? error_set_errno(err, -r, "waiting for %s", program) : 0;
 }
 

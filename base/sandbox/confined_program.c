@@ -114,7 +114,7 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     if (!r && fchdir(p->directory) != 0)
         r = error_set_errno(&err, errno, "entering the directory");
     if (!r && (r = connect_files(p, pipes)) != 0)
-        error_set_errno(&err, -r, "connecting its files");
+        error_set_errno(&err, -r, "setting up its file descriptors");
     if (!r && (r = confined_program_set_limits(p)) != 0)
         error_set_errno(&err, -r, "limiting its resources");
     // Ends with the caller. Becoming another user would have reset this.
@@ -128,7 +128,7 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     close_range(STDERR_FILENO + 1, ~0U, CLOSE_RANGE_CLOEXEC);
     if (!r) {
         execve(p->arguments[0], (char *const *)p->arguments, environment);
-        error_set_errno(&err, errno, "starting it");
+        error_set_errno(&err, errno, "executing the program");
     }
     (void)!write(pipes->failure[1], &err, sizeof(err));
     _exit(127);
@@ -285,7 +285,8 @@ int confined_program_run(struct confined_program *p, struct error *err)
         r = run_as(p, user, err);
     if (user) {
         if (give_directory(p->directory, geteuid(), getegid()) != 0 && r >= 0)
-            r = error_set(err, EIO, "the files of %s can't be taken back", p->arguments[0]);
+            r = error_set(err, EIO, "can't restore the ownership of the files of %s",
+                          p->arguments[0]);
         close(lock);
     }
     p->complaint[strcspn(p->complaint, "\n")] = 0;

@@ -119,11 +119,11 @@ static int shut_paths(const struct sandbox_places *places, int version, struct e
     }
     auto_close int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
     if (ruleset < 0)
-        return error_set_errno(err, errno, "sandbox: making landlock's rules");
+        return error_set_errno(err, errno, "sandbox: creating the landlock rules");
     int r = add_rules(ruleset, places, &handled);
     if (r == 0 && syscall(SYS_landlock_restrict_self, ruleset, 0) < 0)
         r = -errno;
-    return r < 0 ? error_set_errno(err, -r, "sandbox: applying landlock's rules") : 0;
+    return r < 0 ? error_set_errno(err, -r, "sandbox: applying the landlock rules") : 0;
 }
 
 // ---- capabilities, limits ----
@@ -144,7 +144,7 @@ int sandbox_drop_capabilities(uint64_t kept, struct error *err)
         data[i].inheritable = 0;
     }
     if (r < 0 || syscall(SYS_capset, &header, data) < 0)
-        return error_set_errno(err, errno, "sandbox: giving up capabilities");
+        return error_set_errno(err, errno, "sandbox: dropping capabilities");
     return 0;
 }
 
@@ -158,7 +158,7 @@ static void lower(int resource, rlim_t limit)
     // The soft limit only protects programs that cannot handle more descriptors. ferry can.
     now.rlim_cur = now.rlim_max;
     if (setrlimit(resource, &now) < 0)
-        log_warning("sandbox: limit %d stays as it is", resource);
+        log_warning("sandbox: resource limit %d is unchanged", resource);
 }
 
 // Lowers resource limits. The size of files stays unlimited: disks may be added and resized later,
@@ -187,9 +187,9 @@ int sandbox_shut(const struct sandbox_places *places, struct error *err)
     // Filters come first: they set no_new_privs, without which only root may use landlock.
     int r = thread_filter_arm();
     if (r < 0)
-        return error_set_errno(err, -r,
-                               "sandbox: this kernel filters no system calls (--sandbox off does "
-                               "without all protection)");
+        return error_set_errno(
+            err, -r,
+            "sandbox: this kernel has no seccomp filters (--sandbox off disables all protection)");
     // Namespaces come before landlock, which forbids every mount.
     bool namespaces = !places->keeps_network && sandbox_enter_namespaces(places, &why) == 0;
     if (places->user) {

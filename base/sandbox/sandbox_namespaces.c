@@ -94,7 +94,7 @@ int sandbox_enter_user_namespace(uid_t inside, struct error *err)
     if (inside && is_powerless())
         return powerless_error(err);
     int r = unshare(CLONE_NEWUSER) < 0 ? -errno : map_ids(user, group, inside);
-    return r < 0 ? error_set_errno(err, -r, "making one") : 0;
+    return r < 0 ? error_set_errno(err, -r, "creating the namespace") : 0;
 }
 
 static int sandbox_namespaces_enter(bool as_root, struct error *err)
@@ -108,16 +108,17 @@ static int sandbox_namespaces_enter(bool as_root, struct error *err)
         return powerless_error(err);
     if (unshare(CLONE_NEWUSER | others) == 0) {
         int r = map_ids(user, group, 0);
-        return r < 0 ? error_set_errno(err, -r, "mapping this user") : 0;
+        return r < 0 ? error_set_errno(err, -r, "mapping the user ID") : 0;
     }
     int code = errno;
     // If user namespaces are disabled, root can do without one.
     if (unshare(others) == 0)
         return 0;
-    return error_set(err, code, "%s",
-                     code == ENOSPC  ? "there are too many (user.max_user_namespaces and others)"
-                     : code == EPERM ? "this kernel or container doesn't let this user make any"
-                                     : strerror(code));
+    return error_set(
+        err, code, "%s",
+        code == ENOSPC  ? "the limit on namespaces is reached (user.max_user_namespaces and others)"
+        : code == EPERM ? "this kernel or container doesn't let this user create namespaces"
+                        : strerror(code));
 }
 
 // ---- the new tree ----
@@ -300,7 +301,7 @@ int sandbox_enter_namespaces(const struct sandbox_places *places, struct error *
         if (r == 0)
             r = change_root(site, places);
         if (r < 0)
-            error_set_errno(err, -r, "making a root directory");
+            error_set_errno(err, -r, "creating a root directory");
     }
     for (unsigned i = 0; i < site->count; i++)
         close(site->trees[i].fd);
@@ -319,7 +320,7 @@ int sandbox_try_namespaces(struct error *err)
         if (r == 0)
             r = mount_root();
         if (r < 0 && !why.code)
-            error_set_errno(&why, -r, "making a root directory");
+            error_set_errno(&why, -r, "creating a root directory");
         if (r < 0 && write(ends[1], why.message, strlen(why.message)) < 0)
             _exit(2);
         _exit(r < 0 ? 1 : 0);
@@ -332,5 +333,6 @@ int sandbox_try_namespaces(struct error *err)
         continue;
     if (child > 0 && WIFEXITED(status) && WEXITSTATUS(status) == 0)
         return 0;
-    return error_set(err, EPERM, "%s", n > 0 ? why.message : "they can't be tried");
+    return error_set(err, EPERM, "%s",
+                     n > 0 ? why.message : "the test for namespaces could not run");
 }

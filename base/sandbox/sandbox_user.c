@@ -47,7 +47,7 @@ int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *er
 {
     char file[16];
     if (!is_mapped(FIRST_USER) || !is_mapped(FIRST_USER + USERS - 1))
-        return error_set(err, EPERM, "this container has no IDs for machines");
+        return error_set(err, EPERM, "this container has no spare user IDs for machines");
     if (mkdir(LOCKS, 0700) < 0 && errno != EEXIST)
         return error_set_errno(err, errno, "making " LOCKS);
     auto_close int dir = open(LOCKS, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
@@ -62,7 +62,7 @@ int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *er
         if (r < 0 && *lock >= 0)
             close(*lock);
     }
-    return r < 0 ? error_set_errno(err, -r, "finding a free ID in " LOCKS) : 0;
+    return r < 0 ? error_set_errno(err, -r, "finding a free user ID in " LOCKS) : 0;
 }
 
 bool sandbox_user_is_machine(uid_t user)

@@ -49,7 +49,7 @@ static int read_source(const struct tls_source *source, const char *what, gnutls
         r = error_set_errno(err, bytes ? errno : ENOMEM, "TLS: reading %s '%s'", what,
                             source->name);
     else if (length == PEM_LIMIT)
-        r = error_set(err, EINVAL, "TLS: %s '%s' is too large to be one", what, source->name);
+        r = error_set(err, EINVAL, "TLS: %s '%s' is too large", what, source->name);
     if (fd != source->fd)
         close(fd);
     if (r < 0) {
@@ -78,7 +78,7 @@ static int use_ca(struct tls_credentials *c, const struct tls_source *ca, struct
     if (code > 0)
         return 0;
     return error_set(err, EINVAL, "TLS: CA file '%s': %s", ca->name,
-                     code ? gnutls_strerror(code) : "no certificate in it");
+                     code ? gnutls_strerror(code) : "the file contains no certificate");
 }
 
 static int use_key(struct tls_credentials *c, const struct tls_source *certificate,
@@ -442,18 +442,18 @@ static const char *certificate_fault(gnutls_session_t session, unsigned status,
                                      char times[TLS_FAILURE_SIZE])
 {
     if (status & GNUTLS_CERT_UNEXPECTED_OWNER)
-        return "it is for another host than --tls-name says";
+        return "it is for another host than the one in --tls-name";
     if (status & GNUTLS_CERT_SIGNER_NOT_FOUND)
-        return "another CA has signed it than this side trusts";
+        return "another CA has signed it, which this side doesn't trust";
     if (status & (GNUTLS_CERT_EXPIRED | GNUTLS_CERT_NOT_ACTIVATED)) {
-        snprintf(times, TLS_FAILURE_SIZE, "its time isn't now");
+        snprintf(times, TLS_FAILURE_SIZE, "it has expired or isn't valid yet");
         describe_times(session, times);
         return times;
     }
     if (status & GNUTLS_CERT_INSECURE_ALGORITHM)
         return "its key or signature is too weak";
     if (status & GNUTLS_CERT_PURPOSE_MISMATCH) // last: also set if clients are admitted
-        return "it is a client's, and a host's is needed";
+        return "it is a client's certificate, but a host certificate is required";
     return "it isn't valid";
 }
 

@@ -101,7 +101,7 @@ static int make_sockets(int ends[2], struct error *err)
 {
     return socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) == 0
                ? 0
-               : error_set_errno(err, errno, "TLS: making a socket to the key");
+               : error_set_errno(err, errno, "TLS: creating a socket to the signer");
 }
 
 static int tls_signer_load(struct tls_credentials **credentials, const struct tls_files *files,
@@ -154,7 +154,7 @@ static int tls_signer_await_start(int socket, struct error *err)
     fcntl(socket, F_SETFL, 0); // it blocks, as the socket to a thread does
     ssize_t n = TEMP_FAILURE_RETRY(recv(socket, &sent, sizeof(sent.loaded), 0));
     if (n <= 0)
-        return error_set(err, EIO, "TLS: the process for the key ended at once");
+        return error_set(err, EIO, "TLS: the signer process exited immediately");
     if (n != (ssize_t)sizeof(sent.loaded))
         return error_set(err, ENOSYS, "%s", sent.text);
     return sent.loaded.code ? error_set(err, sent.loaded.code, "%s", sent.loaded.message) : 0;
@@ -233,7 +233,7 @@ int tls_signer_start_thread(const struct tls_files *files, enum tls_signer_role 
         close(ends[1]);
         tls_credentials_free(signer->credentials);
         free(signer);
-        return error_set_errno(err, code, "TLS: starting a thread for the key");
+        return error_set_errno(err, code, "TLS: starting the signer thread");
     }
     pthread_detach(thread);
     *out = ends[0];

@@ -102,11 +102,10 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
     else if (r)
         error_set_errno(err, -r, "%s:%s: TLS", host, port);
     else if (!tls_session_speaks(stream->session, protocol))
-        r = error_set(
-            err, EPROTO,
-            "%s:%s: what listens there doesn't speak '%s': it isn't a ferryd's address for "
-            "clients (`ferry cluster hosts`), or of an older one",
-            host, port, protocol);
+        r = error_set(err, EPROTO,
+                      "%s:%s: the server doesn't speak '%s': this isn't the client address of a "
+                      "ferryd (`ferry cluster hosts`), or that ferryd is too old",
+                      host, port, protocol);
     if (r)
         tls_stream_close(stream);
     else
