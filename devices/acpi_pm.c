@@ -324,7 +324,7 @@ int acpi_pm_create(struct acpi_pm **pm, struct machine_bus *machine, struct bus 
 {
     struct acpi_pm *p = calloc(1, sizeof(*p));
     if (!p)
-        return error_set(err, ENOMEM, "ACPI registers: no memory");
+        return error_set(err, ENOMEM, "ACPI registers: out of memory");
     p->device.ops = &ops;
     snprintf(p->device.id, sizeof(p->device.id), "%s", config->id);
     p->machine = machine;

@@ -46,7 +46,7 @@ static int execution_trace_check(const struct execution_trace *file, const char 
 {
     if (memcmp(file->magic, EXECUTION_TRACE_MAGIC, sizeof(file->magic)) == 0)
         return 0;
-    return error_set(err, EBADMSG, "'%s' is no execution trace", path);
+    return error_set(err, EBADMSG, "'%s' is not an execution trace", path);
 }
 
 int execution_trace_open(struct execution_trace **file, const char *directory,
@@ -80,7 +80,7 @@ int execution_trace_open_path(const struct execution_trace **file, const char *p
         return error_set_errno(err, errno, "execution trace '%s'", path);
     if (fstat(fd, &st) < 0 || st.st_size < (off_t)sizeof(**file)) {
         close(fd);
-        return error_set(err, EBADMSG, "'%s' is no execution trace", path);
+        return error_set(err, EBADMSG, "'%s' is not an execution trace", path);
     }
     void *bytes = mmap(NULL, sizeof(**file), PROT_READ, MAP_SHARED, fd, 0);
     int code = errno;

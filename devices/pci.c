@@ -507,7 +507,8 @@ int pci_function_load(struct pci_function *function, struct byte_reader *reader,
         sync_bars(bus);
         r = function->msix ? pci_msix_load(function, reader, err) : 0;
     } else {
-        r = error_set(err, EPROTO, "the state of PCI device '%s' is of another kind of device",
+        r = error_set(err, EPROTO,
+                      "the saved state of PCI device '%s' is for another kind of device",
                       function->name);
     }
     pthread_mutex_unlock(&bus->lock);
@@ -607,7 +608,7 @@ int pci_bus_init(struct pci_bus *bus, struct machine_bus *machine, struct bus *p
     bus->window_end = window_end;
     int r = pthread_mutex_init(&bus->lock, NULL);
     if (r)
-        return error_set_errno(err, r, "PCI: no lock");
+        return error_set_errno(err, r, "PCI: can't create a lock");
     const struct bus_range config_ports = {.start = CONFIG_PORTS,
                                            .size = CONFIG_PORTS_LENGTH,
                                            .handler = &config_ports_handler,

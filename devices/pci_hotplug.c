@@ -210,7 +210,7 @@ int pci_hotplug_create(struct pci_hotplug **hotplug, struct bus *ports,
 {
     struct pci_hotplug *h = calloc(1, sizeof(*h));
     if (!h)
-        return error_set(err, ENOMEM, "PCI hot plug: no memory");
+        return error_set(err, ENOMEM, "PCI hot plug: out of memory");
     h->device.ops = &ops;
     snprintf(h->device.id, sizeof(h->device.id), "%s", config->id);
     h->ports = ports;

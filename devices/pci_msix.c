@@ -318,7 +318,7 @@ int pci_msix_load(struct pci_function *function, struct byte_reader *reader, str
     const uint8_t *pending = byte_reader_blob(reader, (msix->count + 7) / 8, &pending_size);
     if (!table || !pending || state.vectors != msix->count || table_size != limit ||
         pending_size != (msix->count + 7) / 8)
-        return error_set(err, EPROTO, "the MSI-X state of PCI device '%s' has another size",
+        return error_set(err, EPROTO, "the MSI-X state of PCI device '%s' has the wrong size",
                          function->name);
     uint16_t control = read_control(function);
     pthread_mutex_lock(&msix->lock);

@@ -40,7 +40,7 @@ int pvpanic_create(struct device **device, struct machine_bus *machine, struct b
 {
     struct pvpanic *p = calloc(1, sizeof(*p));
     if (!p)
-        return error_set(err, ENOMEM, "panic device: no memory");
+        return error_set(err, ENOMEM, "panic device: out of memory");
     p->device.ops = &ops;
     snprintf(p->device.id, sizeof(p->device.id), "%s", config->id);
     p->machine = machine;

@@ -534,7 +534,7 @@ int rtc_create(struct rtc **rtc, struct machine_bus *machine, struct bus *ports,
 {
     struct rtc *created = calloc(1, sizeof(*created));
     if (!created)
-        return error_set(err, ENOMEM, "clock '%s': no memory", config->id);
+        return error_set(err, ENOMEM, "clock '%s': out of memory", config->id);
     created->device.ops = &ops;
     snprintf(created->device.id, sizeof(created->device.id), "%s", config->id);
     created->machine = machine;

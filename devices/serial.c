@@ -533,7 +533,7 @@ int serial_create(struct serial **serial, struct machine_bus *machine, struct bu
 {
     struct serial *s = calloc(1, sizeof(*s));
     if (!s)
-        return error_set(err, ENOMEM, "serial port '%s': no memory", config->id);
+        return error_set(err, ENOMEM, "serial port '%s': out of memory", config->id);
     s->device.ops = &ops;
     snprintf(s->device.id, sizeof(s->device.id), "%s", config->id);
     s->machine = machine;

@@ -206,7 +206,7 @@ int test_devices_create(struct test_devices **devices, struct machine_bus *machi
 {
     struct test_devices *d = calloc(1, sizeof(*d));
     if (!d)
-        return error_set(err, ENOMEM, "test devices: no memory");
+        return error_set(err, ENOMEM, "test devices: out of memory");
     d->device.ops = &ops;
     snprintf(d->device.id, sizeof(d->device.id), "%s", config->id);
     d->machine = machine;

@@ -93,7 +93,8 @@ static int base_compute(int fd, const struct stat *st, struct block_digest *dige
     bool may_become_machine = __libc_single_threaded && helper_can_start();
     int r = (may_become_machine ? base_hash_in_helper : base_hash)(fd, digest, err);
     if (!r && (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after)))
-        return error_set(err, EBUSY, "another program is changing the file: wait for its end");
+        return error_set(err, EBUSY,
+                         "another program is changing the file: wait until it has finished");
     return r;
 }
 
@@ -199,7 +200,7 @@ int block_base_check(int base_fd, const char *base, const char *path,
     if (r)
         return error_set_errno(err, -r, "disk image '%s'", base);
     if (now.base_size != header->base_size)
-        return base_refuse(base, path, "got another size", err);
+        return base_refuse(base, path, "changed its size", err);
     if (base_is_untouched(known, &st))
         return 0;
     // A map of version 0.2.0 has only the time, of which tar keeps the seconds.

@@ -48,10 +48,9 @@ static int block_create_enlarge(int fd, const char *path, uint64_t size, struct 
     if (r < 0 || size <= present)
         return r;
     if (!is_file)
-        return error_set(err, EINVAL,
-                         "disk '%s' is smaller than the size that is asked for, and "
-                         "only files can be enlarged",
-                         path);
+        return error_set(
+            err, EINVAL,
+            "disk '%s' is smaller than the requested size, and only files can be enlarged", path);
     r = block_image_claim(fd, path, false, err);
     if (r == 0)
         r = set_size(fd, path, size, err);

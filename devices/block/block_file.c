@@ -533,7 +533,7 @@ int block_file_create(struct block_backend **backend, int fd, const char *name,
 {
     struct block_file *f = calloc(1, sizeof(*f));
     if (!f)
-        return error_set(err, ENOMEM, "disk image '%s': no memory", name);
+        return error_set(err, ENOMEM, "disk image '%s': out of memory", name);
     snprintf(f->name, sizeof(f->name), "%s", name);
     f->fd = f->fds[BLOCK_IN_IMAGE] = fd;
     f->fds[BLOCK_IN_BASE] = config->overlay_fds ? config->overlay_fds[BLOCK_IN_BASE] : -1;
@@ -560,7 +560,7 @@ int block_file_create(struct block_backend **backend, int fd, const char *name,
         if (rc == -ENOTBLK)
             error_set(err, ENOTBLK, "disk image '%s' is neither a file nor a block device", name);
         else
-            error_set_errno(err, -rc, "disk image '%s': can't find out its size", name);
+            error_set_errno(err, -rc, "disk image '%s': can't determine its size", name);
         goto fail;
     }
     if (f->backend.size == 0) {

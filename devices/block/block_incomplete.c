@@ -78,7 +78,7 @@ static int incomplete_open_files(const char *path, const struct block_file_confi
     int chunks = path_open(block_incomplete_path(path, BLOCK_INCOMPLETE_CHUNKS, name),
                            O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK, 0);
     if (chunks < 0)
-        return error_set_errno(err, -chunks, "'%s', which says what the disk has", name);
+        return error_set_errno(err, -chunks, "the chunk map '%s'", name);
     int fd =
         block_image_open(block_incomplete_path(path, BLOCK_INCOMPLETE_DATA, name), config, err);
     if (fd < 0) {
@@ -395,7 +395,7 @@ int block_incomplete_create(struct block_backend **backend, const struct block_f
 {
     struct block_incomplete *d = malloc(sizeof(*d));
     if (!d)
-        return error_set(err, ENOMEM, "disk image '%s': no memory", name);
+        return error_set(err, ENOMEM, "disk image '%s': out of memory", name);
     *d = (struct block_incomplete){
         .chunks_fd = files->fds[BLOCK_IN_BASE], .timer_fd = -1, .held_end = &d->held};
     int r = incomplete_load(d);

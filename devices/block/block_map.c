@@ -35,7 +35,8 @@ enum {
 static const char magic[MAGIC_SIZE + 1] = "ferryMAP";
 static const char digest_magic[MAGIC_SIZE + 1] = "ferrySHA";
 
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the words of the map are its bytes");
+_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
+               "the map's words have the byte order of its file");
 
 enum page_state {
     PAGE_CHANGED = 1, // has marks that `saved` lacks
@@ -125,12 +126,12 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
     if (n < 0)
         return error_set_errno(err, errno, "reading '%s'", name);
     if (n != (ssize_t)sizeof(page) || memcmp(page, magic, MAGIC_SIZE) != 0)
-        return error_set(err, EBADMSG, "'%s' is no map of a disk's changes", name);
+        return error_set(err, EBADMSG, "'%s' is not an overlay map", name);
     uint32_t version = bytes_get_u32(page + VERSION_AT), kind = bytes_get_u32(page + KIND_AT);
     if (version != VERSION)
         return error_set(err, EPROTONOSUPPORT,
-                         "'%s' has version %" PRIu32 " of the format, and this ferry knows version "
-                         "%d",
+                         "'%s' has version %" PRIu32
+                         " of the format, but this ferry supports version %d",
                          name, version, VERSION);
     uint32_t cluster = bytes_get_u32(page + CLUSTER_SIZE_AT);
     if (bytes_get_u32(page + CRC_AT) != crc32c(0, page, CRC_AT) ||
@@ -217,7 +218,7 @@ int block_map_grow(struct block_map *map, uint64_t size)
 static int block_map_damaged(const char *name, struct error *err)
 {
     return error_set(err, EBADMSG,
-                     "'%s' is damaged, or belongs to a larger disk: has the image lost its end?",
+                     "'%s' is damaged, or belongs to a larger disk: was the image truncated?",
                      name);
 }
 
@@ -276,7 +277,7 @@ int block_map_load(struct block_map *map, int fd, const char *name, uint64_t siz
     map->cluster_shift = (unsigned)__builtin_ctz(map->header.cluster_size);
     r = block_map_allocate(map, size);
     if (r < 0)
-        return error_set_errno(err, -r, "'%s': the map of such a large disk", name);
+        return error_set_errno(err, -r, "'%s': allocating the map for a disk of this size", name);
     r = block_map_reload(map, fd, name, err);
     if (r < 0)
         block_map_free(map);

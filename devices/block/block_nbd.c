@@ -105,13 +105,13 @@ static const char *check_export(struct block_nbd *n, bool first)
 {
     int64_t size = nbd_library.nbd_get_size(n->handle);
     if (size < NBD_SECTOR)
-        return "its disk is empty";
+        return "the server's disk is empty";
     n->only_reads = nbd_library.nbd_is_read_only(n->handle) > 0 && !n->backend.read_only;
     if (n->only_reads && !n->place.fenced)
-        return "it offers the disk read-only (add ',ro')";
+        return "the server offers the disk read-only (add ',ro')";
     uint64_t whole = (uint64_t)size - (uint64_t)size % NBD_SECTOR;
     if (!first && whole < n->backend.size)
-        return "its disk is smaller than it was";
+        return "the server's disk has shrunk";
     n->size_there = whole;
     n->can_flush = nbd_library.nbd_can_flush(n->handle) > 0;
     if (first) { // the guest keeps seeing the first values
@@ -182,8 +182,7 @@ static void timer_ready(void *opaque)
     uint64_t count;
     if (read(n->timer_fd, &count, sizeof(count)) < 0 || n->phase == NBD_READY)
         return;
-    log_warning("disk '%s': there was no connection for too long: requests fail until the server "
-                "is back",
+    log_warning("disk '%s': disconnected for too long: requests fail until the server is back",
                 n->address);
     n->given_up = true;
     advance_and_settle(n);
@@ -208,7 +207,7 @@ static int nbd_take_message(int control_fd, char text[BLOCK_NBD_TEXT])
 static void watch_connection(struct block_nbd *n)
 {
     if (io_thread_watch(n->thread, n->socket, connection_ready, n, &n->watch) < 0)
-        nbd_lose(n, "no memory for its connection");
+        nbd_lose(n, "not enough memory for its connection");
     want(n);
 }
 
@@ -216,8 +215,8 @@ static void helper_is_gone(struct block_nbd *n)
 {
     io_thread_unwatch(n->control_watch);
     n->control_watch = NULL;
-    log_warning("disk '%s': its helper process is gone: once this connection ends there is no "
-                "other",
+    log_warning("disk '%s': its helper process has exited, so the disk can't reconnect if its "
+                "connection is lost",
                 n->address);
     if (n->handle)
         return;
@@ -498,7 +497,7 @@ int block_nbd_create(struct block_backend **backend, int control_fd, const char 
     if (!n || !own) {
         free(own);
         free(n);
-        return error_set(err, ENOMEM, "disk '%s': no memory", address);
+        return error_set(err, ENOMEM, "disk '%s': out of memory", address);
     }
     *n = (struct block_nbd){.backend = {.ops = &nbd_ops,
                                         .logical_block_size = NBD_SECTOR,
@@ -515,7 +514,7 @@ int block_nbd_create(struct block_backend **backend, int control_fd, const char 
     if (n->delay.limited)
         n->timer_fd = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC | TFD_NONBLOCK);
     if (n->delay.limited && n->timer_fd < 0)
-        r = error_set_errno(err, errno, "disk '%s': no timer", address);
+        r = error_set_errno(err, errno, "disk '%s': can't create a timer", address);
     if (r == 0)
         r = block_nbd_parse(address, &n->place, err);
     if (r == 0)

@@ -408,7 +408,7 @@ static void overlay_end_round(struct block_overlay *o)
     struct block_request *served = o->served, *rest = NULL;
     int result = o->save_error = o->save.result;
     if (result < 0 && o->save.request.operation == BLOCK_FLUSH) {
-        log_error("disk image '%s': flushing it has failed (%s), so no later flush can succeed",
+        log_error("disk image '%s': a flush has failed (%s), so no later flush can succeed",
                   o->name, strerror(-result));
         o->failed = true;
         rest = o->flushes;
@@ -677,17 +677,17 @@ static struct block_overlay *overlay_load(int map_fd, const char *name, uint64_t
 {
     struct block_overlay *o = calloc(1, sizeof(*o));
     if (!o) {
-        error_set(err, ENOMEM, "disk image '%s': no memory", name);
+        error_set(err, ENOMEM, "disk image '%s': out of memory", name);
         return NULL;
     }
     snprintf(o->name, sizeof(o->name), "%s", name);
     o->map_fd = map_fd;
     int r = block_map_load(&o->map, map_fd, name, size, err);
     if (r == 0 && size < o->map.header.base_size)
-        r = error_set(err, EINVAL, "disk image '%s' is smaller than its base: it has lost its end",
-                      name);
+        r = error_set(err, EINVAL,
+                      "disk image '%s' is smaller than its base: the image was truncated", name);
     if (r == 0 && posix_memalign((void **)&o->fill_buffer, PAGE, o->map.header.cluster_size))
-        r = error_set(err, ENOMEM, "disk image '%s': no memory", name);
+        r = error_set(err, ENOMEM, "disk image '%s': out of memory", name);
     if (r < 0) {
         free_overlay(o);
         return NULL;

@@ -28,7 +28,7 @@ int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char
     r = block_map_load(&layer->map, map_fd, name, reader->size, err);
     // A reflink copy of a base has all blocks, although its map marks none.
     if (!r && layer->map.header.kind != BLOCK_MAP_OVERLAY)
-        r = error_set(err, EBADMSG, "the map of '%s' isn't that of an overlay", name);
+        r = error_set(err, EBADMSG, "the map of '%s' isn't an overlay map", name);
     return r;
 }
 

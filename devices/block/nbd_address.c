@@ -81,7 +81,7 @@ static int parse_fenced(const char *address, struct block_nbd_place *place, stru
         strcpy(place->server.port, DISK_RIGHT_PORT);
     return place->fenced ? 0
                          : error_set(err, EINVAL,
-                                     "disk '%s': no address of a disk of `ferry serve-disks` "
+                                     "disk '%s': not a valid address for `ferry serve-disks` "
                                      "(ferry://HOST[:PORT]/DISK[?tls-certificates=/DIRECTORY])",
                                      address);
 }
@@ -101,12 +101,12 @@ int block_nbd_parse(const char *address, struct block_nbd_place *place, struct e
     if (fits && !strchr(place->export_name, '%') && !strchr(place->export_name, '?'))
         return 0;
     return tls ? error_set(err, EINVAL,
-                           "disk '%s': no address of an NBD server with TLS "
+                           "disk '%s': not a valid address of an NBD server with TLS "
                            "(nbds://HOST[:PORT][/EXPORT], with ?tls-certificates=/DIRECTORY, or "
                            "nbds://USER@HOST...?tls-psk-file=/FILE)",
                            address)
                : error_set(err, EINVAL,
-                           "disk '%s': no address of an NBD server (nbd://HOST[:PORT][/EXPORT] or "
-                           "nbd+unix:///[EXPORT]?socket=/PATH)",
+                           "disk '%s': not a valid address of an NBD server "
+                           "(nbd://HOST[:PORT][/EXPORT] or nbd+unix:///[EXPORT]?socket=/PATH)",
                            address);
 }

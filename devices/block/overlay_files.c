@@ -115,7 +115,7 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
         return error_set_errno(err, -r, "disk image '%s'", path);
     int map_fd = block_image_open(name, &plain, err);
     if (map_fd < 0)
-        return error_prefix(err, "the map of what disk '%s' has changed of its base", path);
+        return error_prefix(err, "the overlay map of disk '%s'", path);
     r = block_map_read_header(map_fd, name, &header, err);
     if (r == 0 && header.kind != BLOCK_MAP_OVERLAY)
         r = error_set(err, EINVAL, "disk image '%s' has all its contents and needs no base", path);

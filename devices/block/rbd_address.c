@@ -35,8 +35,9 @@ int rbd_address_parse(const char *path, struct rbd_address *address, struct erro
     if (good && image > pool + length)
         good = rbd_address_copy(address->space, pool + length + 1,
                                 (size_t)(image - pool) - length - 1);
-    return good
-               ? 0
-               : error_set(err, EINVAL,
-                           "disk '%s': no image of Ceph (rbd:[USER@]POOL[/NAMESPACE]/IMAGE)", path);
+    return good ? 0
+                : error_set(
+                      err, EINVAL,
+                      "disk '%s': not a valid Ceph image name (rbd:[USER@]POOL[/NAMESPACE]/IMAGE)",
+                      path);
 }

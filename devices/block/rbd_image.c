@@ -44,7 +44,7 @@ static int configure(struct rbd_image *i, struct error *err)
     rbd_library.rados_conf_parse_env(i->cluster, NULL);
     for (unsigned n = 0; n < sizeof(values) / sizeof(values[0]) && r == 0; n++)
         r = rbd_library.rados_conf_set(i->cluster, values[n][0], values[n][1]);
-    return r < 0 ? error_set_errno(err, -r, "configuring Ceph's client") : 0;
+    return r < 0 ? error_set_errno(err, -r, "configuring the Ceph client") : 0;
 }
 
 static int rbd_image_open_pool(struct rbd_image *i, struct error *err)
@@ -56,7 +56,7 @@ static int rbd_image_open_pool(struct rbd_image *i, struct error *err)
                          r == -ENOENT ? "no keyring, or no monitor is known" : strerror(-r));
     r = rbd_library.rados_ioctx_create(i->cluster, i->address.pool, &i->pool);
     if (r < 0)
-        return error_set(err, -r, "Ceph's pool '%s': %s", i->address.pool, strerror(-r));
+        return error_set(err, -r, "Ceph pool '%s': %s", i->address.pool, strerror(-r));
     if (i->address.space[0])
         rbd_library.rados_ioctx_set_namespace(i->pool, i->address.space);
     return 0;
@@ -79,7 +79,7 @@ static int rbd_image_open_image(struct rbd_image *i, struct error *err)
         return error_set(err, ENOTSUP,
                          "the image can't be locked: `rbd feature enable %s/%s exclusive-lock`",
                          i->address.pool, i->address.image);
-    return r < 0 ? error_set_errno(err, -r, "the image's features") : 0;
+    return r < 0 ? error_set_errno(err, -r, "reading the image's features") : 0;
 }
 
 int rbd_image_open(struct rbd_image *i, struct error *err)
@@ -87,7 +87,7 @@ int rbd_image_open(struct rbd_image *i, struct error *err)
     int r = rbd_library.rados_create(&i->cluster, i->address.user);
     if (r < 0) {
         i->cluster = NULL;
-        return error_set_errno(err, -r, "preparing Ceph's client");
+        return error_set_errno(err, -r, "preparing the Ceph client");
     }
     r = configure(i, err);
     if (r == 0)
@@ -130,13 +130,13 @@ static int read_owner(struct rbd_image *i, struct owner *owner, struct error *er
     if (r == -ENOENT)
         return 0;
     if (r < 0 && r != -ERANGE)
-        return error_set_errno(err, -r, "reading whose image it is");
+        return error_set_errno(err, -r, "reading the image's owner");
     if (r == 0 && sscanf(value, "%36s %" SCNu64 " %31s", uuid, &owner->epoch, owner->client) == 3 &&
         uuid_parse(uuid, &owner->uuid) == 0)
         return 1;
     return error_set(err, EPERM,
-                     "its metadata '%s' are damaged, so it isn't known whose image it is: put them "
-                     "right with `rbd image-meta`",
+                     "its metadata '%s' is damaged, so the image's owner isn't known: repair the "
+                     "metadata with `rbd image-meta`",
                      owner_key);
 }
 
@@ -146,7 +146,7 @@ static int write_owner(struct rbd_image *i, const struct uuid *uuid, uint64_t ep
     char value[OWNER_SIZE], text[UUID_TEXT_SIZE];
     snprintf(value, sizeof(value), "%s %" PRIu64 " %s", uuid_format(uuid, text), epoch, i->client);
     int r = rbd_library.rbd_metadata_set(i->image, owner_key, value);
-    return r < 0 ? error_set_errno(err, -r, "writing whose image it is") : 0;
+    return r < 0 ? error_set_errno(err, -r, "recording the image's owner") : 0;
 }
 
 static int rbd_image_check_owner(const struct owner *owner, const struct uuid *uuid, uint64_t epoch,
@@ -263,7 +263,7 @@ static int acquire(struct rbd_image *i, const struct owner *previous, struct err
         return r;
     r = rbd_library.rbd_lock_acquire(i->image, RBD_LOCK_MODE_EXCLUSIVE);
     if (r == -EROFS || r == -EBUSY || r == -EAGAIN)
-        return error_set(err, EAGAIN, "another client was faster to lock the image");
+        return error_set(err, EAGAIN, "another client locked the image first");
     return r < 0 ? error_set_errno(err, -r, "locking the image") : 0;
 }
 
@@ -282,7 +282,7 @@ int rbd_image_lock(struct rbd_image *i, struct error *err)
     int r = read_owner(i, &owner, err);
     if (r > 0)
         return error_set(err, EPERM,
-                         "the image is that of a cluster's machine, %s: let the cluster start it "
+                         "the image belongs to a cluster's machine, %s: let the cluster start it "
                          "(or `rbd image-meta remove %s/%s %s`)",
                          uuid_format(&owner.uuid, text), i->address.pool, i->address.image,
                          owner_key);
@@ -307,7 +307,7 @@ static int block_rbd_image_claim(struct rbd_image *i, const struct uuid *uuid, u
     // Now no other client writes the record. It may have changed before.
     r = read_owner(i, &owner, err);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "the image is no machine's yet: its metadata lack '%s'",
+        return error_set(err, EPERM, "the image belongs to no machine yet: its metadata lacks '%s'",
                          owner_key);
     if (r > 0)
         r = rbd_image_check_owner(&owner, uuid, epoch, most, err);

@@ -31,6 +31,6 @@ int rbd_library_load(struct error *err)
     return block_rbd_library_load()
                ? 0
                : error_set(err, ENOSYS,
-                           "disks of Ceph need librbd, which isn't installed or is older than "
-                           "Ceph 16 (Debian: apt-get install librbd1)");
+                           "Ceph disks need librbd, which isn't installed or is older than Ceph 16 "
+                           "(Debian: apt-get install librbd1)");
 }

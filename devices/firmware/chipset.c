@@ -151,7 +151,7 @@ int chipset_create(struct device **device, struct pci_bus *pci, const struct chi
 {
     struct chipset *c = calloc(1, sizeof(*c));
     if (!c)
-        return error_set(err, ENOMEM, "chipset: no memory");
+        return error_set(err, ENOMEM, "chipset: out of memory");
     c->device.ops = &ops;
     snprintf(c->device.id, sizeof(c->device.id), "%s", config->id);
     c->pci = pci;

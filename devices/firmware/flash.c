@@ -59,7 +59,8 @@ static void flash_fill(struct flash *f)
     ssize_t n = f->contents < 0 ? 0 : file_range_read(f->contents, f->array, f->config.size, 0);
     size_t done = n < 0 ? 0 : (size_t)n;
     if (f->contents >= 0 && done < f->config.size)
-        log_error("reading the UEFI variables: %s", n < 0 ? strerror((int)-n) : "the file ends");
+        log_error("reading the UEFI variables: %s",
+                  n < 0 ? strerror((int)-n) : "unexpected end of file");
     memset(f->array + done, 0xff, f->config.size - done);
 }
 
@@ -253,12 +254,12 @@ static int load_blocks(struct flash *f, struct byte_reader *reader, struct error
 {
     uint32_t blocks = f->config.size / FLASH_BLOCK_SIZE, i;
     if (byte_reader_u32(reader) != blocks)
-        return error_set(err, EPROTO, "the UEFI variables in the state have another size");
+        return error_set(err, EPROTO, "the saved UEFI variables have the wrong size");
     memset(f->array, 0xff, f->config.size);
     f->filled = true;
     while ((i = byte_reader_u32(reader)) != blocks) {
         if (reader->failed || i > blocks)
-            return error_set(err, EPROTO, "the UEFI variables in the state are damaged");
+            return error_set(err, EPROTO, "the saved UEFI variables are damaged");
         byte_reader_bytes(reader, f->array + (size_t)i * FLASH_BLOCK_SIZE, FLASH_BLOCK_SIZE);
     }
     return 0;
@@ -304,7 +305,7 @@ int flash_create(struct device **device, struct machine_bus *machine, struct bus
 {
     struct flash *f = calloc(1, sizeof(*f));
     if (!f)
-        return error_set(err, ENOMEM, "flash: no memory");
+        return error_set(err, ENOMEM, "flash: out of memory");
     f->device.ops = &ops;
     snprintf(f->device.id, sizeof(f->device.id), "%s", config->id);
     f->machine = machine;
@@ -315,7 +316,7 @@ int flash_create(struct device **device, struct machine_bus *machine, struct bus
     f->array = mmap(NULL, config->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (f->array == MAP_FAILED) {
         free(f);
-        return error_set(err, ENOMEM, "flash: no memory");
+        return error_set(err, ENOMEM, "flash: out of memory");
     }
     const struct bus_range range = {.start = config->address,
                                     .size = config->size,

@@ -347,7 +347,7 @@ static int fw_cfg_load(struct device *device, struct byte_reader *reader, struct
     if (r == 0) {
         r = load_items(f, count, reader);
         if (r < 0)
-            error_set_errno(err, -r, "the settings for firmware in the state");
+            error_set_errno(err, -r, "the saved firmware settings");
     }
     fw_cfg_write_directory(f);
     pthread_mutex_unlock(&f->lock);
@@ -378,7 +378,7 @@ int fw_cfg_create(struct fw_cfg **fw_cfg, struct bus *ports, const char *id, uin
 {
     struct fw_cfg *f = calloc(1, sizeof(*f));
     if (!f)
-        return error_set(err, ENOMEM, "firmware configuration: no memory");
+        return error_set(err, ENOMEM, "firmware configuration: out of memory");
     f->device.ops = &ops;
     snprintf(f->device.id, sizeof(f->device.id), "%s", id);
     f->ports = ports;

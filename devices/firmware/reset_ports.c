@@ -78,7 +78,7 @@ int reset_ports_create(struct device **device, struct machine_bus *machine, stru
 {
     struct reset_ports *created = calloc(1, sizeof(*created));
     if (!created)
-        return error_set(err, ENOMEM, "reset ports: no memory");
+        return error_set(err, ENOMEM, "reset ports: out of memory");
     created->device.ops = &ops;
     snprintf(created->device.id, sizeof(created->device.id), "%s", config->id);
     created->machine = machine;

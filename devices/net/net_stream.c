@@ -107,8 +107,8 @@ static void net_stream_take_control(struct net_stream *s)
     if (n == 0) { // no other connection will arrive
         net_stream_watch(s, s->control_fd, EPOLL_CTL_DEL, 0);
         s->has_lost_helper = true;
-        log_warning("%s: its helper process is gone: it stays without a network once this "
-                    "connection ends",
+        log_warning("%s: the helper process has exited, so the network can't reconnect if its "
+                    "connection is lost",
                     s->name);
         if (s->stream_fd < 0)
             connection_state_set(&s->connection, "its helper process is gone");
@@ -144,8 +144,8 @@ static uint32_t next_frame(struct net_stream *s)
         return 0;
     uint32_t length = (uint32_t)p[0] << 24 | (uint32_t)p[1] << 16 | (uint32_t)p[2] << 8 | p[3];
     if (length == 0 || length > NET_FRAME_LIMIT) {
-        log_warning("%s: the other end sent a frame of %u bytes: hung up", s->name, length);
-        lose_connection(s, "the other end broke the format");
+        log_warning("%s: the other end sent a frame of %u bytes: disconnected", s->name, length);
+        lose_connection(s, "the other end sent an invalid frame");
         return 0;
     }
     return there - LENGTH_SIZE >= length ? length : 0;
@@ -302,12 +302,12 @@ int net_stream_create(struct net_backend **backend, int control_fd, const char *
 {
     if (!is_control(control_fd))
         return error_set(err, EINVAL,
-                         "network '%s': its descriptor must be a socket of messages "
-                         "(SOCK_SEQPACKET), by which connections come",
+                         "network '%s': its descriptor must be a SOCK_SEQPACKET socket that "
+                         "delivers connections",
                          name);
     struct net_stream *s = calloc(1, sizeof(*s));
     if (!s)
-        return error_set(err, ENOMEM, "network '%s': no memory", name);
+        return error_set(err, ENOMEM, "network '%s': out of memory", name);
     s->backend.ops = &stream_ops;
     s->backend.queue_pairs = 1;
     s->stream_fd = -1;
@@ -322,7 +322,7 @@ int net_stream_create(struct net_backend **backend, int control_fd, const char *
         free(s->input);
         free(s->output);
         free(s);
-        return error_set(err, ENOMEM, "network '%s': no memory", name);
+        return error_set(err, ENOMEM, "network '%s': out of memory", name);
     }
     connection_state_init(&s->connection);
     s->backend.connection = &s->connection;

@@ -102,8 +102,8 @@ static int open_queue(char interface[IFNAMSIZ], unsigned queues, struct error *e
     int fd = open("/dev/net/tun", O_RDWR | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return error_set_errno(err, errno,
-                               "tap '%s': /dev/net/tun can't be opened (module tun loaded, and you "
-                               "allowed to?)",
+                               "tap '%s': /dev/net/tun can't be opened (check that the tun module "
+                               "is loaded, and that you have permission)",
                                interface);
     struct ifreq request = {.ifr_flags = IFF_TAP | IFF_NO_PI | IFF_VNET_HDR};
     if (queues > 1)
@@ -122,7 +122,8 @@ static int open_queue(char interface[IFNAMSIZ], unsigned queues, struct error *e
                          "tap '%s': not allowed; as root: ip tuntap add %s mode tap user $USER",
                          interface, interface);
     if (code == EINVAL)
-        return error_set(err, code, "tap '%s' exists as something else (not a tap, or made %s)",
+        return error_set(err, code,
+                         "tap '%s' exists with the wrong type (not a tap, or created %s)",
                          interface, queues > 1 ? "for a single queue" : "for several queues");
     return error_set_errno(err, code, "tap '%s' can't be opened", interface);
 }
@@ -130,7 +131,8 @@ static int open_queue(char interface[IFNAMSIZ], unsigned queues, struct error *e
 int net_tap_make(char interface[IFNAMSIZ], unsigned queues, int *fds, struct error *err)
 {
     if (queues == 0 || queues > NET_QUEUE_PAIRS_LIMIT)
-        return error_set(err, EINVAL, "tap '%s': 1 to %d queues", interface, NET_QUEUE_PAIRS_LIMIT);
+        return error_set(err, EINVAL, "tap '%s': must have 1 to %d queues", interface,
+                         NET_QUEUE_PAIRS_LIMIT);
     for (unsigned i = 0; i < queues; i++) {
         fds[i] = open_queue(interface, queues, err);
         if (fds[i] < 0) {
@@ -147,8 +149,8 @@ int net_tap_open(const char *interface, unsigned queues, int *fds, struct error 
 {
     char name[IFNAMSIZ];
     if (!interface[0] || strlen(interface) >= IFNAMSIZ)
-        return error_set(err, EINVAL, "tap '%s': an interface name has 1 to %d bytes", interface,
-                         IFNAMSIZ - 1);
+        return error_set(err, EINVAL, "tap '%s': an interface name must have 1 to %d bytes",
+                         interface, IFNAMSIZ - 1);
     // It would be created, but not connected to anything.
     if (if_nametoindex(interface) == 0)
         return error_set(err, ENODEV,
@@ -163,7 +165,7 @@ int net_tap_name(int fd, char interface[IFNAMSIZ], struct error *err)
 {
     struct ifreq request = {0};
     if (ioctl(fd, TUNGETIFF, &request) < 0)
-        return error_set_errno(err, errno, "a network descriptor is no tap");
+        return error_set_errno(err, errno, "a network descriptor is not a tap");
     memcpy(interface, request.ifr_name, IFNAMSIZ);
     interface[IFNAMSIZ - 1] = 0;
     return 0;
@@ -188,7 +190,7 @@ static int set_up_queue(int fd, char *interface, struct error *err)
 {
     struct ifreq request = {0};
     if (ioctl(fd, TUNGETIFF, &request) < 0)
-        return error_set_errno(err, errno, "a network descriptor is no tap");
+        return error_set_errno(err, errno, "a network descriptor is not a tap");
     memcpy(interface, request.ifr_name, IFNAMSIZ);
     interface[IFNAMSIZ - 1] = 0;
     if (!(request.ifr_flags & IFF_TAP) || !(request.ifr_flags & IFF_NO_PI) ||
@@ -209,7 +211,7 @@ int net_tap_create(struct net_backend **backend, const int *fds, unsigned queues
 {
     char interface[IFNAMSIZ] = "";
     if (queues == 0 || queues > NET_QUEUE_PAIRS_LIMIT)
-        return error_set(err, EINVAL, "a tap has 1 to %d queues", NET_QUEUE_PAIRS_LIMIT);
+        return error_set(err, EINVAL, "a tap must have 1 to %d queues", NET_QUEUE_PAIRS_LIMIT);
     for (unsigned i = 0; i < queues; i++) {
         int r = set_up_queue(fds[i], interface, err);
         if (r < 0)
@@ -217,7 +219,7 @@ int net_tap_create(struct net_backend **backend, const int *fds, unsigned queues
     }
     struct net_tap *tap = calloc(1, sizeof(*tap));
     if (!tap)
-        return error_set(err, ENOMEM, "tap '%s': no memory", interface);
+        return error_set(err, ENOMEM, "tap '%s': out of memory", interface);
     tap->backend.ops = &tap_ops;
     tap->backend.queue_pairs = queues;
     // The kernel accepts every kind of frame that virtio defines, and segments frames for other

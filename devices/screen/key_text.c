@@ -74,7 +74,7 @@ static int key_text_braces(const char *text, struct key_stroke *stroke, struct e
         unsigned key = key_text_find(at, length);
         at += length;
         if (!*at)
-            return error_set(err, EINVAL, "a { has no }: write {{ to type a brace");
+            return error_set(err, EINVAL, "unmatched {: write {{ to type a brace");
         if (!key)
             return error_set(err, EINVAL,
                              "no key has the name in braces: `ferry type --help` lists the names");

@@ -426,7 +426,7 @@ int ps2_keyboard_create(struct device **device, struct machine_bus *machine, str
 {
     struct ps2_keyboard *k = malloc(sizeof(*k));
     if (!k)
-        return error_set(err, ENOMEM, "keyboard: no memory");
+        return error_set(err, ENOMEM, "keyboard: out of memory");
     *k = (struct ps2_keyboard){.device.ops = &ops,
                                .machine = machine,
                                .ports = ports,

@@ -170,7 +170,7 @@ int vga_text_create(struct device **device, struct bus *ports, const char *id, u
 {
     struct vga_crtc *c = malloc(sizeof(*c));
     if (!c)
-        return error_set(err, ENOMEM, "text mode: no memory");
+        return error_set(err, ENOMEM, "text mode: out of memory");
     *c = (struct vga_crtc){.device.ops = &ops,
                            .ports = ports,
                            .port = port,

@@ -201,8 +201,8 @@ static void add_doorbell(struct virtio_queue *q)
     // guest that keeps moving the BAR must not fill the log.
     bool last;
     if (r < 0 && log_limit_allows(&d->doorbell_log_limit, clock_monotonic_ns(), &last))
-        log_warning("%s '%s': no doorbell for queue %u: %s%s", d->ops->kind, d->device.id, q->index,
-                    strerror(-r), LOG_LIMIT_NOTE(last));
+        log_warning("%s '%s': can't set up the doorbell for queue %u: %s%s", d->ops->kind,
+                    d->device.id, q->index, strerror(-r), LOG_LIMIT_NOTE(last));
 }
 
 static void add_doorbells(struct virtio_device *d)
@@ -468,7 +468,7 @@ static int transport_check_state(const struct virtio_device *d, const struct tra
 {
     bool features_ok = s->status & VIRTIO_CONFIG_S_FEATURES_OK;
     if (s->queue_count != d->queue_count)
-        return error_set(err, ENOTSUP, "the saved device has %u queues, this one %u",
+        return error_set(err, ENOTSUP, "the saved device has %u queues, but this device has %u",
                          s->queue_count, d->queue_count);
     if (s->features & ~d->offered)
         return error_set(err, ENOTSUP,
@@ -477,11 +477,11 @@ static int transport_check_state(const struct virtio_device *d, const struct tra
     if ((s->features != 0) != features_ok ||
         (features_ok &&
          (s->features != s->driver_features || !(s->features & VIRTIO_FEATURE_VERSION_1))))
-        return error_set(err, EBADMSG, "status and features don't fit");
+        return error_set(err, EBADMSG, "the device status is inconsistent with the features");
     if ((s->status & VIRTIO_CONFIG_S_DRIVER_OK) && !features_ok)
-        return error_set(err, EBADMSG, "status bits don't fit");
+        return error_set(err, EBADMSG, "the status bits are inconsistent");
     if (features_ok && d->ops->features_fit && !d->ops->features_fit((void *)d, s->features))
-        return error_set(err, EBADMSG, "features don't fit one another");
+        return error_set(err, EBADMSG, "the features are incompatible with each other");
     if (s->config_vector > d->queue_count && s->config_vector != VIRTIO_MSI_NO_VECTOR)
         return error_set(err, EBADMSG, "an interrupt vector is out of range");
     return 0;
@@ -500,7 +500,8 @@ static int load_queue(struct virtio_device *d, struct virtio_queue *q, struct by
     if (q->ring.enabled &&
         (d->features == 0 ||
          q->ring.size > q->size_maximum)) // otherwise it would be served without negotiation
-        return error_set(err, EBADMSG, "a queue is enabled that can't be");
+        return error_set(err, EBADMSG,
+                         "an enabled queue is too large, or features were not negotiated");
     atomic_store(&q->vector, vector);
     return 0;
 }
@@ -669,7 +670,7 @@ int virtio_device_init(struct virtio_device *d, const struct virtio_device_ops *
     free_queues(d->queues, d->queue_count);
     pthread_mutex_destroy(&d->config_lock);
     pthread_mutex_destroy(&d->lock);
-    return error_set_errno(err, -r, "%s '%s': can't be made", ops->kind, env->id);
+    return error_set_errno(err, -r, "%s '%s': can't be created", ops->kind, env->id);
 }
 
 // Public functions

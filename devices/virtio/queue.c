@@ -144,11 +144,11 @@ static const char *enter_indirect(struct virtqueue *q, const struct descriptor *
                                   const uint8_t **table, uint32_t *entries)
 {
     if (!q->indirect)
-        return "an indirect descriptor without that feature";
+        return "an indirect descriptor without the negotiated feature";
     if (d->flags & VRING_DESC_F_NEXT)
         return "a descriptor both indirect and chained";
     if (d->length == 0 || d->length % DESCRIPTOR_SIZE != 0)
-        return "an indirect table of a broken size";
+        return "an indirect table with an invalid size";
     const uint8_t *hva = guest_memory_slice(q->memory, d->address, d->length);
     if (!hva)
         return "an indirect table outside of RAM";

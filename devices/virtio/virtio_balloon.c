@@ -284,7 +284,7 @@ int virtio_balloon_create(struct device **device, const struct virtio_environmen
 {
     struct virtio_balloon *b = calloc(1, sizeof(*b));
     if (!b)
-        return error_set(err, ENOMEM, "balloon '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "balloon '%s': out of memory", env->id);
     b->config = *config;
     b->virtio.config_size = CONFIG_SIZE;
     pthread_mutex_init(&b->lock, NULL);

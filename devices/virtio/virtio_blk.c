@@ -176,8 +176,9 @@ static void note_error(struct virtio_blk *blk, const struct block_request *block
     if (blk->errors_reported && now - blk->errors_reported < ERRORS_APART_NS)
         return;
     blk->errors_reported = now;
-    log_error("disk '%s': %s %" PRIu64 " bytes at %" PRIu64 ": %s: an I/O error for the guest "
-              "(others are only counted for %d s: `ferry stats`)",
+    log_error("disk '%s': %s %" PRIu64 " bytes at %" PRIu64
+              ": %s: an I/O error for the guest (further errors are only counted for %d s: `ferry "
+              "stats`)",
               blk->virtio.device.id, names[block->operation], block->length, block->offset,
               strerror(-block->result), (int)(ERRORS_APART_NS / NSEC_PER_SEC));
 }
@@ -565,7 +566,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     struct blk_request *requests = allocate_requests();
     int rc = -ENOMEM;
     if (!blk || !requests) {
-        error_set(err, ENOMEM, "disk '%s': no memory", env->id);
+        error_set(err, ENOMEM, "disk '%s': out of memory", env->id);
         free_requests(requests);
         free(blk);
         return rc;
@@ -579,7 +580,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     rate_limiter_init(&blk->changes, env->io_thread, ring_all, blk);
     rc = rate_limiter_set(&blk->limiter, &config->limits);
     if (rc < 0) {
-        error_set_errno(err, -rc, "disk '%s': its limits", env->id);
+        error_set_errno(err, -rc, "disk '%s': setting up rate limits", env->id);
         goto free_blk;
     }
     const char *serial = config->serial ? config->serial : env->id;
@@ -626,7 +627,8 @@ int virtio_blk_refresh_size(struct device *device, struct error *err)
     struct refresh_call call = {.backend = blk->backend};
     virtio_device_call(&blk->virtio, refresh, &call);
     if (call.result < 0)
-        return error_set_errno(err, -call.result, "disk '%s': can't find out its size", device->id);
+        return error_set_errno(err, -call.result, "disk '%s': can't determine its size",
+                               device->id);
     uint8_t capacity[8];
     bytes_put_u64(capacity, blk->backend->size >> SECTOR_SHIFT);
     virtio_device_config_change(&blk->virtio, CONFIG_CAPACITY, capacity, sizeof(capacity));

@@ -312,13 +312,13 @@ int virtio_console_create(struct device **device, const struct virtio_environmen
 {
     struct virtio_console *c = calloc(1, sizeof(*c));
     if (!c)
-        return error_set(err, ENOMEM, "console '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "console '%s': out of memory", env->id);
     c->config = *config;
     c->event_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (c->event_fd < 0) {
         int code = errno;
         free(c);
-        return error_set_errno(err, code, "console '%s': no eventfd", env->id);
+        return error_set_errno(err, code, "console '%s': can't create an eventfd", env->id);
     }
     pthread_mutex_init(&c->input_lock, NULL);
     bytes_put_u16(c->virtio.config + CONFIG_COLUMNS, 80);

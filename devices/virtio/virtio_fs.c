@@ -275,7 +275,7 @@ static void on_answers(void *opaque)
             break;
         }
     if (r < 0) {
-        virtio_fs_disconnect(fs, "virtiofsd sent an answer that fits no request");
+        virtio_fs_disconnect(fs, "virtiofsd sent an answer that matches no request");
         return;
     }
     submit_waiting(fs);

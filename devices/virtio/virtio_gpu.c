@@ -449,7 +449,7 @@ int virtio_gpu_create(struct device **device, const struct virtio_environment *e
 {
     struct virtio_gpu *gpu = calloc(1, sizeof(*gpu));
     if (!gpu)
-        return error_set(err, ENOMEM, "graphics card '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "graphics card '%s': out of memory", env->id);
     gpu->options = *options;
     gpu->resources.memory = env->machine->memory;
     gpu->state.preferred_width = first_size.width;

@@ -278,7 +278,7 @@ int virtio_input_create(struct device **device, const struct virtio_environment 
 {
     struct virtio_input *input = calloc(1, sizeof(*input));
     if (!input)
-        return error_set(err, ENOMEM, "input device '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "input device '%s': out of memory", env->id);
     input->kind = kind;
     input->virtio.config_size = VIRTIO_CONFIG_LIMIT;
     int r = virtio_device_init(&input->virtio, &virtio_input_ops, env, 0, QUEUES, QUEUE_SIZE, err);

@@ -344,7 +344,7 @@ static int net_load(struct virtio_device *d, struct byte_reader *reader, struct 
     if (state.active_pairs == 0 || state.active_pairs > pairs ||
         (state.status & ~(VIRTIO_NET_S_LINK_UP | VIRTIO_NET_S_ANNOUNCE)) ||
         (state.mac[0] & MULTICAST))
-        return error_set(err, EBADMSG, "pairs, status or address can't be");
+        return error_set(err, EBADMSG, "invalid number of queue pairs, status or MAC address");
     net->active_pairs = state.active_pairs;
     net->link_up = state.status & VIRTIO_NET_S_LINK_UP;
     memcpy(d->config + CONFIG_MAC, state.mac, sizeof(state.mac));
@@ -406,7 +406,8 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
 {
     unsigned pairs = config->backend->queue_pairs;
     if (config->mac[0] & MULTICAST)
-        return error_set(err, EINVAL, "network card '%s': its address is a multicast one", env->id);
+        return error_set(err, EINVAL, "network card '%s': its MAC address is a multicast address",
+                         env->id);
     if (pairs == 0 || pairs > NET_QUEUE_PAIRS_LIMIT)
         return error_set(err, EINVAL, "network card '%s': 1 to %d queue pairs", env->id,
                          NET_QUEUE_PAIRS_LIMIT);
@@ -414,7 +415,7 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
     struct net_receiver *receivers = calloc(pairs, sizeof(*receivers));
     int r = -ENOMEM;
     if (!net || !receivers) {
-        error_set(err, ENOMEM, "network card '%s': no memory", env->id);
+        error_set(err, ENOMEM, "network card '%s': out of memory", env->id);
         free(receivers);
         free(net);
         return r;
@@ -427,7 +428,7 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
     if (r == 0)
         r = rate_limiter_set(&net->send_limiter, &config->limits);
     if (r < 0) {
-        error_set_errno(err, -r, "network card '%s': its limits", env->id);
+        error_set_errno(err, -r, "network card '%s': setting up rate limits", env->id);
         goto fail;
     }
     net->active_pairs = 1;

@@ -69,7 +69,7 @@ int virtio_rng_create(struct device **device, const struct virtio_environment *e
 {
     struct virtio_rng *rng = calloc(1, sizeof(*rng));
     if (!rng)
-        return error_set(err, ENOMEM, "random number generator '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "random number generator '%s': out of memory", env->id);
     int r = virtio_device_init(&rng->virtio, &virtio_rng_ops, env, 0, 1, QUEUE_SIZE, err);
     if (r < 0) {
         free(rng);

@@ -539,7 +539,7 @@ int virtio_serial_create(struct device **device, const struct virtio_environment
 {
     struct virtio_serial *s = calloc(1, sizeof(*s));
     if (!s)
-        return error_set(err, ENOMEM, "port '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "port '%s': out of memory", env->id);
     s->options = *options;
     s->client_fd = -1;
     bytes_put_u32(s->virtio.config + CONFIG_PORTS, PORTS);

@@ -481,7 +481,7 @@ static int vsock_load(struct virtio_device *d, struct byte_reader *reader, struc
     if (r < 0)
         return r;
     if (state.guest_cid != v->cid)
-        return error_set(err, EBADMSG, "the guest's CID was another one");
+        return error_set(err, EBADMSG, "the saved state has a different guest CID");
     // The connections ended in another process.
     v->reset_event_due = true;
     return 0;
@@ -520,10 +520,11 @@ int virtio_vsock_create(struct device **device, const struct virtio_environment 
                         const struct virtio_vsock_options *config, struct error *err)
 {
     if (config->cid < VIRTIO_VSOCK_GUEST_CID_MIN || config->cid == UINT32_MAX)
-        return error_set(err, EINVAL, "vsock '%s': a guest's CID is from 3 to 4294967294", env->id);
+        return error_set(err, EINVAL, "vsock '%s': a guest's CID must be from 3 to 4294967294",
+                         env->id);
     struct vsock *v = calloc(1, sizeof(*v));
     if (!v)
-        return error_set(err, ENOMEM, "vsock '%s': no memory", env->id);
+        return error_set(err, ENOMEM, "vsock '%s': out of memory", env->id);
     v->cid = config->cid;
     v->listen_fd = config->listen_fd;
     v->connector_fd = config->connector_fd;
