@@ -30,7 +30,7 @@ static const char *take_id(const char *text, const char *kind, unsigned *number,
     if (strncmp(text, kind, prefix) == 0 && isdigit((unsigned char)text[prefix]))
         n = strtoul(text + prefix, &end, 10);
     if (!end || *end != '=' || n > INT_MAX) {
-        error_set(err, EINVAL, "'%s': say for which device of the machine, as %s0=...", text, kind);
+        error_set(err, EINVAL, "'%s': specify the machine's device, as in %s0=...", text, kind);
         return NULL;
     }
     *number = (unsigned)n;

@@ -704,10 +704,10 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             "can't resume: a migration or snapshot has stopped the machine for a moment");
     if (m->in_doubt) {
         if (!force)
-            return error_set(
-                err, EBUSY,
-                "can't resume: the machine may be running on the target of a migration; check "
-                "there first, and only if it doesn't: `ferry resume --force`");
+            return error_set(err, EBUSY,
+                             "can't resume: the machine may be running on the target of a "
+                             "migration; check the target first, and only if the machine isn't "
+                             "running there, use: `ferry resume --force`");
         int rc = machine_disks_acquire(m, err);
         if (rc < 0)
             return rc;

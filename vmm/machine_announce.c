@@ -53,7 +53,8 @@ void machine_announce(struct machine *m)
     announce_cards(m);
     struct machine_announcer *announcer = calloc(1, sizeof(*announcer));
     if (!announcer || uv_timer_init(m->loop, &announcer->timer) != 0) {
-        log_warning("the machine's new place was announced to the network only once: no memory");
+        log_warning(
+            "the machine's new location was announced to the network only once: out of memory");
         free(announcer);
         return;
     }

@@ -37,7 +37,7 @@ int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
         return error_set(err, EINVAL, "the machine has only %s of RAM",
                          units_format_size(size, text, sizeof(text)));
     if (bytes % GUEST_PAGE_SIZE)
-        return error_set(err, EINVAL, "the size must be whole pages of 4 KiB");
+        return error_set(err, EINVAL, "the size must be a multiple of 4 KiB");
     virtio_balloon_set_target(m->balloon, size - bytes);
     return 0;
 }

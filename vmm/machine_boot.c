@@ -51,7 +51,7 @@ static int image_read(struct image *image, int fd, uint64_t offset, const char *
         mmap(NULL, image->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (image->bytes == MAP_FAILED) {
         image->bytes = NULL;
-        return error_set_errno(err, errno, "%s '%s': no memory to read it", what, path);
+        return error_set_errno(err, errno, "%s '%s': not enough memory to read it", what, path);
     }
     int r = file_range_read_all(fd, image->bytes, image->size, offset);
     if (r == 0)
@@ -125,7 +125,7 @@ static int machine_boot_load(struct machine *m, const struct boot_images *images
         return r;
     r = generation_id_write(&m->ram.memory, m->layout->generation_id, NULL);
     if (r < 0)
-        return error_set_errno(err, -r, "making the machine's generation ID");
+        return error_set_errno(err, -r, "creating the machine's generation ID");
     struct boot_entry entry;
     r = boot_image_load(images, &m->ram.memory, rsdp, &entry, err);
     if (r < 0)
@@ -174,7 +174,7 @@ static int read_boot_files(int fd, struct boot_files *files, struct error *err)
     struct image file = {0}, header = {.size = BOOT_FILES_HEADER_SIZE};
     int r = boot_check_image(&file, fd, what, "", err);
     if (r == 0 && file.size < header.size)
-        r = error_set(err, EINVAL, "it is cut off");
+        r = error_set(err, EINVAL, "it is truncated");
     if (r == 0)
         r = image_read(&header, fd, 0, what, "", err);
     if (r == 0)

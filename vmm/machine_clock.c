@@ -183,7 +183,7 @@ int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcp
                       const struct machine_gap *gap, struct error *err)
 {
     if (clock->vcpu_count != vcpus->count)
-        return error_set(err, EPROTO, "the clock state is of %u vCPUs, the machine has %u",
+        return error_set(err, EPROTO, "the clock state is for %u vCPUs, but the machine has %u",
                          clock->vcpu_count, vcpus->count);
     int r = machine_clock_set_frequency(vcpus, clock->tsc_khz, err);
     if (r < 0)

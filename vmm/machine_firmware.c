@@ -37,7 +37,7 @@ static int map_code(struct machine *m, struct error *err)
         return error_set(err, EINVAL, "the machine's firmware is missing");
     if (!S_ISREG(st.st_mode) || st.st_size < CODE_SIZE_LEAST ||
         st.st_size > (off_t)LAYOUT_FIRMWARE_LIMIT || st.st_size % GUEST_PAGE_SIZE)
-        return error_set(err, EINVAL, "firmware of %lld bytes: 128 KiB to 8 MiB are possible",
+        return error_set(err, EINVAL, "firmware of %lld bytes: 128 KiB to 8 MiB are supported",
                          (long long)st.st_size);
     size_t size = (size_t)st.st_size;
     void *bytes = mmap(NULL, size, PROT_READ, MAP_PRIVATE, m->files.kernel_fd, 0);

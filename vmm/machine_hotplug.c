@@ -35,9 +35,9 @@ int machine_devices_may_change(const struct machine *m, struct error *err)
         return error_set(err, EBUSY,
                          "devices can't be changed while a migration or snapshot is under way");
     if (machine_is_in_doubt(m))
-        return error_set(err, EBUSY,
-                         "devices can't be changed: the machine may be running on the target of a "
-                         "to");
+        return error_set(
+            err, EBUSY,
+            "devices can't be changed: the machine may be running on the target of a migration");
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return error_set(err, EBUSY, "devices can't be changed: the machine is %s",
                          machine_state_name(m->state));
@@ -73,9 +73,11 @@ static struct device *find_removable(struct machine *m, const char *id, struct e
 {
     struct device *d = machine_devices_find(m, id);
     if (!d)
-        error_set(err, ENODEV, "there is no device '%s' (`ferry device list` has them)", id);
+        error_set(err, ENODEV, "there is no device '%s' (`ferry device list` lists the devices)",
+                  id);
     else if (hotplug_find_disk(m, id) < 0 && find_net(m, id) < 0)
-        error_set(err, ENOTSUP, "'%s' is no disk or network: only these come and go", id);
+        error_set(err, ENOTSUP,
+                  "'%s' is not a disk or a network: other devices can't be added or removed", id);
     else
         return d;
     return NULL;
@@ -136,9 +138,10 @@ static int add_disk_device(struct machine *m, unsigned index, const struct block
     const struct disk_config *disk = &m->config.disks[index];
     struct block_files *own = &m->files.disks[index];
     if ((disk->base != NULL) != (files->fds[BLOCK_IN_BASE] >= 0 && files->fds[BLOCK_IN_MAP] >= 0))
-        return error_set(err, EINVAL,
-                         "disk '%s': \"base\", \"base_file\" and \"map_file\" belong together",
-                         disk->path);
+        return error_set(
+            err, EINVAL,
+            "disk '%s': \"base\", \"base_file\" and \"map_file\" must be used together",
+            disk->path);
     int rc = block_nbd_is_address(disk->path)
                  ? 0
                  : block_image_lock(files->fds[BLOCK_IN_IMAGE], disk->path, disk->read_only, err);
@@ -171,10 +174,9 @@ int machine_add_disk(struct machine *m, json_t *disk, struct block_files *files,
     // Without the epoch file, the second barrier against two writers would be missing.
     if (machine_is_managed(m) && !added->read_only && epoch_fd < 0) {
         machine_config_remove_disk(&m->config, index);
-        return error_set(
-            err, EPERM,
-            "a cluster manages this machine, so a disk to write to must be in its record: use "
-            "`ferry vm device add`");
+        return error_set(err, EPERM,
+                         "a cluster manages this machine, so a writable disk must be in its "
+                         "record: use `ferry vm device add`");
     }
     snprintf(id, MACHINE_ID_SIZE, "disk%u", added->number);
     rc = machine_config_check(&m->config, err);
@@ -219,7 +221,7 @@ int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_
         return rc;
     snprintf(id, MACHINE_ID_SIZE, "net%u", m->config.nets[index].number);
     if (m->config.nets[index].kind == NET_NONE)
-        rc = error_set(err, EINVAL, "'none' is no network that can be added");
+        rc = error_set(err, EINVAL, "the network 'none' can't be added");
     else
         rc = machine_config_check(&m->config, err);
     if (rc == 0)
@@ -362,14 +364,15 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     if (*size) {
         char text[32];
         if (!S_ISREG(st.st_mode) || disk->read_only)
-            return error_set(err, ENOTSUP, "disk '%s' is %s: its size can only be read again",
-                             disk->path, disk->read_only ? "read-only" : "no file");
+            return error_set(err, ENOTSUP,
+                             "disk '%s' is %s: ferry can reread its size, but not change it",
+                             disk->path, disk->read_only ? "read-only" : "not a file");
         if (*size < (uint64_t)st.st_size)
             return error_set(err, EINVAL, "disk '%s' has %s: it can only be made larger",
                              disk->path,
                              units_format_size((uint64_t)st.st_size, text, sizeof(text)));
         if (*size % 512)
-            return error_set(err, EINVAL, "a disk's size is a multiple of 512 bytes");
+            return error_set(err, EINVAL, "a disk's size must be a multiple of 512 bytes");
         rc = hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
         if (rc < 0)
             return error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);

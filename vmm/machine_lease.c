@@ -127,7 +127,7 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
 {
     char text[UUID_TEXT_SIZE];
     if (!uuid_equal(&params->uuid, &m->config.uuid))
-        return error_set(err, EINVAL, "the lease is of another machine: this one is %s",
+        return error_set(err, EINVAL, "the lease belongs to another machine: this machine is %s",
                          uuid_format(&m->config.uuid, text));
     atomic_store(&m->lease.deadline_ns, params->deadline_ns);
     if (!lease_holds(&m->lease))
@@ -210,7 +210,8 @@ static int machine_lease_check_name(const struct machine *m, const struct machin
     if (!m->managed)
         return error_set(err, ENOTSUP, "this machine has no lease: no cluster manages it");
     if (!uuid_equal(&name->uuid, &m->config.uuid))
-        return error_set(err, EXDEV, "another machine's lease: its uuid isn't this one's");
+        return error_set(err, EXDEV,
+                         "another machine's lease: its uuid doesn't match this machine's");
     if (strcmp(name->boot_id, m->managed->params.boot_id) != 0)
         return error_set(err, EREMCHG, "a lease of another boot: its deadline means nothing here");
     return 0;

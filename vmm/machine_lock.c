@@ -60,11 +60,10 @@ static int report_holder(const struct name *name, struct error *err)
     char who[80] = "another process";
     if (machine_lock_find_holder(name, &holder))
         snprintf(who, sizeof(who), "process %d of user %u", (int)holder.pid, (unsigned)holder.uid);
-    return error_set(
-        err, EEXIST,
-        "%s is this machine, or has taken its name ('@%s', see `ss -xlp`): it must end "
-        "first",
-        who, name->address.sun_path + 1);
+    return error_set(err, EEXIST,
+                     "%s already runs this machine, or has taken its name ('@%s', see `ss -xlp`): "
+                     "that process must end first",
+                     who, name->address.sun_path + 1);
 }
 
 int machine_lock_take(const char *host, const struct uuid *uuid, struct error *err)

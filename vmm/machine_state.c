@@ -105,7 +105,7 @@ struct progress {
 static int load_once(bool *have, const char *name, struct error *err)
 {
     if (*have)
-        return error_set(err, EPROTO, "the part '%s' comes twice", name);
+        return error_set(err, EPROTO, "the part '%s' appears twice", name);
     *have = true;
     return 0;
 }
@@ -183,14 +183,14 @@ static int load_parts(struct progress *p, struct byte_reader *reader, struct err
     for (;;) {
         char name[NAME_SIZE];
         if (!byte_reader_string(reader, name, sizeof(name)))
-            return error_set(err, EPROTO, "the machine's state is cut off");
+            return error_set(err, EPROTO, "the machine's state is truncated");
         if (!name[0])
             return 0;
         bool optional = byte_reader_u8(reader) & FLAG_OPTIONAL;
         size_t length;
         const uint8_t *bytes = byte_reader_blob(reader, PART_LIMIT, &length);
         if (reader->failed)
-            return error_set(err, EPROTO, "the part '%s' is cut off or too long", name);
+            return error_set(err, EPROTO, "the part '%s' is truncated or too long", name);
         struct byte_reader part;
         byte_reader_init(&part, bytes, length);
         int r = load_part(p, name, optional, &part, err);

@@ -159,8 +159,8 @@ static int add_range(struct net_reach *reach, const char *entry, struct error *e
     }
     if (!size || (slash && units_parse_number(slash, size, &bits) != 0))
         return error_set(err, EINVAL,
-                         "'%s' is no network: use internet, private, host, none, an address, or a "
-                         "network such as 10.1.0.0/16",
+                         "'%s' is not a network: use internet, private, host, none, an address, or "
+                         "a network such as 10.1.0.0/16",
                          entry);
     range.bits = (uint8_t)((slash ? bits : size) + (size == 32 ? IPV4_PREFIX : 0));
     reach->ranges[reach->range_count++] = range;
@@ -188,7 +188,7 @@ int net_reach_parse(struct net_reach *reach, const char *list, struct error *err
         size_t length = strcspn(list, ",");
         snprintf(entry, sizeof(entry), "%.*s", (int)length, list);
         if (length >= sizeof(entry))
-            return error_set(err, EINVAL, "'%s...' is no network", entry);
+            return error_set(err, EINVAL, "'%s...' is not a network", entry);
         int r = net_reach_add(reach, entry, err);
         if (r)
             return r;

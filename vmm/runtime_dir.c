@@ -100,7 +100,7 @@ int runtime_dir_open(struct runtime_dir *dir, const char *path, struct error *er
     if (!*wanted)
         return error_set(err, EINVAL, "the runtime directory's path is empty");
     if (mkdir(wanted, 0700) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "making the runtime directory '%s'", wanted);
+        return error_set_errno(err, errno, "creating the runtime directory '%s'", wanted);
     int fd = open(wanted, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0 && (errno == ELOOP || errno == ENOTDIR))
         return error_set(err, ENOTDIR,
@@ -265,7 +265,7 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
         if (r == -EAGAIN)
             return error_set(err, EEXIST,
                              "a machine named '%s' is running: choose another name, or stop that "
-                             "one first (ferry stop %s)",
+                             "machine first (ferry stop %s)",
                              name, name);
         return error_set_errno(err, -r, "locking '%s/%s/lock'", dir->path, name);
     }
@@ -373,7 +373,8 @@ int runtime_machine_give(const struct runtime_machine *machine, uid_t user, stru
         if (fchownat(machine->fd, machine_files[i], user, user, AT_SYMLINK_NOFOLLOW) != 0 &&
             errno != ENOENT)
             r = -1;
-    return r ? error_set_errno(err, errno, "giving '%s' to user %u", machine->path, (unsigned)user)
+    return r ? error_set_errno(err, errno, "changing the owner of '%s' to user %u", machine->path,
+                               (unsigned)user)
              : 0;
 }
 

@@ -46,16 +46,16 @@ int boot_files_parse(const uint8_t *header, size_t length, uint64_t file_size,
     if (length < sizeof(magic) || memcmp(at, magic, sizeof(magic) - 1) != 0)
         return error_set(err, EINVAL, "it has no boot files of version 1");
     if (file_size > INT64_MAX)
-        return error_set(err, EINVAL, "its size is impossible");
+        return error_set(err, EINVAL, "its size is invalid");
     at += sizeof(magic) - 1;
     if (!boot_files_take_number(&at, end, file_size, &files->kernel_size) || !files->kernel_size ||
         !boot_files_take_number(&at, end, file_size, &files->initrd_size))
-        return error_set(err, EINVAL, "its sizes are impossible");
+        return error_set(err, EINVAL, "its sizes are invalid");
     files->kernel_at = BOOT_FILES_UNIT;
     files->initrd_at = next_unit(files->kernel_at + files->kernel_size);
     if (files->kernel_at + files->kernel_size > file_size ||
         (files->initrd_size && files->initrd_at + files->initrd_size > file_size))
-        return error_set(err, EINVAL, "it is cut off");
+        return error_set(err, EINVAL, "it is truncated");
     line = take_line(&at, end, &length);
     if (!line || length >= sizeof(files->command_line) || memchr(line, 0, length))
         return error_set(err, EINVAL, "its command line is damaged");

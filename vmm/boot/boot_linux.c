@@ -85,7 +85,7 @@ static int check_kind(const uint8_t *kernel, size_t size, struct error *err)
                          "2.6.31 and later have it)",
                          version >> 8, version & 0xff);
     if (size < HEADER_NEEDED)
-        return error_set(err, ENOEXEC, "its Linux setup header is cut off");
+        return error_set(err, ENOEXEC, "its Linux setup header is truncated");
     if (!(kernel[LOAD_FLAGS] & LOADED_HIGH))
         return error_set(err, ENOEXEC, "a Linux zImage; a bzImage is needed");
     return 0;
@@ -113,22 +113,23 @@ static int boot_linux_parse(const struct boot_images *images, struct linux_image
     image->above_4g = image->is_64 && bytes_get_u16(kernel + EXTENDED_LOAD_FLAGS) & ABOVE_4G;
     if (image->header_end < HEADER_NEEDED || image->header_end > ZERO_HEADER_LIMIT ||
         image->header_end > image->payload_offset)
-        return error_set(err, ENOEXEC, "its Linux setup header has an impossible length");
+        return error_set(err, ENOEXEC, "its Linux setup header has an invalid length");
     // The header gives the size in units of 16 bytes, rounded up. So an image may end within the
     // last unit.
     if (image->payload_offset < size && image->payload_size > size - image->payload_offset &&
         image->payload_size - (size - image->payload_offset) < SYSTEM_SIZE_UNIT)
         image->payload_size = size - image->payload_offset;
     if (image->payload_offset > size || image->payload_size > size - image->payload_offset)
-        return error_set(err, ENOEXEC,
-                         "the file is cut off: %zu bytes instead of the %llu that its header says",
-                         size, (unsigned long long)(image->payload_offset + image->payload_size));
+        return error_set(
+            err, ENOEXEC,
+            "the file is truncated: %zu bytes instead of the %llu that its header specifies", size,
+            (unsigned long long)(image->payload_offset + image->payload_size));
     if (image->payload_size <= ENTRY_64 || image->init_size < image->payload_size)
-        return error_set(err, ENOEXEC, "its Linux header gives impossible sizes");
+        return error_set(err, ENOEXEC, "its Linux header gives invalid sizes");
     if (image->alignment == 0 || (image->alignment & (image->alignment - 1)) ||
         image->preferred & (GUEST_PAGE_SIZE - 1) ||
         image->preferred + image->init_size < image->preferred)
-        return error_set(err, ENOEXEC, "its Linux header gives an impossible load address");
+        return error_set(err, ENOEXEC, "its Linux header gives an invalid load address");
     return 0;
 }
 
@@ -150,7 +151,8 @@ static int place_kernel(struct boot_plan *plan, const struct linux_image *image,
         !(reachable && memory_map_is_usable(&plan->map, at, image->init_size)))
         at = (LAYOUT_ONE_MIB + image->alignment - 1) & ~(image->alignment - 1);
     else if (!reachable)
-        return error_set(err, ENOEXEC, "it wants to be loaded above 4 GiB and can't be moved");
+        return error_set(err, ENOEXEC,
+                         "the kernel must be loaded above 4 GiB and can't be relocated");
     *address = at;
     const struct boot_piece piece = {.what = "the kernel",
                                      .gpa = at,

@@ -64,23 +64,23 @@ static int address_piece(const struct boot_images *images, const struct multiboo
 {
     uint64_t before = (uint64_t)header->header_address - header->load_address;
     if (images->kernel_size - header->offset < HEADER_SIZE_ADDRESSES)
-        return error_set(err, ENOEXEC, "its multiboot header is cut off");
+        return error_set(err, ENOEXEC, "its multiboot header is truncated");
     if (header->header_address < header->load_address || before > header->offset)
-        return error_set(err, ENOEXEC, "its multiboot header gives impossible addresses");
+        return error_set(err, ENOEXEC, "its multiboot header gives invalid addresses");
     uint64_t start = header->offset - before; // position in the file
     uint64_t length = header->load_end ? (uint64_t)header->load_end - header->load_address
                                        : images->kernel_size - start;
     if (header->load_end && header->load_end < header->load_address)
-        return error_set(err, ENOEXEC, "its multiboot header gives impossible addresses");
+        return error_set(err, ENOEXEC, "its multiboot header gives invalid addresses");
     if (length > images->kernel_size - start)
         return error_set(err, ENOEXEC,
-                         "the file is cut off: its multiboot header says that %llu bytes are to be "
-                         "loaded, it has %llu",
+                         "the file is truncated: its multiboot header says that %llu bytes are to "
+                         "be loaded, but the file has %llu",
                          (unsigned long long)length,
                          (unsigned long long)(images->kernel_size - start));
     uint64_t size = header->bss_end ? (uint64_t)header->bss_end - header->load_address : length;
     if (header->bss_end && (header->bss_end < header->load_address || size < length))
-        return error_set(err, ENOEXEC, "its multiboot header gives impossible addresses");
+        return error_set(err, ENOEXEC, "its multiboot header gives invalid addresses");
     if (header->entry < header->load_address || header->entry - header->load_address >= size)
         return error_set(err, ENOEXEC, "its multiboot entry 0x%x is outside of what it loads",
                          header->entry);
@@ -196,7 +196,7 @@ int boot_multiboot_load(struct boot_plan *plan, const struct multiboot_header *h
     uint8_t block[BLOCK_SIZE] = {0};
     char command_line[0x10000 + 512];
     if (strlen(images->command_line) + name_capacity >= sizeof(command_line))
-        return error_set(err, E2BIG, "the command line is longer than the 64 KiB that there are");
+        return error_set(err, E2BIG, "the command line is longer than the limit of 64 KiB");
     join_command_line(images, command_line, sizeof(command_line));
     const struct boot_piece block_piece = {.what = "the multiboot info",
                                            .gpa = LAYOUT_BOOT_INFO,

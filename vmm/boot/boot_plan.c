@@ -59,7 +59,7 @@ int boot_plan_add(struct boot_plan *plan, const struct boot_piece *piece, struct
     if (piece->size == 0)
         return 0;
     if (plan->count == BOOT_PLAN_LIMIT)
-        return error_set(err, ENOEXEC, "it has too many segments");
+        return error_set(err, ENOEXEC, "the kernel has too many segments");
     if (!memory_map_is_usable(&plan->map, piece->gpa, piece->size))
         return error_not_usable(plan, piece, err);
     const struct boot_piece *other = find_overlap(plan, piece->gpa, piece->size);

@@ -118,7 +118,7 @@ static int read_program_headers(struct elf_image *elf, struct error *err)
     uint64_t count = bytes_get_u16(bytes + (elf->is_64 ? 56 : 44));
     if (entry_size < (elf->is_64 ? PROGRAM_HEADER_SIZE_64 : PROGRAM_HEADER_SIZE_32) || count == 0 ||
         !is_inside(offset, entry_size * count, elf->size))
-        return error_set(err, ENOEXEC, "its ELF program headers are missing or cut off");
+        return error_set(err, ENOEXEC, "its ELF program headers are missing or truncated");
     for (uint64_t i = 0; i < count; i++) {
         struct program_header header =
             read_program_header(bytes + offset + i * entry_size, elf->is_64);
@@ -126,7 +126,7 @@ static int read_program_headers(struct elf_image *elf, struct error *err)
             continue;
         if (!is_inside(header.offset, header.file_size, elf->size))
             return error_set(err, ENOEXEC,
-                             "an ELF segment lies outside of the file; is it cut off?");
+                             "an ELF segment lies outside of the file; is it truncated?");
         if (header.type == PT_NOTE) {
             read_notes(elf, &header);
             continue;
@@ -146,10 +146,10 @@ int elf_image_parse(struct elf_image *elf, const uint8_t *bytes, size_t size, st
     elf->bytes = bytes;
     elf->size = size;
     if (size < HEADER_SIZE_32)
-        return error_set(err, ENOEXEC, "its ELF header is cut off");
+        return error_set(err, ENOEXEC, "its ELF header is truncated");
     elf->is_64 = bytes[EI_CLASS] == ELFCLASS64;
     if (elf->is_64 && size < HEADER_SIZE_64)
-        return error_set(err, ENOEXEC, "its ELF header is cut off");
+        return error_set(err, ENOEXEC, "its ELF header is truncated");
     uint16_t type = bytes_get_u16(bytes + 16), machine = bytes_get_u16(bytes + 18);
     if ((!elf->is_64 && bytes[EI_CLASS] != ELFCLASS32) || bytes[EI_DATA] != ELFDATA2LSB ||
         bytes[EI_VERSION] != EV_CURRENT || (type != ET_EXEC && type != ET_DYN) ||

@@ -110,10 +110,10 @@ static int open_firmware(const char *path, const char *package, struct error *er
     if (fd >= 0)
         return fd;
     if (errno == ENOENT)
-        return error_set(err, ENOENT,
-                         "the firmware '%s' is missing: install Debian's package %s, or say "
-                         "--kernel",
-                         path, package);
+        return error_set(
+            err, ENOENT,
+            "the firmware '%s' is missing: install Debian's package %s, or use --kernel", path,
+            package);
     return error_set_errno(err, errno, "opening the firmware '%s'", path);
 }
 

@@ -109,7 +109,7 @@ int table_loader_add(struct fw_cfg *fw_cfg, const struct acpi_tables_config *con
         struct script script;
     } *work = calloc(1, sizeof(*work));
     if (!work)
-        return error_set(err, ENOMEM, "no memory for the ACPI tables");
+        return error_set(err, ENOMEM, "not enough memory for the ACPI tables");
     int r = acpi_tables_build(config, &work->tables, err);
     if (r == 0) {
         write_script(&work->script, &work->tables);

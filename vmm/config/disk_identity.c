@@ -42,7 +42,7 @@ int disk_identity_create(struct disk_identity *identity, struct error *err)
 {
     *identity = (struct disk_identity){0};
     int r = uuid_generate_random(&identity->uuid);
-    return r ? error_set_errno(err, -r, "making the UUID of a disk") : 0;
+    return r ? error_set_errno(err, -r, "creating the UUID of a disk") : 0;
 }
 
 int disk_identity_advance(struct disk_identity *identity, uint32_t spare, struct error *err)
@@ -94,7 +94,8 @@ int disk_identity_from_json(struct disk_identity *identity, const json_t *object
     for (size_t i = 0; i < json_array_size(history); i++) {
         json_int_t state = json_integer_value(json_array_get(history, i));
         if (state < 1 || state > UINT32_MAX)
-            return error_set(err, EINVAL, "history: a state is a number from 1 to %u", UINT32_MAX);
+            return error_set(err, EINVAL, "history: a state must be a number from 1 to %u",
+                             UINT32_MAX);
         identity->states[identity->state_count++] = (uint32_t)state;
     }
     return 0;

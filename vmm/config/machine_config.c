@@ -199,8 +199,8 @@ int machine_config_parse_restart(const char *text, enum restart_policy *restart,
     if (found < 0 || (colon && (found != RESTART_ON_FAILURE ||
                                 units_parse_number(colon + 1, LIMIT, &number) || !number)))
         return error_set(err, EINVAL,
-                         "'%.40s' is none of no, on-failure, on-failure:N (at most N times in a "
-                         "row), always and unless-stopped",
+                         "'%.40s' is not a restart policy: use no, on-failure, on-failure:N (at "
+                         "most N times in a row), always or unless-stopped",
                          text);
     *restart = (enum restart_policy)found;
     *limit = (unsigned)number;
@@ -261,11 +261,10 @@ static int check_disks(const struct machine_config *config, struct error *err)
         for (unsigned j = 0; j < i; j++) {
             const struct disk_config *b = &config->disks[j];
             if (strcmp(a->path, b->path) == 0 && !(a->read_only && b->read_only))
-                return error_set(
-                    err, EINVAL,
-                    "disk '%s' is given twice: only a read-only disk can be (add ',ro' "
-                    "to both)",
-                    a->path);
+                return error_set(err, EINVAL,
+                                 "disk '%s' is given twice: only a read-only disk can be repeated "
+                                 "(add ',ro' to both)",
+                                 a->path);
         }
     }
     return 0;
@@ -276,7 +275,9 @@ static int check_nets(const struct machine_config *config, struct error *err)
     for (unsigned i = 0; i < config->net_count; i++) {
         const struct net_config *a = &config->nets[i];
         if (a->kind == NET_NONE && config->net_count > 1)
-            return error_set(err, EINVAL, "net 'none' means no network, so it stands alone");
+            return error_set(
+                err, EINVAL,
+                "net 'none' means no network, so it can't be combined with other networks");
         if (a->kind == NET_NONE)
             continue;
         if (a->kind == NET_TAP &&
@@ -312,7 +313,7 @@ int machine_config_check(const struct machine_config *config, struct error *err)
     if (config->initrd && !*config->initrd)
         return error_set(err, EINVAL, "the initrd's path is empty");
     if (config->cpus < 1 || config->cpus > MACHINE_CPUS_LIMIT)
-        return error_set(err, EINVAL, "%u CPUs: a machine has 1 to %d", config->cpus,
+        return error_set(err, EINVAL, "%u CPUs: a machine must have 1 to %d", config->cpus,
                          MACHINE_CPUS_LIMIT);
     char size[32];
     if (config->memory < LAYOUT_RAM_MINIMUM || config->memory > MEMORY_LIMIT)

@@ -92,7 +92,7 @@ int config_check_firmware(const struct machine_config *config, struct error *err
             "no kernel given: name one, or --disk FILE to boot from a disk, or an image: "
             "`ferry run debian`, or `ferry vm create NAME --image debian`");
     if (!kernel && (config->initrd || *config->append))
-        return error_set(err, EINVAL, "an initrd and a command line need a kernel: say --kernel");
+        return error_set(err, EINVAL, "an initrd and a command line need a kernel: use --kernel");
     if (config->firmware_vars && (kernel || config->firmware == FIRMWARE_BIOS))
         return error_set(err, EINVAL, "only UEFI has variables: leave out their file");
     if (config->firmware_vars && !*config->firmware_vars)

@@ -145,7 +145,7 @@ static int read_size(uint64_t *size, const json_t *value, struct error *err)
         *size = (uint64_t)json_integer_value(value);
         return 0;
     }
-    return wrong_type(err, "a size (bytes, or a string as \"512M\")");
+    return wrong_type(err, "a size (bytes, or a string such as \"512M\")");
 }
 
 static int config_json_read_memory(struct machine_config *config, const json_t *value,
@@ -338,7 +338,7 @@ static int read_forwards(struct net_config *net, const json_t *value, struct err
     json_array_foreach (value, i, element) {
         const char *text = json_string_value(element);
         if (!text || (strncmp(text, "tcp=", 4) != 0 && strncmp(text, "udp=", 4) != 0))
-            return error_set(err, EINVAL, "must be of \"tcp=SPEC\" and \"udp=SPEC\"");
+            return error_set(err, EINVAL, "each entry must be \"tcp=SPEC\" or \"udp=SPEC\"");
         int r = config_add_forward(net, text[0] == 't' ? "tcp" : "udp", text + 4, err);
         if (r)
             return r;
@@ -525,7 +525,7 @@ static int read_boot(struct machine_config *config, const json_t *value, struct 
         const char *text = json_string_value(element);
         int number = text ? config_parse_id("disk", text) : -1;
         if (number < 0)
-            return wrong_type(err, "of \"disk0\", \"disk1\", ...");
+            return wrong_type(err, "a list of \"disk0\", \"disk1\", ...");
         config->boot[config->boot_count++] = (unsigned)number;
     }
     return 0;

@@ -120,7 +120,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
             error_prefix(err, "disk '%s'", text);
         else if (!r && !set_disk_option(disk, option))
             r = error_set(err, EINVAL,
-                          "disk '%s': '%s' is no option of a disk (known: ro, size=SIZE, "
+                          "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
                           "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
                           "sector=4096, format=raw, reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
                           "; a comma in a path is written twice)",
@@ -149,14 +149,13 @@ int config_parse_mac(const char *text, uint8_t mac[6], struct error *err)
     const char *at = text;
     for (int i = 0; i < 6; i++, at += 3) {
         if (!hex_parse(at, &mac[i], 1) || at[2] != (i < 5 ? ':' : 0))
-            return error_set(err, EINVAL, "'%s' is not a network address (XX:XX:XX:XX:XX:XX)",
-                             text);
+            return error_set(err, EINVAL, "'%s' is not a MAC address (XX:XX:XX:XX:XX:XX)", text);
         any |= mac[i];
     }
     if (!any || mac[0] & 1)
-        return error_set(err, EINVAL,
-                         "'%s' is not the address of one card (all zero, or a multicast address)",
-                         text);
+        return error_set(
+            err, EINVAL,
+            "'%s' is not a valid MAC address for a card (all zero, or a multicast address)", text);
     return 0;
 }
 
@@ -176,8 +175,9 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
 {
     struct port_forward forward;
     if (strspn(spec, "0123456789:-/%.~abcdefghijklmnopqrstuvwxyz") != strlen(spec))
-        return error_set(err, EINVAL, "%s: '%s' is no port to forward (HOSTPORT[:GUESTPORT])",
-                         protocol, spec);
+        return error_set(err, EINVAL,
+                         "%s: '%s' is not a valid port to forward (HOSTPORT[:GUESTPORT])", protocol,
+                         spec);
     if (port_forward_parse(spec, &forward, err) < 0)
         return error_prefix(err, "%s", protocol);
     unsigned count = net->forwards ? 1 : 0;
@@ -185,8 +185,8 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
         count++;
     if (strlen(spec) >= PORT_FORWARD_SIZE || count >= PORT_FORWARDS_LIMIT)
         return error_set(err, E2BIG,
-                         "%s: '%.20s' is too much: a network forwards up to %d ports or ranges of "
-                         "ports, each of up to %d characters",
+                         "%s: '%.20s' exceeds a limit: a network forwards up to %d ports or ranges "
+                         "of ports, each of up to %d characters",
                          protocol, spec, PORT_FORWARDS_LIMIT, PORT_FORWARD_SIZE - 1);
     char *list;
     if (asprintf(&list, "%s%s%s=%s", net->forwards ? net->forwards : "", net->forwards ? "," : "",
@@ -204,7 +204,7 @@ int config_add_allow(struct net_config *net, const char *entry, struct error *er
     if (asprintf(&list, "%s%s%s", net->allow ? net->allow : "", net->allow ? "," : "", entry) < 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = *entry && !strchr(entry, ',') ? net_reach_parse(&reach, list, err)
-                                          : error_set(err, EINVAL, "'%s' is no network", entry);
+                                          : error_set(err, EINVAL, "'%s' is not a network", entry);
     if (r) {
         free(list);
         return error_prefix(err, "allow");
@@ -219,12 +219,11 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
                           struct error *err)
 {
     static const char *const known[] = {
-        [NET_TAP] = "no option of a tap (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")",
-        [NET_NONE] = "no option: the network 'none' has none",
-        [NET_USER] =
-            "no option of the network 'user' (known: tcp=, udp=, allow=, mac=, " MACHINE_LIMITS_KEYS
-            ")",
-        [NET_SOCKET] = "no option of a socket (known: listen, mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_TAP] = "not an option of a tap (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_NONE] = "not allowed: the network 'none' has no options",
+        [NET_USER] = "not an option of the network 'user' (known: tcp=, udp=, allow=, "
+                     "mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_SOCKET] = "not an option of a socket (known: listen, mac=, " MACHINE_LIMITS_KEYS ")",
         [NET_NAMED] = "no option of a named network (known: ip=, open=, router, queues=, "
                       "mac=, " MACHINE_LIMITS_KEYS ")"};
     if (strcmp(key, "mac") == 0)
@@ -361,7 +360,7 @@ int machine_config_publish(struct machine_config *config, const char *text, stru
     if (protocol)
         *protocol++ = 0;
     if (protocol && strcmp(protocol, "tcp") != 0 && strcmp(protocol, "udp") != 0)
-        return error_set(err, EINVAL, "port '%s': the protocol is tcp or udp", text);
+        return error_set(err, EINVAL, "port '%s': the protocol must be tcp or udp", text);
     char *bracket = *spec == '[' ? strstr(spec, "]:") : NULL;
     char *colon = strchr(spec, ':');
     if (bracket) {

@@ -75,7 +75,7 @@ int machine_config_add_share(void *to, const char *text, struct error *err)
         share.read_only = true;
     else if (!r && *at)
         r = error_set(err, EINVAL,
-                      "'%s' is no option of a shared folder (known: ro; a comma in a path is "
+                      "'%s' is not an option of a shared folder (known: ro; a comma in a path is "
                       "written twice)",
                       at + 1);
     if (!r && !*share.path)
@@ -177,8 +177,8 @@ static int check_share(const struct share_config *share, struct error *err)
         control = control || (unsigned char)*c < ' ' || *c == 0x7f;
     if (share->mount[0] != '/' || !share->mount[1] || control)
         return error_set(err, EINVAL,
-                         "share '%s': '%s' is no place in the guest (an absolute path of a "
-                         "directory, as /srv)",
+                         "share '%s': '%s' is not a valid mount point in the guest (an absolute "
+                         "path of a directory, such as /srv)",
                          share->path, share->mount);
     return 0;
 }
@@ -195,7 +195,7 @@ int config_check_shares(const struct machine_config *config, struct error *err)
             bool same_tag = strcmp(a->tag, b->tag) == 0;
             if (same_tag || strcmp(a->mount, b->mount) == 0)
                 return error_set(err, EINVAL, "the shared folders '%s' and '%s' have the same %s",
-                                 b->path, a->path, same_tag ? "tag" : "place in the guest");
+                                 b->path, a->path, same_tag ? "tag" : "mount point in the guest");
         }
     }
     return 0;

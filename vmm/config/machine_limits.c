@@ -28,9 +28,9 @@ static const struct {
     const char *wanted;
 } keys[] = {
     {"bps", "bytes_per_second", offsetof(struct rate_limits, bytes_per_second), units_parse_size,
-     "a size a second (examples: 10M, 1G; 0 for no limit)"},
+     "a size per second (examples: 10M, 1G; 0 for no limit)"},
     {"iops", "operations_per_second", offsetof(struct rate_limits, operations_per_second),
-     parse_operations, "a number a second (0 for no limit)"},
+     parse_operations, "a number per second (0 for no limit)"},
     {"burst", "burst_ns", offsetof(struct rate_limits, burst_ns), units_parse_duration,
      "a time (examples: 100ms, 2s)"},
 };
@@ -98,7 +98,7 @@ int machine_limits_from_json(struct rate_limits *limits, const json_t *object, s
         if (i == KEYS)
             return error_set(err, EINVAL, "limits: '%s' is not a key that is known here", name);
         if (!json_is_integer(value) || json_integer_value(value) < 0)
-            return error_set(err, EINVAL, "limits: %s: must be a number from 0", name);
+            return error_set(err, EINVAL, "limits: %s: must be a number that is 0 or more", name);
         *member_of(&read, i) = (uint64_t)json_integer_value(value);
     }
     int r = check_burst(read.burst_ns, err);

@@ -36,7 +36,7 @@ void machine_disks_mark(struct machine *m, uint64_t marks[MACHINE_DISKS_LIMIT])
         if (r == 0)
             marks[i] = mark;
         else
-            log_warning("disk '%s' can't be marked: %s", disk->path, strerror(-r));
+            log_warning("can't set the probe lock on disk '%s': %s", disk->path, strerror(-r));
     }
 }
 

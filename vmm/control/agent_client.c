@@ -45,9 +45,10 @@ int agent_client_connect(struct control_client *control, bool thaw, int timeout_
 {
     int ends[2];
     if (!control_client_has_feature(control, "agent"))
-        return error_set(err, ENOTSUP, "its ferry is too old for guest agents");
+        return error_set(err, ENOTSUP,
+                         "the machine runs with a ferry that is too old for guest agents");
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     int r = control_client_call(control, "agent.connect",
                                 json_pack("{s:{s:i}, s:b}", "socket", "fd", 0, "thaw", thaw), ends,
                                 1, timeout_ms, NULL, err);
@@ -55,7 +56,8 @@ int agent_client_connect(struct control_client *control, bool thaw, int timeout_
     if (r == 0)
         return agent_client_create(client, ends[1], err);
     close(ends[1]);
-    return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "other clients use its guest agent") : r;
+    return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "other clients are using the guest agent")
+                           : r;
 }
 
 void agent_client_close(struct agent_client *c)
@@ -222,10 +224,10 @@ static int agent_client_read_answer(const char *command, json_t *answer, json_t 
         return 0;
     }
     if (!json_is_object(error))
-        return error_set(err, EPROTO, "the guest agent's answer makes no sense");
+        return error_set(err, EPROTO, "the guest agent's answer is invalid");
     const char *message = json_string_value(json_object_get(error, "desc"));
     return error_set(err, EREMOTEIO, "the guest agent refuses %s: %.*s", command, MESSAGE_LIMIT,
-                     message ? message : "it gives no reason");
+                     message ? message : "no reason given");
 }
 
 int agent_client_call(struct agent_client *c, const char *command, json_t *arguments,

@@ -152,7 +152,8 @@ static int control_read_lease(const json_t *params, struct machine_lease_name *n
     const char *uuid = json_string_value(json_object_get(params, "uuid"));
     name->boot_id = json_string_value(json_object_get(params, "boot_id"));
     if (!uuid || uuid_parse(uuid, &name->uuid) < 0 || !name->boot_id)
-        return error_set(err, EINVAL, "\"uuid\" and \"boot_id\" say whose lease it is");
+        return error_set(err, EINVAL,
+                         "\"uuid\" and \"boot_id\" are required to identify the lease");
     int r = read_count(params, "epoch", &name->epoch, err);
     return r < 0 || !deadline_ns ? r : read_count(params, "deadline_ns", deadline_ns, err);
 }
@@ -356,7 +357,7 @@ static void control_memory_read(void *opaque, struct control_request *request, j
     if (!json_is_integer(gpa) || address < 0 || !json_is_integer(length) || count < 1 ||
         count > MEMORY_READ_LIMIT) {
         control_request_fail(request, "invalid-params",
-                             "memory.read wants \"gpa\" (a number) and \"length\" (1 to %d)",
+                             "memory.read needs \"gpa\" (a number) and \"length\" (1 to %d)",
                              MEMORY_READ_LIMIT);
         return;
     }

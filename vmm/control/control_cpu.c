@@ -31,9 +31,9 @@ static int may_change(const struct machine *machine, struct error *err)
             "CPU time can't be changed while a migration or snapshot is under way: try "
             "again when it's over");
     if (machine_is_in_doubt(machine))
-        return error_set(err, EBUSY,
-                         "CPU time can't be changed: the machine may be running on the target of a "
-                         "to");
+        return error_set(
+            err, EBUSY,
+            "CPU time can't be changed: the machine may be running on the target of a migration");
     return 0;
 }
 

@@ -136,7 +136,7 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     struct connecting *c = calloc(1, sizeof(*c));
     if (!c || machine_config_init(&c->place) < 0) {
         free(c);
-        return error_set(err, ENOMEM, "no memory for a disk");
+        return error_set(err, ENOMEM, "not enough memory for a disk");
     }
     c->owner = d;
     c->request = request;
@@ -254,7 +254,7 @@ static void device_add(void *opaque, struct control_request *request, json_t *pa
     else if (json_is_object(net) && !disk)
         rc = control_devices_add_net(machine_of(opaque), request, net, id, &err);
     else
-        rc = error_set(&err, EINVAL, "device.add wants \"disk\" or \"net\", an object");
+        rc = error_set(&err, EINVAL, "device.add needs \"disk\" or \"net\", an object");
     if (rc < 0)
         control_request_fail_error(request, &err);
     else if (!comes)

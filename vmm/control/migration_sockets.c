@@ -33,7 +33,7 @@ static int parse_target(const char *to, struct sockaddr_storage *target, struct 
     }
     if (!host_port_parse(scheme ? scheme + 3 : to, &place) ||
         getaddrinfo(place.host, place.port, &hints, &found) != 0)
-        return error_set(err, EINVAL, "'%s' is no numeric address with a port", to);
+        return error_set(err, EINVAL, "'%s' is not a numeric address with a port", to);
     memcpy(target, found->ai_addr, found->ai_addrlen);
     freeaddrinfo(found);
     return 0;
@@ -99,7 +99,7 @@ int migration_sockets_add(const struct control_client *client, json_t *params, c
         return r;
     json_t *connector = json_pack("{s:i}", "fd", (int)(*count)++);
     return json_object_set_new(params, "connector", connector) < 0
-               ? error_set_errno(err, ENOMEM, "naming the connector to '%s'", to)
+               ? error_set_errno(err, ENOMEM, "adding the connector for '%s' to the request", to)
                : 0;
 }
 

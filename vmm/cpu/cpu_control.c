@@ -106,7 +106,7 @@ static void stop_halt_polling(const struct vcpus *vcpus)
     struct kvm_enable_cap cap = {.cap = KVM_CAP_HALT_POLL};
     int r = kvm_vm_ioctl(vcpus->kvm, KVM_ENABLE_CAP, &cap);
     if (r < 0)
-        log_debug("KVM keeps polling at halts: %s", strerror(-r));
+        log_debug("can't disable KVM's halt polling: %s", strerror(-r));
 }
 
 // Creates the slicer. The caller holds the lock.
@@ -180,7 +180,7 @@ static int make_core_group(struct error *err)
     return error_set(err, code,
                      "--cpu-group: this host's kernel has no core scheduling%s, so vCPUs of "
                      "different machines can't be kept off the two threads of one core",
-                     errno == ENODEV ? " for a processor without threads" : "");
+                     errno == ENODEV ? " for a processor without SMT" : "");
 }
 
 static int cpu_control_check(const struct cpu_control *c, const struct cpu_settings *settings,
@@ -195,7 +195,7 @@ static int cpu_control_check(const struct cpu_control *c, const struct cpu_setti
     if (settings->backend != CPU_BACKEND_AUTO && settings->backend != backend)
         return error_set(
             err, EBUSY,
-            "the CPU backend is '%s': another can only be chosen when the machine starts",
+            "the CPU backend is '%s': another backend can only be chosen when the machine starts",
             cpu_backend_names[backend]);
     if (backend == CPU_BACKEND_SCHED && asks_for_cap(settings))
         return error_set(err, ENOTSUP, "the CPU backend 'sched' has no caps");
@@ -221,7 +221,7 @@ static void restore_settings(struct cpu_control *c, const struct cpu_settings *f
     c->settings = *former;
     c->backend = former_backend;
     if (was_applied && cpu_control_apply(c, &why) < 0)
-        log_warning("the former CPU settings can't be written back: %s", why.message);
+        log_warning("the previous CPU settings can't be restored: %s", why.message);
 }
 
 int cpu_control_set(struct cpu_control *c, const struct cpu_settings *settings,
@@ -344,7 +344,7 @@ void cpu_control_throttle(struct cpu_control *c, unsigned thousandths)
         slicer_throttle(c->slicer, vcpus, 1000 - thousandths);
     pthread_mutex_unlock(&c->lock);
     if (r < 0)
-        log_warning("the vCPUs can't be slowed: %s", err.message);
+        log_warning("the vCPUs can't be throttled: %s", err.message);
 }
 
 // ---- statistics ----

@@ -57,7 +57,8 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
     char text[CPU_MODEL_TEXT_SIZE];
     if (cpu_model_parse(model_name, &model, NULL) ||
         !cpuid_reduce_model(wanted, supported, tsc_deadline, &model))
-        return error_set(err, why.code, "%s: the machine can only boot anew here", why.message);
+        return error_set(err, why.code, "%s: the machine can run here only after a fresh boot",
+                         why.message);
     if (strlen(cpu_model_format(&model, text)) > SHOWN_LIMIT)
         return error_set(err, why.code,
                          "%s: start the machine with the model that "

@@ -30,7 +30,7 @@ static int cpu_model_parse_number(const char *text, size_t length, uint32_t leas
     char *end;
     unsigned long number = strtoul(digits, &end, 0);
     if (!isdigit((unsigned char)*digits) || end != text + length || number < least || number > most)
-        return error_set(err, EINVAL, "CPU model: '%.*s': the value is a number from %u to %u",
+        return error_set(err, EINVAL, "CPU model: '%.*s': the value must be a number from %u to %u",
                          (int)length, text, least, most);
     *value = (uint32_t)number;
     return 0;

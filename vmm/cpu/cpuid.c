@@ -547,8 +547,8 @@ static int cpuid_report_conflict(const struct cpu_feature_set *conflicts, struct
             continue;
         if (f->kind == CPU_WEAKNESS)
             return error_set(err, ENOTSUP,
-                             "this host's CPU has the weakness '%s', against which the "
-                             "guest doesn't protect itself",
+                             "this host's CPU has the vulnerability '%s', against which the guest "
+                             "doesn't protect itself",
                              f->name);
         if (f->word == CPU_ARCH_CAPABILITIES)
             return error_set(err, ENOTSUP,

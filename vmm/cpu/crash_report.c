@@ -193,9 +193,8 @@ static void print_vcpu(FILE *out, struct machine *m, const struct vcpu *v)
     fprintf(out, "registers of vCPU %u:\n", v->index);
     // AMD's SVM resets the processor's state on a shutdown, before KVM can read it.
     if (v->failure == VCPU_TRIPLE_FAULT && regs.rip == 0xfff0)
-        fprintf(out,
-                "  (this processor resets its registers on a triple fault: these say nothing of "
-                "the cause, the last exits do)\n");
+        fprintf(out, "  (this processor resets its registers on a triple fault: see the last exits "
+                     "for the cause, not these values)\n");
     print_registers(out, &regs, &sregs);
     crash_report_print_code(out, m, v, &regs, &sregs);
     print_stack(out, m, v, &regs);

@@ -16,7 +16,7 @@ static const struct {
     {KVM_CAP_READONLY_MEM, "KVM_CAP_READONLY_MEM", "ROM"},
     {KVM_CAP_IRQCHIP, "KVM_CAP_IRQCHIP", "in-kernel interrupt controllers"},
     {KVM_CAP_PIT2, "KVM_CAP_PIT2", "the in-kernel timer"},
-    {KVM_CAP_PIT_STATE2, "KVM_CAP_PIT_STATE2", "reset and saving of that timer"},
+    {KVM_CAP_PIT_STATE2, "KVM_CAP_PIT_STATE2", "resetting and saving the in-kernel timer"},
     {KVM_CAP_IRQ_ROUTING, "KVM_CAP_IRQ_ROUTING", "message-signalled interrupts"},
     {KVM_CAP_IRQFD, "KVM_CAP_IRQFD", "interrupts from I/O threads"},
     {KVM_CAP_IOEVENTFD, "KVM_CAP_IOEVENTFD", "doorbells of virtio devices"},
@@ -108,7 +108,7 @@ int kvm_create_vm(struct kvm *kvm, uint64_t identity, struct error *err)
         r = kvm_vm_ioctl(kvm, KVM_SET_TSS_ADDR, (void *)(identity + LAYOUT_KVM_IDENTITY_SIZE));
     if (r < 0) {
         kvm_close(kvm);
-        return error_set_errno(err, -r, "giving KVM its own pages in the VM");
+        return error_set_errno(err, -r, "reserving KVM's private pages in the VM");
     }
     return 0;
 }

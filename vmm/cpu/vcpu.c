@@ -171,10 +171,10 @@ const char *vcpu_failure_name(enum vcpu_failure failure)
         [VCPU_EMULATION_FAILED] = "KVM could not emulate an instruction",
         [VCPU_INTERNAL_ERROR] = "KVM internal error",
         [VCPU_ENTRY_FAILED] = "the processor refused to enter the guest",
-        [VCPU_UNKNOWN_EXIT] = "an exit that this version doesn't know",
+        [VCPU_UNKNOWN_EXIT] = "an unknown VM exit",
         [VCPU_RUN_FAILED] = "KVM_RUN failed",
-        [VCPU_PANICKED] = "its kernel panicked (what it printed is on its console)",
-        [VCPU_NO_TIMER] = "no timer for the lease's deadline could be made",
+        [VCPU_PANICKED] = "its kernel panicked (see the console output)",
+        [VCPU_NO_TIMER] = "the timer for the lease's deadline could not be created",
     };
     return names[failure];
 }

@@ -150,7 +150,7 @@ int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
     vcpu_state_free(state);
     state->xsave = calloc(1, kvm->abilities.xsave_size);
     if (!state->xsave)
-        return error_set_errno(err, ENOMEM, "taking the state of a vCPU");
+        return error_set_errno(err, ENOMEM, "saving the state of a vCPU");
     const struct {
         unsigned long request; // 0 if this host does not support it
         void *argument;

@@ -128,7 +128,7 @@ static int load_xsave(struct vcpu_state *state, size_t xsave_size, struct byte_r
     size_t length;
     const uint8_t *bytes = byte_reader_blob(reader, XSAVE_LIMIT, &length);
     if (!bytes)
-        return error_set(err, EPROTO, "the XSAVE area is cut off");
+        return error_set(err, EPROTO, "the XSAVE area is truncated");
     // Zeroes at the end of a larger area belong to components that this host lacks but the guest
     // never used.
     for (size_t i = xsave_size; i < length; i++)
@@ -147,7 +147,7 @@ static int load_msrs(struct vcpu_state *state, struct byte_reader *reader, struc
 {
     uint32_t count = byte_reader_u32(reader);
     if (reader->failed || count > MSRS_LIMIT)
-        return error_set(err, EPROTO, "the list of MSRs is cut off or too long");
+        return error_set(err, EPROTO, "the list of MSRs is truncated or too long");
     state->msrs = calloc(1, sizeof(*state->msrs) + count * sizeof(state->msrs->entries[0]));
     if (!state->msrs)
         return error_set_errno(err, ENOMEM, "loading MSRs");
@@ -156,7 +156,7 @@ static int load_msrs(struct vcpu_state *state, struct byte_reader *reader, struc
         state->msrs->entries[i].index = byte_reader_u32(reader);
         state->msrs->entries[i].data = byte_reader_u64(reader);
     }
-    return reader->failed ? error_set(err, EPROTO, "the list of MSRs is cut off") : 0;
+    return reader->failed ? error_set(err, EPROTO, "the list of MSRs is truncated") : 0;
 }
 
 int vcpu_state_load(struct vcpu_state *state, size_t xsave_size, struct byte_reader *reader,
@@ -165,7 +165,8 @@ int vcpu_state_load(struct vcpu_state *state, size_t xsave_size, struct byte_rea
     vcpu_state_free(state);
     int r = state_section_load(&section, state, reader, err);
     if (r == 0 && state->xcrs.nr_xcrs > 1)
-        r = error_set(err, EPROTO, "the vCPU has %u extended control registers, known is 1",
+        r = error_set(err, EPROTO,
+                      "the vCPU has %u extended control registers, but only 1 is supported",
                       state->xcrs.nr_xcrs);
     if (r == 0)
         r = load_xsave(state, xsave_size, reader, err);

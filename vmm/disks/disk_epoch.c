@@ -61,13 +61,13 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
                          "the lock of a device is not seen by other hosts",
                          path);
     if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
-        return error_set(err, ENAMETOOLONG, "disk image '%s': no space for '.epoch' behind it",
-                         path);
+        return error_set(err, ENAMETOOLONG,
+                         "disk image '%s': the path is too long to append '.epoch'", path);
     int fd = path_open(name, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
     if (fd >= 0)
         return fd;
     if (fd != -ENOENT)
-        return error_set_errno(err, -fd, "'%s', which says whose disk it is", name);
+        return error_set_errno(err, -fd, "the disk's ownership record '%s'", name);
     if (!create)
         return error_set(err, ENOENT,
                          "disk image '%s' has no '.epoch' file beside it: it is not this machine's "
@@ -257,8 +257,8 @@ int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, 
     if (is_known && !disk_epoch_find_copy(path, uuid))
         return 0;
     return error_set(err, ESTALE,
-                     "'%s': it can't be found out when the machine has used it last: start the "
-                     "machine once (pools with sanlock never tell)",
+                     "'%s': can't determine when the machine last used this disk: start the "
+                     "machine once (pools with sanlock never report this)",
                      path);
 }
 
@@ -312,14 +312,16 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     char text[UUID_TEXT_SIZE];
     int r = disk_epoch_read_record(fd, &record, &slot);
     if (r == -EBADMSG)
-        return error_set(err, EPERM,
-                         "'%s.epoch' is damaged, so it isn't known whose disk it is: put the "
-                         "machine's own back, or remove it and start the machine as a new one",
-                         path);
+        return error_set(
+            err, EPERM,
+            "'%s.epoch' is damaged, so the disk's owner isn't known: restore the machine's own "
+            "'.epoch' file, or remove the file and start the machine as a new one",
+            path);
     if (r < 0)
         return error_set_errno(err, -r, "reading '%s.epoch'", path);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "'%s.epoch' is empty: the disk is no machine's yet", path);
+        return error_set(err, EPERM, "'%s.epoch' is empty: the disk belongs to no machine yet",
+                         path);
     if (r > 0 && !uuid_equal(&record.uuid, uuid))
         return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
                          uuid_format(&record.uuid, text));
@@ -357,12 +359,12 @@ static int receive_answer(int fd, const char *path, uint64_t id, struct error *e
     while (answer.id != id) {
         ssize_t n = recv(fd, &answer, sizeof(answer), MSG_DONTWAIT);
         if (n == 0 || (n < 0 && errno == ECONNRESET))
-            return error_set(err, EPIPE, "disk '%s': the process that guards it has ended", path);
+            return error_set(err, EPIPE, "disk '%s': its lock helper has ended", path);
         if (n > 0 && n != (ssize_t)sizeof(answer))
-            return error_set(err, EPROTO, "disk '%s': its guard is of another version of ferry",
-                             path);
+            return error_set(err, EPROTO,
+                             "disk '%s': its lock helper is from another version of ferry", path);
         if (n < 0 && errno != EAGAIN && errno != EINTR)
-            return error_set_errno(err, errno, "disk '%s': its guard's answer", path);
+            return error_set_errno(err, errno, "disk '%s': the answer of its lock helper", path);
         if (n < 0 && wait_ready(fd, POLLIN, give_up) == -ETIMEDOUT)
             return error_set(err, EAGAIN, "disk '%s': its storage has not answered yet", path);
     }
@@ -389,8 +391,8 @@ int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t
                                                .most = most};
     int r = disk_epoch_send_request(fd, &request);
     if (r == -EPIPE)
-        return error_set(err, EPIPE, "disk '%s': the process that guards it has ended", path);
-    return r < 0 ? error_set_errno(err, -r, "disk '%s': asking its guard", path)
+        return error_set(err, EPIPE, "disk '%s': its lock helper has ended", path);
+    return r < 0 ? error_set_errno(err, -r, "disk '%s': asking its lock helper", path)
                  : receive_answer(fd, path, request.id, err);
 }
 
@@ -400,8 +402,8 @@ void disk_epoch_release(int fd, const char *path)
                                                .action = DISK_GUARD_RELEASE};
     int r = has_guard(fd) ? disk_epoch_send_request(fd, &request) : 0;
     if (r < 0 && r != -EPIPE)
-        log_warning("disk '%s' stays claimed until the machine ends: asking its guard: %s", path,
-                    strerror(-r));
+        log_warning("disk '%s' stays claimed until the machine ends: asking its lock helper: %s",
+                    path, strerror(-r));
 }
 
 bool disk_guard_receive(int socket, struct disk_guard_request *request)

@@ -122,7 +122,7 @@ int machine_disks_check_complete(const struct machine *m, struct error *err)
         if (m->disks[i] && block_is_incomplete(m->disks[i]))
             return error_set(err, EBUSY,
                              "the image of the machine's disk is still arriving: try again when "
-                             "`ferry vm show` no longer says so");
+                             "`ferry vm show` no longer shows the transfer");
     return 0;
 }
 
@@ -148,7 +148,7 @@ static int machine_disks_check_map(const struct machine *m, unsigned index, stru
 {
     return m->disks[index]->unsaved < 0
                ? error_set_errno(err, -m->disks[index]->unsaved,
-                                 "the map of what disk '%s' has changed can't be written",
+                                 "the overlay map of disk '%s' can't be written",
                                  m->config.disks[index].path)
                : 0;
 }
@@ -257,7 +257,7 @@ int machine_disks_acquire(struct machine *m, struct error *err)
     uint64_t epoch = m->managed ? machine_lease_epoch(m) : 0;
     if (!machine_lease_holds(m))
         return error_set(err, ETIMEDOUT,
-                         "the machine's lease is lost: its disks may be another host's now");
+                         "the machine's lease is lost: its disks may belong to another host now");
     return machine_disks_take(m, epoch, epoch, err);
 }
 
@@ -322,7 +322,7 @@ void machine_disks_disown(struct machine *m, unsigned disks)
     m->disowned_disks = disks;
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (disks & 1u << i && machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0)
-            log_warning("an old copy isn't marked as such: %s", err.message);
+            log_warning("can't flag a disk as an old copy: %s", err.message);
 }
 
 bool machine_disk_is_disowned(const struct machine *m, unsigned index, struct stat *st)

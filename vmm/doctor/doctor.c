@@ -92,7 +92,7 @@ static void examine_cpu(struct examination *e)
         doctor_find(e, DOCTOR_GOOD, "cpu", "", "the CPU has %s", which);
     else
         doctor_find(e, DOCTOR_NOTE, "cpu",
-                    "stock systems need one of them: switch virtualisation on in the firmware. If "
+                    "stock systems need VMX or SVM: switch virtualisation on in the firmware. If "
                     "this host is a virtual machine, switch on nested virtualisation",
                     "the CPU offers neither VMX nor SVM");
     if (!__get_cpuid(1, &a, &b, &c, &d) || !(c & (1u << 31)))
@@ -100,8 +100,8 @@ static void examine_cpu(struct examination *e)
     unsigned signature[4] = {0};
     __cpuid(0x40000000, a, signature[0], signature[1], signature[2]);
     doctor_find(e, DOCTOR_NOTE, "hypervisor",
-                "if its hypervisor pauses it, its clock stops, too: then a cluster can't rely on "
-                "deadlines here, but still on disk locks",
+                "if the hypervisor pauses this host, the host's clock stops, too: a cluster then "
+                "can't rely on deadlines here, only on disk locks",
                 "this host is a virtual machine of '%.12s'", (const char *)signature);
 }
 
@@ -126,9 +126,9 @@ static const struct ability abilities[] = {
     {KVM_CAP_X2APIC_API, "x2APIC", DOCTOR_NOTE, "interrupts reach at most 255 vCPUs"},
     {KVM_CAP_READONLY_MEM, "read-only memory", DOCTOR_NOTE, "ROM of a guest can't be protected"},
     {KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2, "dirty log with manual protection", DOCTOR_WARNING,
-     "migration of large machines stalls them"},
+     "large machines stall during migration"},
     {KVM_CAP_DIRTY_LOG_RING_ACQ_REL, "dirty ring", DOCTOR_NOTE, "dirty pages are read as bitmaps"},
-    {KVM_CAP_STEAL_TIME, "steal time", DOCTOR_NOTE, "guests don't see time taken from them"},
+    {KVM_CAP_STEAL_TIME, "steal time", DOCTOR_NOTE, "guests can't see their steal time"},
     {KVM_CAP_TSC_CONTROL, "TSC scaling", DOCTOR_NOTE,
      "machines keep their TSC only between hosts of the same frequency"},
     {KVM_CAP_BINARY_STATS_FD, "binary statistics", DOCTOR_NOTE,
@@ -152,8 +152,8 @@ static void examine_abilities(struct examination *e, int kvm_fd)
     doctor_find(e, DOCTOR_GOOD, "kvm abilities", present, "present:");
     int vcpus = ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_MAX_VCPUS);
     int advised = ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_NR_VCPUS);
-    doctor_find(e, DOCTOR_GOOD, "kvm limits", "", "up to %d vCPUs a machine (%d advised)", vcpus,
-                advised);
+    doctor_find(e, DOCTOR_GOOD, "kvm limits", "", "up to %d vCPUs per machine (%d recommended)",
+                vcpus, advised);
 }
 
 static void examine_ring0(struct examination *e, int kvm_fd)
@@ -188,7 +188,7 @@ static void explain_no_kvm(struct examination *e, int code)
         doctor_find(
             e, DOCTOR_BAD, "kvm",
             "no machine can run: join the group kvm (`usermod -aG kvm USER`) and log in again",
-            "this user has no right to open /dev/kvm");
+            "this user has no permission to open /dev/kvm");
     else if (code != ENOENT && code != ENODEV && code != ENXIO)
         doctor_find(e, DOCTOR_BAD, "kvm", "no machine can run", "opening /dev/kvm: %s",
                     strerror(code));
@@ -232,9 +232,9 @@ static void examine_halts(struct examination *e, int kvm_fd)
         read_line(loops[i], loop, sizeof(loop));
     bool exits = *loop && strcmp(loop, "0") != 0;
     doctor_find(e, DOCTOR_NOTE, "spinning",
-                exits ? "it lets another vCPU of its machine run"
-                      : "it keeps its CPU until its slice is over",
-                exits ? "a vCPU that spins in PAUSE leaves the guest"
+                exits ? "a spinning vCPU yields to another vCPU of its machine"
+                      : "a spinning vCPU keeps its CPU until its time slice ends",
+                exits ? "a vCPU that spins in PAUSE causes a VM exit"
                       : "a vCPU that spins in PAUSE isn't noticed (no pause-loop exits)");
 }
 
@@ -292,7 +292,7 @@ static void examine_huge_pages(struct examination *e)
                     "transparent huge pages: %s", *line ? line : "none");
     read_line("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", pages, sizeof(pages));
     if (*pages && strcmp(pages, "0") != 0)
-        doctor_find(e, DOCTOR_NOTE, "hugetlb", "", "%s pages of 2 MiB are set aside", pages);
+        doctor_find(e, DOCTOR_NOTE, "hugetlb", "", "%s pages of 2 MiB are reserved", pages);
 }
 
 static void examine_cgroups(struct examination *e)
@@ -338,20 +338,20 @@ static void examine_sandbox(struct examination *e)
         doctor_find(e, DOCTOR_GOOD, "namespaces", "",
                     "each machine has its own users, files and network");
     else
-        doctor_find(
-            e, DOCTOR_NOTE, "namespaces",
-            "the other layers alone keep a machine's process from this host's files and network",
-            "can't be made: %s", why.message);
+        doctor_find(e, DOCTOR_NOTE, "namespaces",
+                    "only the other sandbox layers isolate a machine's process from this host's "
+                    "files and network",
+                    "can't be made: %s", why.message);
     if (!has.landlock)
         doctor_find(e, DOCTOR_WARNING, "landlock",
-                    "files are kept from a machine's process by their permissions alone: give each "
+                    "only file permissions protect files from a machine's process: give each "
                     "machine a user of its own",
                     "not available");
     else if (has.landlock < LANDLOCK_SCOPES)
         doctor_find(e, DOCTOR_NOTE, "landlock",
                     has.landlock < LANDLOCK_TRUNCATE
-                        ? "a machine's process could cut other machines' files short"
-                        : "a machine's process could signal others of its user",
+                        ? "a machine's process could truncate other machines' files"
+                        : "a machine's process could signal other processes of the same user",
                     "version %d: files%s", has.landlock,
                     has.landlock < LANDLOCK_NETWORK ? "" : ", TCP ports");
     else

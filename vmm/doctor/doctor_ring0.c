@@ -69,20 +69,21 @@ static int probe_open(struct probe *probe, int kvm_fd, struct error *err)
     probe->memory = memory;
     probe->vm_fd = ioctl(kvm_fd, KVM_CREATE_VM, 0);
     if (probe->vm_fd < 0)
-        return error_set_errno(err, errno, "KVM makes no VM (KVM_CREATE_VM)");
+        return error_set_errno(err, errno, "KVM can't create a VM (KVM_CREATE_VM)");
     struct kvm_userspace_memory_region region = {.memory_size = MEMORY_SIZE,
                                                  .userspace_addr = (uintptr_t)memory};
     // Old Intel CPUs need this for real mode. Other CPUs ignore it.
     ioctl(probe->vm_fd, KVM_SET_TSS_ADDR, 0xfffbd000UL);
     if (ioctl(probe->vm_fd, KVM_SET_USER_MEMORY_REGION, &region) != 0)
-        return error_set_errno(err, errno, "KVM takes no memory (KVM_SET_USER_MEMORY_REGION)");
+        return error_set_errno(err, errno,
+                               "KVM can't register memory (KVM_SET_USER_MEMORY_REGION)");
     // With a local APIC, KVM enters a guest in another way (APICv, AVIC), which can fail by itself.
     if (ioctl(probe->vm_fd, KVM_CREATE_IRQCHIP, 0) != 0)
-        return error_set_errno(err, errno, "KVM makes no local APIC (KVM_CREATE_IRQCHIP)");
+        return error_set_errno(err, errno, "KVM can't create a local APIC (KVM_CREATE_IRQCHIP)");
     probe->vcpu_fd = ioctl(probe->vm_fd, KVM_CREATE_VCPU, 0);
     int size = ioctl(kvm_fd, KVM_GET_VCPU_MMAP_SIZE, 0);
     if (probe->vcpu_fd < 0 || size < 0)
-        return error_set_errno(err, errno, "KVM makes no vCPU (KVM_CREATE_VCPU)");
+        return error_set_errno(err, errno, "KVM can't create a vCPU (KVM_CREATE_VCPU)");
     void *run = mmap(NULL, (size_t)size, PROT_READ | PROT_WRITE, MAP_SHARED, probe->vcpu_fd, 0);
     if (run == MAP_FAILED)
         return error_set_errno(err, errno, "mapping a vCPU");
@@ -146,11 +147,11 @@ static int doctor_ring0_run_once(const struct probe *probe, uint64_t *ns, struct
     uint64_t start = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
     while (ioctl(probe->vcpu_fd, KVM_RUN, 0) != 0) {
         if (errno != EINTR && errno != EAGAIN)
-            return error_set_errno(err, errno, "KVM runs no vCPU (KVM_RUN)");
+            return error_set_errno(err, errno, "KVM can't run a vCPU (KVM_RUN)");
     }
     *ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start;
     if (probe->run->exit_reason != KVM_EXIT_IO || probe->run->io.port != DONE_PORT)
-        return error_set(err, EIO, "a trial vCPU stopped for reason %u instead of at its end",
+        return error_set(err, EIO, "a trial vCPU stopped early, with exit reason %u",
                          probe->run->exit_reason);
     return 0;
 }
@@ -190,7 +191,7 @@ int doctor_ring0_is_native(int kvm_fd, const struct runtime_dir *dir, bool *nati
     double mips;
     int r = doctor_ring0_measure(kvm_fd, &mips, err);
     if (r)
-        return error_prefix(err, "trying this host's KVM");
+        return error_prefix(err, "testing this host's KVM");
     *native = mips > NATIVE_MIPS;
     if (dir)
         runtime_dir_remember(dir, "ring0", words[*native]);

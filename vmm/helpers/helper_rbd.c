@@ -216,7 +216,7 @@ static int helper_rbd_serve(void *arguments, struct error *err)
     h.server.refused = on_refused;
     h.server.opaque = &h;
     if (pthread_create(&thread, NULL, serve_connections, &h) != 0)
-        return error_set(err, EAGAIN, "no thread for its requests");
+        return error_set(err, EAGAIN, "can't start a thread for the disk's requests");
     serve_machine(&h);
     // The machine has closed its connection, and the thread ends with the last request. If Ceph
     // doesn't answer in time, the lock stays with this client, and the next owner takes it.
@@ -255,11 +255,11 @@ int helper_rbd_guard(int socket, struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "a socket to the disk's guard");
+        return error_set_errno(err, errno, "creating a socket to the disk's lock helper");
     int r = helper_send(socket, "g", 1, ends[1]);
     close(ends[1]);
     if (r == 0)
         return ends[0];
     close(ends[0]);
-    return error_set(err, -r, "the process of a disk of Ceph has ended");
+    return error_set(err, -r, "the helper process of a Ceph disk has ended");
 }

@@ -177,14 +177,14 @@ static int helper_share_prepare(const struct share *share, int *listener, int *c
                                 struct error *err)
 {
     if (fchdir(HELPER_FIRST_FD) < 0)
-        return error_set_errno(err, errno, "opening it");
+        return error_set_errno(err, errno, "opening the folder");
     close(HELPER_FIRST_FD);
     int r = geteuid() ? become_root_of_namespace(err) : 0;
     if (r)
         return r;
     r = mount_folder(share->read_only);
     if (r)
-        return error_set_errno(err, -r, "mounting it for virtiofsd");
+        return error_set_errno(err, -r, "mounting the folder for virtiofsd");
     r = make_connection(listener, connection);
     return r ? error_set_errno(err, -r, "connecting virtiofsd") : 0;
 }
@@ -322,7 +322,7 @@ int helper_share_start(const char *path, bool read_only, int *connection, int *s
         return helper_share_check(err);
     int folder = open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
     if (folder < 0)
-        return error_set_errno(err, errno, "opening it");
+        return error_set_errno(err, errno, "opening the folder");
     const struct share share = {.server = (unsigned)(server - servers), .read_only = read_only};
     const struct helper_request request = {.kind = &share_helper,
                                            .arguments = &share,

@@ -162,7 +162,7 @@ static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error 
         return error_set(err, -r, "TLS: its server sends nothing: is it an NBD server?");
     if (memcmp(greeting, first_magic, MAGIC_LENGTH) != 0 ||
         memcmp(greeting + 8, option_magic, MAGIC_LENGTH) != 0 || !(greeting[17] & FIXED_NEWSTYLE))
-        return error_set(err, EPROTO, "TLS: its server is no NBD server that knows TLS");
+        return error_set(err, EPROTO, "TLS: its server is not an NBD server with TLS support");
     greeting[16] = 0;
     greeting[17] &= KNOWN_FLAGS;
     put_u32(request, greeting[17]);
@@ -230,8 +230,8 @@ static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_place *place
         return error_set(err, -r, "TLS: %s", *fault ? fault : strerror(-r));
     r = nbd_tls_confirm(t, deadline);
     return r < 0 ? error_set(err, -r,
-                             "TLS: its server ends the connection; it may want another certificate "
-                             "or key of this host (%s)",
+                             "TLS: its server closed the connection; it may require a different "
+                             "certificate or key from this host (%s)",
                              *fault ? fault : strerror(-r))
                  : 0;
 }
@@ -240,7 +240,7 @@ static int make_machine_end(struct nbd_tls *t, int *machine, struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) < 0)
-        return error_set_errno(err, errno, "TLS: no socket");
+        return error_set_errno(err, errno, "TLS: creating a socket");
     t->machine = ends[0];
     *machine = ends[1];
     return 0;
@@ -252,7 +252,7 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_place *pl
     struct nbd_tls *t = calloc(1, sizeof(*t));
     if (!t) {
         close(fd);
-        return error_set(err, ENOMEM, "TLS: no memory");
+        return error_set(err, ENOMEM, "TLS: out of memory");
     }
     t->server.fd = fd;
     t->machine = -1;
@@ -274,7 +274,7 @@ int nbd_tls_start_owned(struct nbd_tls **out, const struct block_nbd_place *plac
     uint64_t deadline = clock_monotonic_ns() + HANDSHAKE_LIMIT_S * NSEC_PER_SEC;
     struct nbd_tls *t = calloc(1, sizeof(*t));
     if (!t)
-        return error_set(err, ENOMEM, "TLS: no memory");
+        return error_set(err, ENOMEM, "TLS: out of memory");
     t->server.fd = t->machine = -1;
     int r = disk_right_ask(&t->right, &server, place->export_name, &request, deadline, err);
     if (r == 0)

@@ -50,7 +50,8 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
         struct in6_addr address;
         if (inet_pton(AF_INET, forward->address, &address) != 1 &&
             inet_pton(AF_INET6, forward->address, &address) != 1)
-            return error_set(err, EINVAL, "'%s': '%s' is no IP address", text, forward->address);
+            return error_set(err, EINVAL, "'%s': '%s' is not an IP address", text,
+                             forward->address);
         at = slash + 1;
     }
     if (strcmp(at, "all") == 0 || strcmp(at, "auto") == 0 || strcmp(at, "none") == 0)
@@ -66,8 +67,8 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
     }
     if (!fits || *at)
         return error_set(err, EINVAL,
-                         "'%s' is no port to forward: HOSTPORT[:GUESTPORT], each from 1 to 65535, "
-                         "or two ranges of the same length",
+                         "'%s' is not a valid port to forward: HOSTPORT[:GUESTPORT], each from 1 "
+                         "to 65535, or two ranges of the same length",
                          text);
     if (!excludes) {
         forward->first = first;

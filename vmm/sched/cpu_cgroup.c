@@ -198,7 +198,8 @@ int cpu_cgroup_usable(int version, struct error *err)
     if (r < 0)
         return r;
     if (access(parents.cpu, W_OK) != 0)
-        return error_set_errno(err, ENOTSUP, "no right to make groups in '%s'", parents.cpu);
+        return error_set_errno(err, ENOTSUP, "no permission to create control groups in '%s'",
+                               parents.cpu);
     if (version == 1)
         return 0;
     int fd = open(parents.cpu, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -357,7 +358,7 @@ int cpu_cgroup_create_at(struct cpu_cgroup **out, int version, unsigned vcpus,
 {
     struct cpu_cgroup *g = calloc(1, sizeof(*g));
     if (!g)
-        return error_set_errno(err, ENOMEM, "making control groups");
+        return error_set_errno(err, ENOMEM, "creating control groups");
     g->version = version;
     g->vcpus = vcpus;
     memset(&g->cpu, 0xff, sizeof(g->cpu)); // all descriptors are -1

@@ -226,7 +226,7 @@ int cpu_settings_parse_group(struct cpu_settings *settings, const char *text, st
 {
     if (!text || strcmp(text, "own") != 0)
         return error_set(err, EINVAL,
-                         "'%s' is not a group: 'own' is (vCPUs share a core with no "
+                         "'%s' is not a group: the only group is 'own' (vCPUs share a core with no "
                          "other machine's)",
                          text ? text : "");
     settings->core_group = true;

@@ -262,7 +262,7 @@ static void log_switch(struct run_queue *q)
     q->switch_is_logged = true;
     log_warning(
         "the shared run queue (.cpu-board in the runtime directory) is unusable: this machine "
-        "leaves it, and the host's scheduler shares the CPUs with the others");
+        "stops using it, and the host's scheduler shares the CPUs between the machines");
 }
 
 // ---- the lock ----
@@ -656,9 +656,8 @@ static int prepare_file(const struct run_queue *q, struct error *err)
     if ((head[0] && head[0] != RUN_QUEUE_MAGIC) || (head[1] && head[1] != RUN_QUEUE_VERSION))
         return error_set(
             err, ENOTSUP,
-            "the shared run queue belongs to another version of ferry (%llu, this one is "
-            "%d), whose machines still use it: end them first, or use another "
-            "--runtime-dir",
+            "the shared run queue belongs to another version of ferry (%llu, this ferry uses %d), "
+            "whose machines still use it: end them first, or use another --runtime-dir",
             (unsigned long long)head[1], RUN_QUEUE_VERSION);
     // It must never become shorter: other members have it mapped.
     if (fstat(q->fd, &status) < 0 ||

@@ -153,15 +153,15 @@ static int apply_one(const struct cpu_settings *settings, unsigned index, pid_t 
     int r = run_on(tid, set_nice, &nice);
     if (r < 0)
         return error_set_errno(err, -r,
-                               "weight %u of vCPU %u: nice %d, which for a thread that had a "
-                               "higher one needs CAP_SYS_NICE (weights up to 100 don't, unless "
-                               "they are raised again; other backends need no right)",
+                               "weight %u of vCPU %u: setting nice %d: lowering a thread's nice "
+                               "value needs CAP_SYS_NICE (weights up to 100 don't, unless they are "
+                               "raised again; other backends need no privileges)",
                                params.weight, index, nice);
     r = sched_attributes_set_affinity(tid, &params.affinity);
     if (r < 0)
-        return error_set_errno(err, -r, "the CPUs of vCPU %u", index);
+        return error_set_errno(err, -r, "setting the CPU affinity of vCPU %u", index);
     r = sched_attributes_set_slice(tid, params.slice);
-    return r < 0 ? error_set_errno(err, -r, "the slice of vCPU %u", index) : 0;
+    return r < 0 ? error_set_errno(err, -r, "setting the time slice of vCPU %u", index) : 0;
 }
 
 int sched_attributes_apply(const struct cpu_settings *settings, const pid_t *tids, unsigned count,

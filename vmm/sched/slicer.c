@@ -167,7 +167,7 @@ static void set_placement(struct slot *slot, unsigned index, const struct sched_
 {
     int r = sched_attributes_set_affinity(0, placement);
     if (r < 0)
-        log_warning("the host refused the CPUs of vCPU %u: %s", index, strerror(-r));
+        log_warning("the host refused the CPU affinity of vCPU %u: %s", index, strerror(-r));
     slot->placement = *placement;
 }
 

@@ -29,7 +29,7 @@ static int screen_stream_resize(struct screen_copy *copy, struct picture_size si
 {
     uint32_t *pixels = calloc((size_t)size.width * size.height, PICTURE_PIXEL_SIZE);
     if (!pixels)
-        return error_set(err, ENOMEM, "no memory for the screen");
+        return error_set(err, ENOMEM, "not enough memory for the screen");
     free(copy->pixels);
     *copy = (struct screen_copy){.size = size, .pixels = pixels, .text = copy->text};
     return 0;
@@ -69,5 +69,5 @@ int screen_stream_receive(int fd, struct screen_copy *copy, struct screen_messag
         return screen_stream_read(fd, copy->text, message->values[0], err);
     if (message->kind == SCREEN_END && copy->pixels)
         return 0;
-    return error_set(err, EPROTO, "the machine sends something else than its screen");
+    return error_set(err, EPROTO, "the machine sent invalid screen data");
 }

@@ -229,7 +229,7 @@ static int vnc_prepare(struct vnc_server *server, const char *name, struct error
     server->rfbLogEnable(0);
     rfbScreenInfoPtr screen = server->rfbGetScreen(NULL, NULL, 4, 4, 8, 3, PICTURE_PIXEL_SIZE);
     if (!screen)
-        return error_set(err, ENOMEM, "no memory for the VNC server");
+        return error_set(err, ENOMEM, "not enough memory for the VNC server");
     screen->screenData = server;
     screen->desktopName = name;
     screen->cursor = NULL; // the guest's is in the picture
@@ -317,7 +317,7 @@ int vnc_server_start(int stream, const char *name, struct error *err)
     auto_close int guard = -1;
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "making a socket for the VNC server");
+        return error_set_errno(err, errno, "creating a socket for the VNC server");
     const struct helper_request request = {.kind = &vnc_guard_helper,
                                            .arguments = name,
                                            .size = strlen(name) + 1,
