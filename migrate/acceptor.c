@@ -130,7 +130,7 @@ static void accept_one(struct acceptor *g)
         if (errno == EAGAIN || errno == EINTR || errno == ECONNABORTED)
             return;
         char reason[80];
-        snprintf(reason, sizeof(reason), "accepting it: %s", strerror(errno));
+        snprintf(reason, sizeof(reason), "accept() failed: %s", strerror(errno));
         log_refused(g, reason);
         // The connection stays in the queue: without a pause this would be a busy loop.
         g->accept_ns = clock_monotonic_ns() + ACCEPT_PAUSE;
@@ -208,13 +208,13 @@ static bool acceptor_advance(struct acceptor *g, struct pending *pending,
         return false;
     if (r < 0 || !migrate_hello_decode(hello, pending->frame + FRAME_HEADER_SIZE,
                                        pending->length - FRAME_HEADER_SIZE)) {
-        acceptor_refuse(g, pending, "it doesn't speak the migration protocol", NULL);
+        acceptor_refuse(g, pending, "the peer doesn't speak the migration protocol", NULL);
         return false;
     }
     if (hello->major != MIGRATE_VERSION_MAJOR) {
         snprintf(versions, sizeof(versions),
-                 "the source speaks version %u.%u of the migration protocol, this target %u.%u: "
-                 "bring both to the same version of ferry",
+                 "the source speaks version %u.%u of the migration protocol, and this target "
+                 "%u.%u: update both to the same version of ferry",
                  hello->major, hello->minor, MIGRATE_VERSION_MAJOR, MIGRATE_VERSION_MINOR);
         acceptor_refuse(g, pending, versions, versions);
         return false;
@@ -244,7 +244,7 @@ static void drop_late(struct acceptor *g)
     for (unsigned i = 0; i < CONNECTIONS_LIMIT; i++) {
         struct pending *pending = &g->pending[i];
         if (pending->channel.fd >= 0 && now - pending->since_ns > HANDSHAKE_LIMIT)
-            acceptor_refuse(g, pending, "it sent no HELLO in time", NULL);
+            acceptor_refuse(g, pending, "the peer did not send HELLO in time", NULL);
     }
     if (g->accept_ns && now >= g->accept_ns)
         g->accept_ns = 0;

@@ -98,8 +98,8 @@ static int channel_parse(const char *text, bool for_listening, int flags,
     address->last_port = last;
     return address->first_port && address->first_port <= last
                ? 0
-               : error_set(err, EINVAL, "address '%s': the range of ports begins after its end",
-                           text);
+               : error_set(err, EINVAL,
+                           "address '%s': the first port of the range is above the last", text);
 }
 
 int channel_address_parse(const char *text, bool for_listening, struct channel_address *address,
@@ -308,9 +308,8 @@ int channel_check_peer(const struct channel *channel, const char *wanted, struct
         return 0;
     return error_set(
         err, EACCES,
-        "TLS: the other side's certificate is refused: it is that of '%s', and not the "
-        "one that is expected here (%s); a host that was removed from the cluster has "
-        "none that is",
+        "TLS: the other side's certificate is refused: it is that of '%s', and not the one that is "
+        "expected here (%s); a host that was removed from the cluster is no longer accepted",
         subject.name, wanted);
 }
 
@@ -402,13 +401,13 @@ int channel_exchange_error(int code, const char *doing, struct error *err)
                          doing);
     case EPROTO:
         return error_set(err, EPROTO,
-                         "%s: it sent invalid TLS data: either the link damages "
-                         "the data, or it is manipulated on the way",
+                         "%s: the peer sent invalid TLS data: either the link damages the data, or "
+                         "someone tampers with it",
                          doing);
     case EKEYREJECTED:
         return error_set(err, EKEYREJECTED,
-                         "%s: it ended the TLS connection, perhaps because it refuses this side's "
-                         "certificate: see the log of ferry there",
+                         "%s: the peer closed the TLS connection, perhaps because it refuses this "
+                         "side's certificate: see the log of ferry there",
                          doing);
     default:
         return error_set_errno(err, -code, "%s", doing);

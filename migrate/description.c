@@ -123,7 +123,7 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
         json_int_t size = json_integer_value(json_object_get(disk, "size"));
         json_int_t data = json_integer_value(json_object_get(disk, "data"));
         if (i >= d->config.disk_count || size < 0 || size % 512 || data < 0 || data > size)
-            return error_set(err, EPROTO, "disk %zu has an impossible size", i);
+            return error_set(err, EPROTO, "disk %zu has an invalid size", i);
         if (disk_identity_from_json(&d->config.disks[i].identity, disk, NULL) != 0)
             return error_set(err, EPROTO, "disk %zu has an invalid UUID or history", i);
         d->offer.disks[i].identity = d->config.disks[i].identity;
@@ -189,7 +189,7 @@ int migrate_images_check(const struct migrate_description *d, struct error *err)
 
 int migrate_ram_check(const struct migrate_description *d, struct error *err)
 {
-    return check_memory(d->config.memory, host_memory("MemTotal", "SwapTotal"), "RAM has",
+    return check_memory(d->config.memory, host_memory("MemTotal", "SwapTotal"), "RAM needs",
                         " of memory", err);
 }
 
@@ -213,7 +213,7 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
     bool has_second = d->config.initrd || firmware_needs_vga(&d->config);
     if (d->image_size[0] == 0 || (d->image_size[1] != 0) != has_second)
         return error_set(err, EPROTO,
-                         "the sizes of the machine's images don't fit its description");
+                         "the sizes of the machine's images don't match its description");
     return 0;
 }
 
@@ -247,7 +247,7 @@ int migrate_description_decode(struct migrate_description *d, const void *data, 
     if (!object || !json_is_object(json_object_get(object, "machine"))) {
         json_decref(object);
         return error_set(err, EPROTO, "the description of the machine is invalid: %s",
-                         object ? "no machine in it" : why.text);
+                         object ? "it contains no machine" : why.text);
     }
     int rc = machine_config_init(&d->config);
     if (rc < 0) {

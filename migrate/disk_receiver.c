@@ -106,14 +106,14 @@ int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, ui
     uint32_t index;
     uint64_t offset;
     if (length <= sizeof(header) || length - sizeof(header) > MIGRATE_DISK_DATA_LIMIT)
-        return disk_receiver_refuse(err, "a piece has an impossible length");
+        return disk_receiver_refuse(err, "a piece has an invalid length");
     int rc = take_place(channel, header, sizeof(header), &index, &offset, err);
     if (rc < 0)
         return rc;
     length -= (uint32_t)sizeof(header);
     struct arriving_disk *disk = find_disk(r, index, offset, length);
     if (!disk)
-        return disk_receiver_refuse(err, "a piece lies on no disk that is copied");
+        return disk_receiver_refuse(err, "a piece is outside the disks being copied");
     rc = channel_receive(channel, buffer, length);
     if (rc < 0)
         return channel_exchange_error(rc, "receiving a disk from the source", err);
@@ -135,14 +135,14 @@ int disk_receiver_take_zeroes(struct disk_receiver *r, struct channel *channel, 
     uint32_t index;
     uint64_t offset;
     if (length != sizeof(contents))
-        return disk_receiver_refuse(err, "a run of zeroes has an impossible length");
+        return disk_receiver_refuse(err, "a run of zeroes has an invalid length");
     int rc = take_place(channel, contents, sizeof(contents), &index, &offset, err);
     if (rc < 0)
         return rc;
     uint64_t run = bytes_get_u64(contents + MIGRATE_DISK_PLACE_SIZE);
     struct arriving_disk *disk = find_disk(r, index, offset, run);
     if (!disk || run > MIGRATE_DISK_DATA_LIMIT)
-        return disk_receiver_refuse(err, "zeroes lie on no disk that is copied");
+        return disk_receiver_refuse(err, "a run of zeroes is outside the disks being copied");
     return disk_receiver_zero(r, disk, offset, run, err);
 }
 
@@ -230,14 +230,15 @@ int disk_receiver_compare(struct disk_receiver *r, struct machine *machine,
     uint64_t offset = byte_reader_u64(question), length = byte_reader_u64(question);
     struct arriving_disk *disk = question->failed ? NULL : find_disk(r, index, offset, length);
     if (!disk)
-        return disk_receiver_refuse(err, "the source compares no disk that is copied");
+        return disk_receiver_refuse(
+            err, "the source asks to compare a range outside the disks being copied");
     if (byte_reader_left(question) == 0)
         return compare_hole(r, disk, offset, length, err);
     uint64_t clusters = (length - 1) / CLUSTER + 1;
     if (offset % CLUSTER || clusters > MIGRATE_COMPARE_LIMIT ||
         byte_reader_left(question) !=
             MIGRATE_COMPARE_KEY_SIZE + clusters * MIGRATE_FINGERPRINT_SIZE)
-        return disk_receiver_refuse(err, "a comparison has an impossible length");
+        return disk_receiver_refuse(err, "a comparison has an invalid length");
     size_t bytes = (clusters + 7) / 8;
     uint8_t *missing = byte_writer_reserve(answer, bytes);
     if (!missing)

@@ -55,7 +55,7 @@ static int read_params(const json_t *object, struct migration_params *params, st
     uint64_t streams = 1, throttle = 0;
     const uint64_t any = INT64_MAX;
     if (!to)
-        return error_set(err, EINVAL, "migrate.start wants \"to\": \"tcp://HOST:PORT\"");
+        return error_set(err, EINVAL, "migrate.start needs \"to\": \"tcp://HOST:PORT\"");
     if (token && strlen(token) >= sizeof(params->token))
         return error_set(err, EINVAL, "\"token\" is too long");
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
@@ -112,7 +112,7 @@ static int read_tls(struct control_request *request, const json_t *object,
     if (!tls || !params->target.tls)
         return error_set(err, EINVAL,
                          tls ? "\"tls\" is for a target at tls://"
-                             : "a target at tls:// wants \"tls\": certificate, key, ca");
+                             : "a target at tls:// needs \"tls\": certificate, key, ca");
     if (name && strlen(name) >= sizeof(params->tls_name))
         return error_set(err, EINVAL, "\"tls\": \"name\" is too long");
     snprintf(params->tls_name, sizeof(params->tls_name), "%s", name ? name : "");
@@ -124,8 +124,8 @@ static int read_tls(struct control_request *request, const json_t *object,
     if (json_object_get(tls, "key"))
         return error_set(
             err, EINVAL,
-            "\"tls\": this machine takes no private key, but a \"signer\" that has it: "
-            "migrate it with the ferry (or ferryd) of version " FERRY_VERSION);
+            "\"tls\": this machine needs a \"signer\" instead of a private key: migrate the "
+            "machine with the ferry (or ferryd) of version " FERRY_VERSION);
     static const char *const keys[] = {"certificate", "signer", "ca"};
     struct tls_source sources[3];
     int rc = 0;
@@ -152,7 +152,7 @@ static int read_connector(struct control_request *request, const json_t *object,
     if (!connector)
         return thread_filter_is_armed()
                    ? error_set(err, EINVAL,
-                               "migrate.start wants a \"connector\", because this machine can't "
+                               "migrate.start needs a \"connector\", because this machine can't "
                                "connect by itself: migrate it with the ferry (or ferryd) of "
                                "version " FERRY_VERSION)
                    : 0;
@@ -240,7 +240,7 @@ static void migrate_control_decide(void *opaque, struct control_request *request
     int rc = read_id(params, id, &err);
     if (rc == 0 && (question == ARBITER_NOTHING || decision < 0))
         rc = error_set(&err, EINVAL,
-                       "migration.decide wants \"ask\": commit, abort or outcome, and "
+                       "migration.decide needs \"ask\": commit, abort or outcome, and "
                        "\"decision\": target, source or unknown");
     if (rc < 0) {
         control_request_fail_error(request, &err);
@@ -374,8 +374,10 @@ static int read_files(struct control_request *request, const json_t *files,
     json_array_foreach (files, i, file) {
         const char *path = json_string_value(json_object_get(file, "path"));
         if (!path || disks->count == SNAPSHOT_FILES_LIMIT)
-            return error_set(err, EINVAL, "\"files\" must have a \"path\" for each, and %d at most",
-                             SNAPSHOT_FILES_LIMIT);
+            return error_set(
+                err, EINVAL,
+                "each entry of \"files\" must have a \"path\", and at most %d entries are allowed",
+                SNAPSHOT_FILES_LIMIT);
         int fd = control_request_take_fd(request, json_object_get(file, "copy"), err);
         if (fd < 0)
             return fd;
@@ -458,7 +460,7 @@ static json_t *snapshot_describe_marks(struct migrate_control *mc, const char *p
     if (marks)
         return json_pack("{s:s, s:I, s:I}", "since", marks->point, "device", (json_int_t)st.st_dev,
                          "inode", (json_int_t)st.st_ino);
-    error_set_errno(err, errno, "marking what is written to '%s'", path);
+    error_set_errno(err, errno, "tracking writes to '%s'", path);
     return NULL;
 }
 

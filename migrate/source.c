@@ -46,7 +46,7 @@ int source_interruption(struct migration_source *s, struct error *err)
     if (timed_out)
         return error_set(err, ETIMEDOUT, "%s",
                          frozen ? "the target took too long at the switch"
-                                : "the timeout has passed in the middle of a round");
+                                : "the timeout expired in the middle of a round");
     if (cancelled && atomic_load(&s->abandoned))
         return error_set(err, ECANCELED,
                          "the machine has ended during the migration (`ferry why` says how)");
@@ -137,7 +137,7 @@ static int wait_round_done(struct migration_source *s, struct error *err)
     byte_writer_init(&frame);
     int rc = source_expect(s, MIGRATE_ROUND_DONE, &frame, err);
     if (rc == 0 && (frame.length != 4 || bytes_get_u32(frame.data) != s->round))
-        rc = error_set(err, EPROTO, "the target confirmed another round than the one sent");
+        rc = error_set(err, EPROTO, "the target confirmed the wrong round");
     byte_writer_free(&frame);
     return rc;
 }
@@ -357,7 +357,8 @@ static void settle_on_main(void *opaque)
     } else if (s->frozen) {
         if (s->disks_released && machine_disks_acquire(s->machine, &err) < 0) {
             log_error("migration failed, and the machine stays paused: %s", err.message);
-            error_prefix(&s->err, "the machine stays paused, its disks were taken (%s)",
+            error_prefix(&s->err,
+                         "the machine stays paused because it can't lock its disks again (%s)",
                          err.message);
             machine_set_doubt(s->machine, true);
             machine_unfreeze(s->machine, false);

@@ -208,8 +208,8 @@ int source_commit(struct migration_source *s, struct error *err)
     if (rc < 0) {
         error_set(err, EOWNERDEAD,
                   "the link was lost at the switch and '%s' doesn't answer: the machine stays "
-                  "paused here, since it may be running there; check there, and only if it "
-                  "doesn't: `ferry resume --force`",
+                  "paused here, since it may be running there; check the target, and only if the "
+                  "machine isn't running there, use: `ferry resume --force`",
                   s->params.target.text);
         return stay_in_doubt(s);
     }

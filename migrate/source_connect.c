@@ -54,8 +54,8 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
         source_read_reason(frame, reason, sizeof(reason));
         return error_set(err, ECONNREFUSED, "the target refused: %s", reason);
     }
-    return error_set(err, EPROTO, "the target sent %s where %s was due", migrate_frame_name(type),
-                     migrate_frame_name(wanted));
+    return error_set(err, EPROTO, "the target sent %s where %s was expected",
+                     migrate_frame_name(type), migrate_frame_name(wanted));
 }
 
 static int source_connect_secure(struct migration_source *s, struct channel *channel,
@@ -204,7 +204,7 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
     byte_reader_init(&r, ready->data, ready->length);
     uint16_t port = byte_reader_u16(&r);
     if (r.failed)
-        return error_set(err, EPROTO, "the target's READY is cut off");
+        return error_set(err, EPROTO, "the target's READY is truncated");
     channel_address_set_port(&s->params.target, port);
     for (unsigned i = 0; i < s->params.streams; i++) {
         int rc = source_open(s, &s->data[i], &s->params.target, MIGRATE_ROLE_DATA, i, err);
@@ -236,10 +236,11 @@ int source_prepare(struct migration_source *s, struct error *err)
     source_set_phase(s, PHASE_CONNECTING);
     int rc = source_open(s, &s->control, &s->params.target, MIGRATE_ROLE_CONTROL, 0, err);
     if (rc == -ECONNREFUSED)
-        rc = error_set(err, ECONNREFUSED,
-                       "nothing listens at %s: start `ferry receive` there. Without --keep it "
-                       "receives one machine, and ends when a migration fails or is cancelled",
-                       s->params.target.text);
+        rc = error_set(
+            err, ECONNREFUSED,
+            "nothing listens at %s: start `ferry receive` there. Without --keep that command "
+            "receives one machine, and ends when a migration fails or is cancelled",
+            s->params.target.text);
     if (rc == 0) {
         rc = source_expect(s, MIGRATE_WELCOME, &frame, err);
         // In TLS 1.3 the source finishes its handshake before the target has checked the
@@ -264,7 +265,7 @@ int source_prepare(struct migration_source *s, struct error *err)
         if (rc == 0 || rc == -EPIPE || rc == -ECONNRESET)
             rc = source_expect(s, MIGRATE_READY, &frame, err);
         if (rc == -ECONNREFUSED && s->offered_disks && s->target_minor < MIGRATE_MINOR_COPIES)
-            error_prefix(err, "ferry there is too old to receive disks: update it");
+            error_prefix(err, "the target's ferry is too old to receive disks: update it");
     }
     if (rc == 0)
         rc = source_check_disks(s, err);

@@ -93,7 +93,7 @@ static int take_answer(struct comparison *c, struct error *err)
     uint64_t clusters = (end - at + CLUSTER - 1) / CLUSTER;
     atomic_fetch_sub(&c->source->uncompared, end - at);
     if (rc == 0 && c->frame.length != (is_hole ? 0 : (clusters + 7) / 8))
-        rc = error_set(err, EPROTO, "the target compared something else than it was asked to");
+        rc = error_set(err, EPROTO, "the target's comparison doesn't match the request");
     for (uint64_t i = 0; rc == 0 && i < c->frame.length * 8 && i < clusters; i++)
         if (c->frame.data[i / 8] >> i % 8 & 1)
             block_changes_mark(c->changes, at + i * CLUSTER, CLUSTER);

@@ -71,8 +71,8 @@ int source_check_disk_version(struct migration_source *s, struct error *err)
     if (machine_config(s->machine)->disk_count == 0 || s->target_minor >= MIGRATE_MINOR_DISKS)
         return 0;
     return error_set(err, EPROTONOSUPPORT,
-                     "the target speaks version %u.%u of the migration protocol, which can't show "
-                     "that both hosts have the same disks (%u.%u can): update ferry there",
+                     "the target speaks version %u.%u of the migration protocol, which can't "
+                     "verify that both hosts have the same disks (%u.%u can): update ferry there",
                      MIGRATE_VERSION_MAJOR, s->target_minor, MIGRATE_VERSION_MAJOR,
                      MIGRATE_MINOR_DISKS);
 }
@@ -101,7 +101,7 @@ static int compare_marks(struct migration_source *s, unsigned count, struct erro
                 s->similar_disks |= 1u << i & s->offered_disks;
         }
         if (!fits || r.failed)
-            rc = error_set(err, EPROTO, "the target answered for other disks than the machine's");
+            rc = error_set(err, EPROTO, "the target's answer doesn't match the machine's disks");
     }
     byte_writer_free(&frame);
     return rc;
@@ -128,15 +128,14 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
     struct byte_reader r;
     byte_reader_init(&r, frame.data, frame.length);
     if (rc == 0 && byte_reader_u32(&r) != call->count)
-        rc = error_set(err, EPROTO, "the target compared something else than it was asked to");
+        rc = error_set(err, EPROTO, "the target's comparison doesn't match the request");
     for (unsigned i = 0; rc == 0 && i < call->count; i++)
         if (byte_reader_u32(&r) != call->sums[i] || r.failed)
             rc = error_set(
                 err, EXDEV,
-                "disk '%s' is another one at the target: its contents differ at byte "
-                "%" PRIu64
-                ". Both hosts must have the same one under this name, or the target gets "
-                "a copy (ferry migrate --disks copy)",
+                "disk '%s' is another one at the target: its contents differ at byte %" PRIu64
+                ". Both hosts must have the same disk under this name, or the target gets a copy "
+                "(ferry migrate --disks copy)",
                 machine_config(s->machine)->disks[call->index].path, call->ranges[i].offset);
     byte_writer_free(&frame);
     return rc;
@@ -173,14 +172,15 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
     }
     if (!call->flag)
         return 0; // compared when the guest is frozen
-    return error_set(
-        err, EXDEV,
-        "disk '%s' is another file at the target. Let it get a copy%s, or use the same file on "
-        "shared storage. If it is the same, its file system keeps locks to one host (NFS: "
-        "mounted with nolock or local_lock), so nothing would keep two machines from writing to it",
-        disk->path,
-        s->target_minor < MIGRATE_MINOR_COPIES ? " (ferry there is too old for that: update it)"
-                                               : " (ferry receive --new-disks)");
+    return error_set(err, EXDEV,
+                     "disk '%s' is another file at the target. Let the target get a copy%s, or use "
+                     "the same file on shared storage. If it is the same file, its file system "
+                     "doesn't share locks between hosts (NFS: mounted with nolock or local_lock), "
+                     "so nothing would keep two machines from writing to it",
+                     disk->path,
+                     s->target_minor < MIGRATE_MINOR_COPIES
+                         ? " (the target's ferry is too old for that: update it)"
+                         : " (ferry receive --new-disks)");
 }
 
 int source_check_disks(struct migration_source *s, struct error *err)

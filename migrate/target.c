@@ -140,7 +140,7 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
     } else if (hello.role == MIGRATE_ROLE_QUERY && t->undecided) {
         // The source will ask again. It has an arbiter, which assigned the machine to this side:
         // otherwise the source would not ask.
-        target_send_text(&fresh, MIGRATE_REFUSE, "this is not decided yet");
+        target_send_text(&fresh, MIGRATE_REFUSE, "the migration is not decided yet");
         t->asked = true;
         channel_close(&fresh);
     } else if (hello.role == MIGRATE_ROLE_QUERY) {
@@ -153,7 +153,7 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
         else
             target_send_text(&fresh, MIGRATE_NOT_STARTED,
                              t->err.message[0] ? t->err.message
-                                               : "the link was lost before COMMIT came");
+                                               : "the link was lost before COMMIT arrived");
         t->answered_ns = clock_monotonic_ns();
         channel_close(&fresh);
     } else if (hello.role == MIGRATE_ROLE_DATA && ours && hello.index < t->description.streams &&
@@ -252,7 +252,7 @@ static int accept_data(struct migration_target *t, struct error *err)
             give_up = clock_monotonic_ns() + SILENCE_LIMIT;
         }
         if (clock_monotonic_ns() > give_up)
-            return error_set(err, ETIMEDOUT, "the source made no data connections");
+            return error_set(err, ETIMEDOUT, "the source opened no data connections");
     }
     return 0;
 }
@@ -372,7 +372,7 @@ static int expect(struct migration_target *t, uint32_t wanted, size_t limit,
     if (type == wanted)
         return 0;
     if (type != MIGRATE_ABORT)
-        return error_set(err, EPROTO, "the source sent %s where %s was due",
+        return error_set(err, EPROTO, "the source sent %s where %s was expected",
                          migrate_frame_name(type), migrate_frame_name(wanted));
     char reason[MIGRATE_TEXT_LIMIT + 4];
     struct byte_reader r;
@@ -557,7 +557,7 @@ static int target_receive(struct migration_target *t, bool *running, struct erro
     if (rc == 0)
         rc = expect(t, MIGRATE_STATE, MIGRATE_STATE_LIMIT, &frame, err);
     if (rc == 0 && frame.length < 5)
-        rc = error_set(err, EPROTO, "the machine's state is cut off");
+        rc = error_set(err, EPROTO, "the machine's state is truncated");
     // The source sends the state only after the last round was confirmed.
     if (rc == 0 && ram_receiver_round(t->receiver) != bytes_get_u32(frame.data))
         rc = error_set(err, EPROTO, "the machine's state came before the end of its RAM");

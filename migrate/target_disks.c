@@ -34,7 +34,7 @@ static void check_marks(void *opaque)
     if (byte_reader_u32(&call->question) != count ||
         byte_reader_left(&call->question) < count * sizeof(uint64_t)) {
         call->result =
-            error_set(call->err, EPROTO, "the source asks for other disks than it described");
+            error_set(call->err, EPROTO, "the source asks for disks that it didn't describe");
         return;
     }
     byte_writer_u32(&call->answer, count);
@@ -58,14 +58,16 @@ static void sum_ranges(void *opaque)
         fits = ranges[i].length <= DISK_RANGE_LENGTH && ranges[i].offset % SECTOR == 0 &&
                ranges[i].length % SECTOR == 0;
         if (fits && (ranges[i].offset > size || ranges[i].length > size - ranges[i].offset)) {
-            call->result = error_set(call->err, EXDEV,
-                                     "disk '%s' is another one here, smaller than the source's",
-                                     machine_config(m)->disks[index].path);
+            call->result =
+                error_set(call->err, EXDEV,
+                          "disk '%s' on this host is a different disk, smaller than the source's",
+                          machine_config(m)->disks[index].path);
             return;
         }
     }
     if (!fits || call->question.failed) {
-        call->result = error_set(call->err, EPROTO, "the source asks for no part of a disk");
+        call->result =
+            error_set(call->err, EPROTO, "the source asks for an invalid range of a disk");
         return;
     }
     call->result = machine_disk_checksums(m, index, ranges, count, sums, call->err);
@@ -119,8 +121,8 @@ int target_check_disk_version(struct migration_target *t, struct error *err)
     if (t->description.config.disk_count == 0 || t->hello.minor >= MIGRATE_MINOR_DISKS)
         return 0;
     return error_set(err, EPROTONOSUPPORT,
-                     "the source speaks version %u.%u of the migration protocol, which can't show "
-                     "that both hosts have the same disks (%u.%u can): update ferry there",
+                     "the source speaks version %u.%u of the migration protocol, which can't "
+                     "verify that both hosts have the same disks (%u.%u can): update ferry there",
                      t->hello.major, t->hello.minor, MIGRATE_VERSION_MAJOR, MIGRATE_MINOR_DISKS);
 }
 

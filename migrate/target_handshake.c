@@ -40,7 +40,7 @@ static int take_image(struct migration_target *t, const struct byte_writer *fram
     const uint8_t *bytes = byte_reader_view(&r, length);
     if (!bytes || length == 0 || which > 1 || offset != done[which] ||
         length > t->description.image_size[which] - offset)
-        return error_set(err, EPROTO, "the source sent a piece of an image that doesn't fit");
+        return error_set(err, EPROTO, "the source sent an invalid piece of an image");
     if (!t->params.discard_images &&
         pwrite(t->image_fds[which], bytes, length, (off_t)offset) != (ssize_t)length)
         return error_set_errno(err, errno ? errno : EIO, "keeping the machine's images");
@@ -59,7 +59,7 @@ static int receive_description(struct migration_target *t, struct error *err)
     if (rc < 0)
         rc = target_source_error(rc, err);
     else if (type != MIGRATE_DESCRIBE)
-        rc = error_set(err, EPROTO, "the source sent %s where DESCRIBE was due",
+        rc = error_set(err, EPROTO, "the source sent %s where DESCRIBE was expected",
                        migrate_frame_name(type));
     else
         rc = migrate_description_decode(&t->description, frame.data, frame.length, err);
@@ -74,7 +74,7 @@ static int receive_description(struct migration_target *t, struct error *err)
         if (rc < 0)
             rc = target_source_error(rc, err);
         else if (type != MIGRATE_IMAGE)
-            rc = error_set(err, EPROTO, "the source sent %s where IMAGE was due",
+            rc = error_set(err, EPROTO, "the source sent %s where IMAGE was expected",
                            migrate_frame_name(type));
         else
             rc = take_image(t, &frame, done, err);
@@ -109,7 +109,7 @@ static struct migration_target *new_target(const struct migration_target_params 
 // machine now.
 void migration_answer_unauthenticated(struct channel *channel)
 {
-    target_send_text(channel, MIGRATE_REFUSE, "this target knows nothing of it");
+    target_send_text(channel, MIGRATE_REFUSE, "this target knows nothing of the migration");
     channel_close(channel);
 }
 
@@ -147,7 +147,7 @@ int migration_target_take(struct migration_target **target, const struct channel
     if (!t) {
         struct channel lost = *control;
         channel_close(&lost);
-        return error_set_errno(err, ENOMEM, "taking a machine in");
+        return error_set_errno(err, ENOMEM, "receiving a machine");
     }
     t->control = *control;
     t->hello = *hello;
@@ -159,7 +159,7 @@ int migration_target_take(struct migration_target **target, const struct channel
         t->owns_listen_fd = t->listen_fd >= 0;
         t->acceptor = t->owns_listen_fd ? acceptor_create(t->listen_fd, &t->params) : NULL;
         if (t->owns_listen_fd && !t->acceptor)
-            error_set_errno(err, ENOMEM, "taking a machine in");
+            error_set_errno(err, ENOMEM, "receiving a machine");
         rc = t->acceptor ? 0 : -err->code;
     }
     return end_taking(target, t, rc, err);
@@ -173,7 +173,7 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
         t->acceptor = acceptor_create(listen_fd, params);
     if (!t || !t->acceptor) {
         migration_target_free(t);
-        return error_set_errno(err, ENOMEM, "taking a machine in");
+        return error_set_errno(err, ENOMEM, "receiving a machine");
     }
     t->listen_fd = listen_fd;
     int stop_fd = params->stop_fd ? params->stop_fd : -1;
@@ -188,7 +188,7 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
         channel_close(&t->control);
     }
     migration_target_free(t);
-    return error_set(err, ETIMEDOUT, "no source has come in time");
+    return error_set(err, ETIMEDOUT, "no source connected in time");
 }
 
 struct migrate_description *migration_target_description(struct migration_target *t)

@@ -72,7 +72,7 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     uint8_t gpa[8];
     if (length < sizeof(gpa) || (length - sizeof(gpa)) % GUEST_PAGE_SIZE ||
         (length - sizeof(gpa)) / GUEST_PAGE_SIZE > MIGRATE_RUN_LIMIT)
-        return bad(err, "a run of pages has an impossible length");
+        return bad(err, "a run of pages has an invalid length");
     int rc = channel_receive(t->channel, gpa, sizeof(gpa));
     if (rc < 0)
         return receive_failed(rc, err);
@@ -90,7 +90,7 @@ static int receive_coming(struct stream *t, uint32_t length, struct error *err)
 {
     uint8_t range[16];
     if (length != sizeof(range))
-        return bad(err, "an announcement of pages has an impossible length");
+        return bad(err, "an announcement of pages has an invalid length");
     int rc = channel_receive(t->channel, range, sizeof(range));
     if (rc < 0)
         return receive_failed(rc, err);
@@ -111,7 +111,7 @@ static int receive_zero(struct stream *t, uint32_t length, struct error *err)
 {
     uint8_t run[16];
     if (length != sizeof(run))
-        return bad(err, "a run of zero pages has an impossible length");
+        return bad(err, "a run of zero pages has an invalid length");
     int rc = channel_receive(t->channel, run, sizeof(run));
     if (rc < 0)
         return receive_failed(rc, err);
@@ -153,7 +153,7 @@ static int receive_round(struct stream *t, uint32_t length, struct error *err)
 {
     uint8_t number[4];
     if (length != sizeof(number))
-        return bad(err, "a barrier has an impossible length");
+        return bad(err, "a barrier has an invalid length");
     int rc = channel_receive(t->channel, number, sizeof(number));
     if (rc < 0)
         return receive_failed(rc, err);
@@ -185,7 +185,7 @@ static int receive_one(struct stream *t, struct error *err)
     case MIGRATE_COMING:
         return receive_coming(t, length, err);
     default:
-        return error_set(err, EPROTO, "the stream of RAM is damaged: %s in it",
+        return error_set(err, EPROTO, "the stream of RAM is damaged: it contains %s",
                          migrate_frame_name(type));
     }
 }

@@ -18,8 +18,7 @@ enum { PIECE = 1 << 20 }; // bytes that are read at once
 static int snapshot_disks_fail(const struct snapshot_file_copy *file, int code, struct error *err)
 {
     if (code == -ESTALE)
-        return error_set(err, EBUSY, "'%s' got another size during the snapshot: try it again",
-                         file->path);
+        return error_set(err, EBUSY, "'%s' was resized during the snapshot: try again", file->path);
     return error_set_errno(err, -code, "copying '%s' for the snapshot", file->path);
 }
 
@@ -45,7 +44,7 @@ static int snapshot_disks_take_marks(struct snapshot_disks *d, struct snapshot_f
         return snapshot_disks_fail(file, -errno, err);
     if (is_layer && strcmp(marks->point, file->point) != 0)
         return error_set(err, EBUSY,
-                         "'%s' was resized, replaced or copied during the snapshot: try it again",
+                         "'%s' was resized, replaced or copied during the snapshot: try again",
                          file->path);
     int r = snapshot_marks_renew(marks);
     if (r < 0)

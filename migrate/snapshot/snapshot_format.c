@@ -43,7 +43,7 @@ int snapshot_layout_decode(struct snapshot_layout *l, struct byte_reader *r, str
         l->disks[i].changed_ns = byte_reader_u64(r);
     }
     l->running = byte_reader_u8(r) != 0;
-    return r->failed ? error_set(err, EPROTO, "the snapshot's metadata are cut off") : 0;
+    return r->failed ? error_set(err, EPROTO, "the snapshot's metadata is truncated") : 0;
 }
 
 void snapshot_header_encode(const struct byte_writer *metadata,
@@ -77,9 +77,10 @@ int snapshot_header_decode(const uint8_t header[SNAPSHOT_HEADER_SIZE], uint64_t 
     if (own != crc32c(0, header, SNAPSHOT_HEADER_SIZE - sizeof(own)))
         return error_set(err, EPROTO, "the snapshot's header is damaged");
     if (major != SNAPSHOT_VERSION_MAJOR)
-        return error_set(err, ENOTSUP, "the snapshot is of format %u.%u, known is %u.%u", major,
+        return error_set(err, ENOTSUP,
+                         "the snapshot has format %u.%u, but this ferry supports %u.%u", major,
                          minor, SNAPSHOT_VERSION_MAJOR, SNAPSHOT_VERSION_MINOR);
     if (offset != SNAPSHOT_METADATA_OFFSET || *length > SNAPSHOT_METADATA_LIMIT)
-        return error_set(err, EPROTO, "the snapshot's header has impossible lengths");
+        return error_set(err, EPROTO, "the snapshot's header has invalid lengths");
     return 0;
 }

@@ -33,7 +33,7 @@ static int snapshot_reader_read_at(int fd, void *out, size_t length, uint64_t of
     ssize_t n = file_range_read(fd, out, length, offset);
     if (n < 0)
         return error_set_errno(err, (int)-n, "reading the snapshot");
-    return (size_t)n == length ? 0 : error_set(err, EPROTO, "the snapshot is cut off");
+    return (size_t)n == length ? 0 : error_set(err, EPROTO, "the snapshot is truncated");
 }
 
 static bool lies_in_file(const struct snapshot_file *f, uint64_t offset, uint64_t length)
@@ -56,10 +56,10 @@ static int check_layout(const struct snapshot_file *f, struct error *err)
     const struct machine_config *config = &f->description.config;
     if (total != ram_total(config->firmware ? &layout_firmware : &layout_direct, config->memory))
         return error_set(err, EPROTO,
-                         "the snapshot has %" PRIu64 " bytes of RAM, its machine %" PRIu64, total,
-                         config->memory);
+                         "the snapshot has %" PRIu64 " bytes of RAM, but its machine has %" PRIu64,
+                         total, config->memory);
     if (f->layout.disk_count != f->description.config.disk_count)
-        return error_set(err, EPROTO, "the snapshot's list of disks doesn't fit its machine");
+        return error_set(err, EPROTO, "the snapshot's list of disks doesn't match its machine");
     return 0;
 }
 
@@ -80,13 +80,13 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
     if (rc < 0)
         return rc;
     if (crc32c(0, buffer, (size_t)length) != checksum)
-        return error_set(err, EPROTO, "the snapshot's metadata are damaged");
+        return error_set(err, EPROTO, "the snapshot's metadata is damaged");
     struct byte_reader r;
     byte_reader_init(&r, buffer, (size_t)length);
     size_t size;
     const uint8_t *description = byte_reader_blob(&r, SIZE_MAX, &size);
     if (!description)
-        return error_set(err, EPROTO, "the snapshot's metadata are cut off");
+        return error_set(err, EPROTO, "the snapshot's metadata is truncated");
     rc = migrate_description_decode(&f->description, description, size, err);
     if (rc == 0)
         rc = snapshot_layout_decode(&f->layout, &r, err);
@@ -94,7 +94,7 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
         return rc;
     f->state = byte_reader_blob(&r, SIZE_MAX, &f->state_length);
     if (!f->state)
-        return error_set(err, EPROTO, "the snapshot's metadata are cut off");
+        return error_set(err, EPROTO, "the snapshot's metadata is truncated");
     return check_layout(f, err);
 }
 
@@ -106,8 +106,8 @@ int snapshot_open(struct snapshot_file **file, const char *path, struct error *e
         return error_set_errno(err, ENOMEM, "reading the snapshot");
     byte_writer_init(&f->metadata);
     f->fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
-    int rc = f->fd < 0               ? error_set_errno(err, -f->fd, "opening it")
-             : fstat(f->fd, &st) < 0 ? error_set_errno(err, errno, "opening it")
+    int rc = f->fd < 0               ? error_set_errno(err, -f->fd, "opening the file")
+             : fstat(f->fd, &st) < 0 ? error_set_errno(err, errno, "opening the file")
                                      : 0;
     if (rc == 0 && !S_ISREG(st.st_mode))
         rc = error_set(err, EINVAL, "not a file");
@@ -203,7 +203,7 @@ int snapshot_check_disks(const struct snapshot_file *f, const struct machine_fil
         if (size != f->layout.disks[i].size || changed_ns != f->layout.disks[i].changed_ns)
             return error_set(err, ESTALE,
                              "disk '%s' has changed since the snapshot: the guest would damage it "
-                             "(--force restores all the same)",
+                             "(--force restores anyway)",
                              path);
     }
     return 0;
@@ -252,13 +252,15 @@ int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole, 
     const struct machine_gap gap = {.kind = keep_clock ? MACHINE_GAP_NONE : MACHINE_GAP_BY_DATE};
     struct guest_memory *memory = machine_memory(machine);
     if (memory->count != f->layout.region_count)
-        return error_set(err, EPROTO, "the snapshot's RAM has other regions than this version's");
+        return error_set(err, EPROTO,
+                         "the snapshot's RAM layout differs from that of this version of ferry");
     for (unsigned i = 0; i < memory->count; i++) {
         const struct snapshot_region *from = &f->layout.regions[i];
         struct guest_memory_region *to = &memory->regions[i];
         if (from->gpa != to->gpa || from->size != to->size)
-            return error_set(err, EPROTO,
-                             "the snapshot's RAM has other regions than this version's");
+            return error_set(
+                err, EPROTO,
+                "the snapshot's RAM layout differs from that of this version of ferry");
         int rc =
             whole ? read_region(f, from, to, err) : snapshot_reader_map_region(f, from, to, err);
         if (rc < 0)

@@ -332,7 +332,7 @@ static int snapshot_writer_pass_gate(struct snapshot_writer *s, struct error *er
            clock_monotonic_ns() < limit)
         continue;
     if (recv(s->gate, &byte, 1, MSG_DONTWAIT) != 1)
-        return error_set(err, ECANCELED, "the snapshot was given up: its client didn't continue");
+        return error_set(err, ECANCELED, "the snapshot was aborted: its client didn't continue");
     return 0;
 }
 
