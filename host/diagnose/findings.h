@@ -7,8 +7,8 @@
 struct why {
     const char *name;
     const json_t *before, *after;    // measurements of the host
-    const json_t *old_stats, *stats; // of the machine
-    double seconds;                  // between them
+    const json_t *old_stats, *stats; // the machine's statistics
+    double seconds;                  // between the two measurements
     json_t *findings;
 };
 
@@ -17,7 +17,7 @@ void why_add(struct why *why, const char *kind, double weight, const char *actio
 
 // Returns a member of an object, or 0 if it is missing.
 double why_number(const json_t *object, const char *key);
-// Returns by how much a counter has grown: 0 if it began again.
+// Returns by how much a counter has grown: 0 if it was reset.
 double why_growth(const json_t *before, const json_t *after, const char *key);
 // Returns the element of a list whose "id" is that of `like`, or NULL.
 const json_t *why_find(const json_t *list, const json_t *like);

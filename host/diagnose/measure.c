@@ -11,7 +11,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/running_machine.h"
 
-// A machine that doesn't answer in this time is left out, unless it is the one in question.
+// A machine that doesn't answer in this time is left out, unless it is the machine being examined.
 enum { ANSWER_MS = 2000 };
 
 // Returns how often the process had to wait for a page from a disk (proc(5), majflt).
@@ -71,7 +71,7 @@ static int why_measure_machine(const struct runtime_dir *dir, const char *name, 
 
 struct visit {
     const struct runtime_dir *dir;
-    const char *name; // of the machine in question, which is measured already
+    const char *name; // the machine being examined, which is already measured
     json_t *machines;
 };
 

@@ -6,7 +6,7 @@
 #include "base/clock.h"
 #include "vmm/runtime_dir.h"
 
-#define WHY_INTERVAL_NS (3 * NSEC_PER_SEC) // unless the user says otherwise
+#define WHY_INTERVAL_NS (3 * NSEC_PER_SEC) // the default
 
 // Measures twice, and sleeps for `interval_ns` in between. Returns {name, seconds, findings} as a
 // new object, or NULL with a message.

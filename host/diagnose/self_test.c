@@ -20,7 +20,7 @@
 enum { TOTAL_SECONDS = 55, STEP_SECONDS = 25, RESULT_SIZE = 200 };
 enum { CLOCK_TOLERANCE_MS = 100, CLOCK_READINGS = 8 };
 
-// No guest runs for ever, in case this process is killed.
+// Every guest has a time limit, in case this process is killed.
 #define PATTERN_TEST "test=pattern size=1M fill=random rate=20 seconds=60"
 #define PATTERN_LINE "pattern passes="
 #define PASSED       "result=pass"
@@ -39,10 +39,10 @@ static int self_test_run_until(struct self_test_guest *guest, const char *text, 
 
 // ---- the guest's clock and memory ----
 
-// When the guest's clock was zero, by the host's clock. Lines arrive late on a busy host, so only
+// The host time at which the guest's clock was zero. Lines arrive late on a busy host, so only
 // bounds are known.
 struct self_test_clock {
-    const char *line; // the guest's lines with this text have its time
+    const char *line; // output lines with this text contain the guest's time
     int64_t earliest_ms, latest_ms;
 };
 
@@ -60,7 +60,8 @@ static int self_test_start_clock(struct self_test_guest *guest, struct self_test
     return r;
 }
 
-// A line that is early proves a fault. One that is late may have been delayed, so more are read.
+// A line that arrives too early proves a clock error. A late line may only have been delayed, so
+// more lines are read.
 static int self_test_check_clock(struct self_test_guest *guest, const struct self_test_clock *clock,
                                  struct error *err)
 {
@@ -257,7 +258,7 @@ static int self_test_migration(const struct self_test_host *host, char *result, 
     auto_end_guest struct self_test_guest target = {
         .host = host, .name = "target", .receives = true};
     struct self_test_clock clock = {.line = PATTERN_LINE};
-    // A slow host gets a long downtime in its report, and no failure.
+    // On a slow host, the report shows a long downtime instead of a failure.
     json_auto_t *params = json_pack("{s:I, s:b}", "timeout_ns", (json_int_t)(5 * NSEC_PER_SEC),
                                     "force_on_timeout", true);
     uint64_t downtime_us = 0;
@@ -313,7 +314,7 @@ static int self_test_run_in_directory(int interrupt_fd, self_test_report *report
     char path[] = "/var/tmp/ferry-self-test.XXXXXX";
     struct self_test_host host = {.dir.fd = -1, .interrupt_fd = interrupt_fd};
     if (!mkdtemp(path))
-        return error_set_errno(err, errno, "making a directory in /var/tmp");
+        return error_set_errno(err, errno, "creating a directory in /var/tmp");
     int r = runtime_dir_open(&host.dir, path, err);
     if (!r)
         r = self_test_guest_install(&host, err);

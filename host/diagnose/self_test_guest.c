@@ -37,7 +37,7 @@ static int self_test_guest_describe(const struct self_test_guest *guest,
     if (machine_config_init(config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     if (uuid_generate_random(&config->uuid) != 0)
-        return error_set(err, EIO, "this host gives no random bytes for a UUID");
+        return error_set(err, EIO, "can't get random bytes for a UUID");
     snprintf(config->name, sizeof(config->name), "%s", guest->name);
     config->memory = GUEST_MEMORY;
     config->cpus = guest->cpus;
@@ -98,7 +98,7 @@ int self_test_guest_start(struct self_test_guest *guest, struct error *err)
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0)
-        return error_set_errno(err, errno, "making a pipe");
+        return error_set_errno(err, errno, "creating a pipe");
     auto_close int output = ends[1];
     fflush(NULL);
     pid_t pid = fork();

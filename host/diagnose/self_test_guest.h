@@ -10,10 +10,10 @@
 
 enum { SELF_TEST_LINE_SIZE = 400 };
 
-// What the machines share.
+// The environment that all test machines share.
 struct self_test_host {
     struct runtime_dir dir; // temporary; also has the kernel, disks and snapshots
-    uint64_t deadline_ns;   // of all waits, by the monotonic clock
+    uint64_t deadline_ns;   // for all waits (monotonic clock)
     int interrupt_fd;       // ends all waits when it is readable
 };
 
@@ -29,7 +29,7 @@ struct self_test_guest {
 
     pid_t pid; // 0: not started
     int output;
-    char line[SELF_TEST_LINE_SIZE]; // the last one that was read
+    char line[SELF_TEST_LINE_SIZE]; // the last line that was read
 };
 
 // Writes the test guest to the host's directory.

@@ -47,7 +47,8 @@ const json_t *why_find(const json_t *list, const json_t *like)
     return NULL;
 }
 
-// A machine that doesn't run has no other problem. Returns whether that is so.
+// Adds a finding if the machine isn't running, and returns whether it did so. No other checks apply
+// then.
 static bool why_check_state(struct why *why)
 {
     const char *state = json_field_text(why->stats, "state");

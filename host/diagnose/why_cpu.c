@@ -1,22 +1,22 @@
-// CPU time: what the machine waits for, and who has it meanwhile.
+// Findings about CPU time: why the machine waits for a CPU, and who uses the CPUs meanwhile.
 #include <stdio.h>
 #include <string.h>
 
 #include "base/json_fields.h"
 #include "host/diagnose/findings.h"
 
-// Below these, a wait isn't worth a sentence.
-#define LEAST_WAIT  0.02 // of one CPU
-#define LEAST_SHARE 0.05 // of the time in which the machine had work
-#define IDLE        0.05 // of one CPU
+// Waits below these thresholds aren't reported.
+#define LEAST_WAIT  0.02 // fraction of one CPU
+#define LEAST_SHARE 0.05 // fraction of the time in which the machine had work
+#define IDLE        0.05 // fraction of one CPU
 #define NEARLY_ALL  0.9
 
-// CPU time of a machine between the measurements, as parts of a CPU.
+// CPU time of a machine between the measurements, as fractions of a CPU.
 struct use {
     double used, waited;
-    double most;   // of the vCPU that used most
+    double most;   // usage of the busiest vCPU
     double cap;    // the smallest limit that is reached; 0: none
-    double weight; // the largest of its vCPUs
+    double weight; // the largest weight of its vCPUs
     const char *affinity;
     unsigned vcpus;
 };
@@ -51,12 +51,12 @@ static struct use use_of(const struct why *why, const json_t *before, const json
 // ---- others on the host ----
 
 struct others {
-    const char *name;            // of the machine that used most CPU time; NULL: none used any
+    const char *name;            // the machine that used the most CPU time; NULL if all were idle
     double weight, used;         // of that machine
     unsigned count;              // machines that used CPU time
-    double machines;             // used by all of them
+    double machines;             // CPU time used by all those machines
     double programs;             // used by everything else on the host
-    double host, idle, withheld; // CPUs of the host, and how many of them were idle or withheld
+    double host, idle, withheld; // the host's CPUs: total, idle, and lost to steal time
 };
 
 static struct others others_of(const struct why *why)
@@ -105,12 +105,13 @@ static void explain_wait(struct why *why, const struct use *use)
     char because[200], action[160], times[24];
     double share = use->waited / (use->used + use->waited);
     double ratio = use->weight > 0 ? others.weight / use->weight : 0;
-    // With an idle CPU there is no contention, except between machines that are bound to others.
+    // With an idle CPU there is no contention, except between machines that are pinned to busy
+    // CPUs.
     bool machines = others.name && (others.idle > 0.5 || others.machines >= others.programs);
     snprintf(action, sizeof(action), "ferry cpu %s --cpu-weight %.0f", why->name,
              2 * (use->weight > 0 ? use->weight : 100));
     if (*use->affinity && others.idle > 0.5) {
-        snprintf(because, sizeof(because), "it may only use CPU %.60s, and others are idle",
+        snprintf(because, sizeof(because), "it may only use CPU %.60s, and other CPUs are idle",
                  use->affinity);
         snprintf(action, sizeof(action), "ferry cpu %s --cpu-affinity none", why->name);
     } else if (others.withheld > use->waited / 2) {
@@ -144,11 +145,11 @@ void why_check_cpu(struct why *why)
     char action[160];
     bool waits = use.waited >= LEAST_WAIT && use.waited >= LEAST_SHARE * (use.used + use.waited);
     if (throttled > 0) {
-        snprintf(action, sizeof(action), "wait for its end, or: ferry migrate %s --cancel",
-                 why->name);
+        snprintf(action, sizeof(action),
+                 "wait for the migration to finish, or: ferry migrate %s --cancel", why->name);
         why_add(why, "migration", throttled, action,
-                "Its migration slows it down by %.0f %%, because it writes faster than the link "
-                "carries.",
+                "A migration slows the machine down by %.0f %%, because the guest writes faster "
+                "than the link carries.",
                 100 * throttled);
     } else if (waits && use.cap > 0) {
         snprintf(action, sizeof(action), "ferry cpu %s --cpu-cap none", why->name);

@@ -1,17 +1,17 @@
-// Disks and networks: slow ones, and those that wait for their own limits.
+// Findings about disks and networks that are slow, or throttled by their own limits.
 #include <stdio.h>
 #include <string.h>
 
 #include "base/json_fields.h"
 #include "host/diagnose/findings.h"
 
-#define SLOW_MS     5.0  // an answer that takes longer is slow on any disk of today
-#define COMPARED_MS 2.0  // one that takes longer is slow if others are much faster
-#define MUCH        4.0  // times
-#define LEAST_BUSY  0.05 // of the time; less isn't worth a sentence
+#define SLOW_MS     5.0  // a higher latency is slow for any modern disk
+#define COMPARED_MS 2.0  // a higher latency is slow if other disks are much faster
+#define MUCH        4.0  // the factor for "much faster"
+#define LEAST_BUSY  0.05 // fraction of the time; less isn't reported
 #define MOSTLY_BUSY 0.5
 
-// What disks did between the measurements.
+// The disk requests between the two measurements.
 struct answers {
     double count, seconds; // number of requests, and the sum of their times
 };
@@ -33,7 +33,7 @@ static double mean_ms(const struct answers *answers)
     return answers->count > 0 ? 1000 * answers->seconds / answers->count : 0;
 }
 
-// Returns the mean time of all other disks on the host, or 0 if they had nothing to do.
+// Returns the mean latency of all other disks on the host, or 0 if they were idle.
 static double mean_of_others(const struct why *why, const json_t *disk)
 {
     const json_t *old = json_object_get(why->before, "machines"), *stats, *device;
@@ -88,7 +88,7 @@ static void why_devices_check_disk(struct why *why, const json_t *before, const 
     }
     if (why_growth(before, after, "throttled") > 0) {
         check_limit(why, "disk", before, after);
-        return; // the times below include the waits
+        return; // the latencies below include the throttling
     }
     if (busy < LEAST_BUSY || (mean < SLOW_MS && !slower && busy < MOSTLY_BUSY))
         return;
@@ -99,7 +99,7 @@ static void why_devices_check_disk(struct why *why, const json_t *before, const 
                  others);
     why_add(why, "disk", busy,
             slower ? "move its image to one of the faster disks"
-                   : "look at the disk below its image (iostat -x 1), or use a faster one",
+                   : "check the host disk that holds the image (iostat -x 1), or use a faster one",
             mean < 1 ? "It waits for its disk %s, which answers in %.2f ms%s."
                      : "Its disk %s answers in %.0f ms%s.",
             id, mean, compared);
@@ -118,7 +118,8 @@ static void why_devices_check_net(struct why *why, const json_t *before, const j
                 json_field_text(after, "id"), dropped / why->seconds);
 }
 
-// A disk's requests wait until its server is back. A folder comes back only with a new start.
+// A disk's requests wait until its server is back. A shared folder only recovers when the machine
+// restarts.
 static void check_server(struct why *why, const json_t *device, bool is_disk)
 {
     const char *id = json_field_text(device, "id"), *reason = json_field_text(device, "reason");

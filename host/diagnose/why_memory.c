@@ -1,12 +1,12 @@
-// Memory that is missing in the guest or on the host, and exits to emulated devices.
+// Findings about memory shortage in the guest or on the host, and about exits to emulated devices.
 #include <stdio.h>
 
 #include "base/units.h"
 #include "host/diagnose/findings.h"
 
-#define FULL_SWAP    (20.0 * 1024 * 1024) // bytes a second with which a guest does little else
+#define FULL_SWAP    (20.0 * 1024 * 1024) // swap rate in bytes/s that saturates a guest
 #define LEAST_SWAP   (64.0 * 1024)
-#define FAULT_TIME   0.005    // seconds for which a fault stops a vCPU, as a disk answers
+#define FAULT_TIME   0.005    // seconds that a major page fault stops a vCPU
 #define EXIT_TIME    0.000005 // the same for an exit to an emulated device
 #define LEAST_WEIGHT 0.05
 
@@ -41,8 +41,10 @@ static void check_host_memory(struct why *why)
     double faults = why_growth(why->old_stats, why->stats, "major_faults") / why->seconds;
     if (faults * FAULT_TIME >= LEAST_WEIGHT)
         why_add(why, "host-swap", faults * FAULT_TIME,
-                "free memory on the host; after ferry restore: it gets better, or use --preload",
-                "The host reads its memory back from a disk, %.0f times a second.", faults);
+                "free memory on the host; after ferry restore: wait until the memory is loaded, or "
+                "use --preload",
+                "The host reads the machine's memory back from a disk, %.0f times a second.",
+                faults);
 }
 
 static void check_exits(struct why *why)
@@ -58,7 +60,7 @@ static void check_exits(struct why *why)
     exits /= why->seconds;
     if (exits * EXIT_TIME >= LEAST_WEIGHT)
         why_add(why, "exits", exits * EXIT_TIME,
-                "let it print less to its serial console (quiet), and use virtio devices",
+                "make the guest print less to its serial console (quiet), and use virtio devices",
                 "Its guest uses emulated devices %.0f times a second, which is slow.", exits);
 }
 

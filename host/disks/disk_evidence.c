@@ -31,7 +31,8 @@ bool disk_label_is_set(const struct disk_label *label)
     return !uuid_equal(&label->uuid, &(struct uuid){0});
 }
 
-// A user's file gets its label before a migration overwrites it.
+// An incomplete file without a label was made by ferry, because a user's file is labelled before a
+// migration overwrites it.
 bool disk_evidence_is_made_by_ferry(const struct disk_evidence *found)
 {
     return disk_label_is_set(&found->label) ? found->label.made_by_ferry
@@ -63,7 +64,7 @@ enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
                                             const struct disk_expectation *expected,
                                             struct disk_slot slot)
 {
-    // A machine only gets to another host than its holder if an operator has named that host.
+    // A machine only starts on a host other than its holder if an operator has named that host.
     const bool is_elsewhere = expected->holder[0];
     if (found->status == DISK_EVIDENCE_UNCLAIMED && slot.is_new)
         return DISK_VERDICT_CONTINUES;
@@ -84,8 +85,8 @@ enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
 
 // ---- copies ----
 
-// Whether the record knows what became of the migration that has marked a copy under this epoch.
-// The target of a migration marks its copy with the epoch after that of the source.
+// Whether the record knows the outcome of the migration that flagged a copy under this epoch. The
+// target of a migration flags its copy with the source's epoch plus one.
 static bool disk_evidence_is_remembered(const struct disk_record *record, uint64_t epoch)
 {
     bool is_forgotten = record->forgotten_from && epoch >= record->forgotten_from &&
@@ -111,11 +112,11 @@ static enum disk_state disk_evidence_find_state(const struct disk_evidence *foun
         return DISK_STATE_UNKNOWN;
     if (has_label && disk && !uuid_equal(&found->label.uuid, &disk->uuid))
         return DISK_STATE_DETACHED;
-    // Without a mark, no migration has copied the last writes, however low the epoch is.
+    // Without a copy flag, no migration has copied the last writes, however low the epoch is.
     if (found->copy == DISK_COPY_NONE || found->change == DISK_WRITTEN ||
         found->label.branch != (disk ? disk->branch : 0))
         return DISK_STATE_DIVERGED;
-    // Only version 0.2.0 leaves copies without a label, and its marks have no epoch.
+    // Only version 0.2.0 leaves copies without a label, and its copy flags have no epoch.
     if (found->epoch ? !has_label : found->copy == DISK_COPY_UNDECIDED && record->forgotten_from)
         return DISK_STATE_UNKNOWN;
     return disk_rules_state_of_copy(found->change);
@@ -131,7 +132,8 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
         .relation = state == DISK_STATE_OLD && expected->is_in_use ? DISK_OLDER : DISK_UNRELATED};
 }
 
-// The copy that a complete migration has left stays, because it makes the machine's return fast.
+// The old copy from a completed migration is kept, because it speeds up a migration back to this
+// host.
 bool disk_evidence_is_leftover(const struct disk_evidence *found, const struct disk_facts *facts)
 {
     return found->copy != DISK_COPY_OLD && !disk_rules_refuse_deletion(facts);

@@ -1,5 +1,6 @@
-// Compares an epoch file with the cluster's record: may the machine start from this image, and what
-// is a copy on another host than the holder (docs/internals/cluster-disks.md)?
+// Compares an epoch file with the cluster's record, to decide whether the machine may start from an
+// image, and to classify copies on hosts other than the disks' holder
+// (docs/internals/cluster-disks.md).
 //
 // This code is pure, and the simulator runs it.
 #pragma once
@@ -17,19 +18,19 @@ struct disk_expectation {
     bool is_in_use; // a process has claimed the disks and still has them, so they exist
     char removed_snapshots[REMOVED_SNAPSHOTS_SIZE]; // as in the machine's record
 };
-// Returns a new object, or NULL without memory.
+// Returns a new object, or NULL if out of memory.
 json_t *disk_expectation_to_json(const struct disk_expectation *expected);
 // `object` may be NULL: then nothing is known.
 void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object);
 
 enum disk_verdict {
-    DISK_VERDICT_CONTINUES,   // the machine has used this very image last, or the image is new
+    DISK_VERDICT_CONTINUES,   // the machine last used this image, or the image is new
     DISK_VERDICT_FORKS,       // a person has chosen the image, which may lack later writes
     DISK_VERDICT_UNCLAIMABLE, // disk_epoch_claim() refuses the image, and says why
     // The machine must not start:
-    DISK_VERDICT_UNPROVEN,  // no disk is here, and a record from a backup can't say where it is
-    DISK_VERDICT_GIVEN_UP,  // a migration has left the copy, and another host is the holder
-    DISK_VERDICT_UNDECIDED, // a migration has left the copy, and its outcome is forgotten
+    DISK_VERDICT_UNPROVEN,  // no disk here, and the restored record doesn't say where it is
+    DISK_VERDICT_GIVEN_UP,  // a migration left this copy; another host is the holder
+    DISK_VERDICT_UNDECIDED, // a migration left this copy; its outcome is unknown
     DISK_VERDICT_OTHER_DISK,
     DISK_VERDICT_DIVERGED,
     DISK_VERDICT_OLDER,
@@ -45,8 +46,8 @@ enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
                                             const struct disk_expectation *expected,
                                             struct disk_slot slot);
 
-// Returns what is known of a file on another host than the holder, at the path of the disk
-// `number`. The caller adds who needs the file, and whether a user has asked to delete it.
+// Returns the facts about a file on a host other than the holder, at the path of the disk `number`.
+// The caller adds who needs the file, and whether a user has asked to delete it.
 struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
                                            const struct disk_expectation *expected,
                                            unsigned number);

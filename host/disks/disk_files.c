@@ -21,7 +21,7 @@ static int disk_files_unlink(const char *path)
     return r == -ENOENT ? 0 : r;
 }
 
-// Asks the rules, and locks the image. *fd is negative if there is no file to lock.
+// Checks the deletion rules, and locks the image. *fd is negative if there is no file to lock.
 static int disk_files_claim(const char *path, const struct disk_facts *facts, int *fd,
                             struct error *err)
 {
@@ -50,7 +50,7 @@ int disk_files_check_deletion(const char *path, const struct disk_facts *facts, 
     return disk_files_claim(path, facts, &fd, err);
 }
 
-// The image goes first: without its map, an overlay would look like a whole disk.
+// Delete the image first: without its map, an overlay would look like a whole disk.
 int disk_files_delete(const char *path, const struct disk_facts *facts, struct error *err)
 {
     char map[PATH_MAX];
@@ -83,15 +83,15 @@ void disk_files_undo_growth(const char *path, uint64_t size)
         fsync(fd);
 }
 
-// The description goes first. If this is interrupted, the rest can't start: the record of a
-// migration may be gone already.
+// Delete the description first, so that the machine can't start after an interrupted deletion, when
+// its migration record may already be gone.
 int disk_files_delete_machine_directory(const char *path, struct error *err)
 {
     auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     int r = dir < 0 ? -errno : image_remove_tree(dir, "description.json");
     if (!r)
         r = image_remove_tree(AT_FDCWD, path);
-    if (!r) // or a power failure would bring the machine back without its disks
+    if (!r) // otherwise a power failure would bring the machine back without its disks
         r = sync_directory_of(path);
     return r && r != -ENOENT ? error_set_errno(err, -r, "removing '%s'", path) : 0;
 }
@@ -128,7 +128,7 @@ int disk_files_copy_access(const char *path, const char *staged)
     return disk_files_copy_attributes(from, to);
 }
 
-// Another file that happens to have the name of a map stays.
+// An unrelated file that happens to have the name of a map is kept.
 int disk_files_delete_map(const char *path)
 {
     char map[PATH_MAX];
@@ -168,7 +168,7 @@ char *disk_files_link_target(const char *path)
     return is_link ? realpath(path, NULL) : NULL;
 }
 
-// The image goes last, so that `staged` exists as long as something is left to do.
+// Rename the image last, so that `staged` exists as long as something is left to do.
 int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err)
 {
     auto_free char *target = disk_files_link_target(path);
@@ -177,5 +177,5 @@ int disk_files_replace(const char *staged, const char *path, bool has_map, struc
         r = path_rename(staged, target ? target : path);
     if (!r)
         r = sync_directory_of(staged);
-    return r ? error_set_errno(err, -r, "putting '%s' in the place of '%s'", staged, path) : 0;
+    return r ? error_set_errno(err, -r, "renaming '%s' to '%s'", staged, path) : 0;
 }

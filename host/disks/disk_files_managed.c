@@ -19,7 +19,7 @@ int disk_files_delete_side_file(const char *path, const char *suffix, struct err
     return r && r != -ENOENT ? error_set_errno(err, -r, "deleting '%s%s'", path, suffix) : 0;
 }
 
-// The epoch file goes last. Without it, what is left would pass for a file of the user.
+// Delete the epoch file last. Without it, the remaining files would look like a user's files.
 int disk_files_delete_managed(const char *path, const struct disk_facts *facts, struct error *err)
 {
     int r = disk_files_delete(path, facts, err);

@@ -11,6 +11,6 @@ int disk_files_delete_side_file(const char *path, const char *suffix, struct err
 // Gives a complete new file its name, unless another host was faster. `unfinished` is gone
 // afterwards.
 int disk_files_publish(const char *unfinished, const char *path, struct error *err);
-// Gives the data of a disk that was filled in the background the disk's name
+// Renames the data file of a disk that was filled in the background to the disk's final name
 // (devices/block/block_incomplete.h).
 int disk_files_complete(const char *path, struct error *err);

@@ -1,4 +1,4 @@
-// Puts the files of a restored snapshot in their place (disk_files.h).
+// Moves the files of a restored snapshot into place (disk_files.h).
 #include <errno.h>
 #include <fcntl.h>
 #include <sys/stat.h>
@@ -46,7 +46,7 @@ int disk_files_hold_contents(int fd, const char *staged, const char *path, bool 
     return r ? r : copy;
 }
 
-// `staged` goes last, so that this can be repeated after a crash.
+// Delete `staged` last, so that this can be repeated after a crash.
 static int disk_files_overwrite(const char *staged, const char *path)
 {
     auto_close int from = path_open(staged, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
@@ -67,5 +67,5 @@ int disk_files_restore(const char *staged, const char *path, bool keep_links, st
     // If neither file is there, their storage is missing.
     if (!r || (r == -ENOENT && exists))
         r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "putting '%s' in its place", staged) : 0;
+    return r ? error_set_errno(err, -r, "moving '%s' into place", staged) : 0;
 }

@@ -32,7 +32,7 @@ static const struct disk_guard_kind *disk_guard_find_kind(const struct disk_conf
 // ---- the guard's process ----
 
 struct task {
-    unsigned kind;               // in kinds[]
+    unsigned kind;               // index into kinds[]
     uint8_t key[DISK_RIGHT_KEY]; // for disk_guard_nbd: the same as the disk's other helper has
     char path[PATH_MAX];
 };
@@ -150,9 +150,9 @@ int disk_guard_check_added(const struct disk_config *disk, struct error *err)
     const struct disk_guard_kind *kind = disk->read_only ? NULL : disk_guard_find_kind(disk);
     return kind && kind->needs_start
                ? error_set(err, ENOTSUP,
-                           "disk '%s' has its lease from sanlock, which must know the machine's "
-                           "process from its start: add the disk with `ferry vm set NAME --disk "
-                           "...`, and then start the machine again with `ferry vm restart NAME`",
+                           "disk '%s' is locked by sanlock, with which a machine can only register "
+                           "when it starts: add the disk with `ferry vm set NAME --disk ...`, and "
+                           "then start the machine again with `ferry vm restart NAME`",
                            disk->path)
                : 0;
 }
@@ -173,7 +173,7 @@ int disk_guard_open(const struct disk_config *disk, int image_fd, bool create, b
     if (block_nbd_is_address(disk->path))
         return error_set(err, ENOTSUP,
                          "disk '%s': a cluster's machine can write to files only, as an NBD server "
-                         "keeps no other host away",
+                         "can't lock out other hosts",
                          disk->path);
     return disk_epoch_open(image_fd, disk->path, create, err);
 }

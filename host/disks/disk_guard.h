@@ -18,7 +18,7 @@
 // machine must not be able to write to a disk that the next owner already has. Each kind says in a
 // comment why that holds.
 //
-// An image of Ceph needs no process besides the one that serves it, which is its guard as well
+// A Ceph image needs no process besides the one that serves it, which is its guard as well
 // (vmm/helpers/helper_rbd.c).
 #pragma once
 
@@ -33,7 +33,7 @@
 // The disk of one guard.
 struct disk_guard {
     const char *path; // as in the machine's description
-    void *state;      // of the kind
+    void *state;      // private data of the kind
     // A descriptor that prepare() has opened for the guard, or -1. In the guard's process it has
     // another number, and no other descriptor is inherited.
     int fd;
@@ -43,51 +43,52 @@ struct disk_guard_kind {
     const struct helper_kind *helper; // with disk_guard_run() as its task
     // Whether this kind guards the disk.
     bool (*serves)(const struct disk_config *disk);
-    // Only the process that becomes the machine can call prepare(), so such a disk can't be added
+    // Only the process that will run the machine can call prepare(), so such a disk can't be added
     // to a running machine.
     bool needs_start;
     // Optional. Runs before the guard's process exists, and sets `fd` for it. Returns 0
     // or -errno with a message, which prevents the machine's start.
     int (*prepare)(struct disk_guard *guard, struct error *err);
 
-    // These run in the guard's process. They may block, but only for a limited time: meanwhile the
-    // machine asks again, and in the end gets the answer.
+    // The following callbacks run in the guard's process. They may block, but only for a limited
+    // time: meanwhile the machine asks again, and in the end gets the answer.
     //
-    // Does what disk_epoch_claim() says, with the same errors. -EAGAIN: another owner still has the
+    // Implements disk_epoch_claim(), with the same errors. -EAGAIN: another owner still has the
     // disk. Also called when the machine has the disk already, perhaps with a larger epoch.
     int (*claim)(struct disk_guard *guard, const struct disk_guard_request *request,
                  struct error *err);
-    // Lets others have the disk. No I/O is in flight any more. Also called after a claim that has
-    // failed, to undo what it has done.
+    // Releases the disk for other owners. No I/O is in flight any more. Also called after a claim
+    // that has failed, to undo what it has done.
     void (*release)(struct disk_guard *guard);
 };
 
 // Opens the epoch file of a disk, or starts its guard. `image_fd` is the open disk. `create` as for
-// disk_epoch_open(). `is_added`: the machine runs already, and is another process than this one.
-// Returns the descriptor for disk_epoch_claim(), or -errno with a message, also if a managed
-// machine can't write to such a disk.
+// disk_epoch_open(). `is_added`: the machine is already running, in another process. Returns the
+// descriptor for disk_epoch_claim(), or -errno with a message, for example if a managed machine
+// can't write to such a disk.
 int disk_guard_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
                     struct error *err);
 // Fails if a disk of this kind can't be added to a running machine that a cluster manages.
 int disk_guard_check_added(const struct disk_config *disk, struct error *err);
-// Opens them for all writable disks of a managed machine that is about to start, and fills
-// files->epoch_fds. `new_disks` has one bit for each disk that may lack an epoch file.
+// Calls disk_guard_open() for all writable disks of a managed machine that is about to start, and
+// fills files->epoch_fds. `new_disks` has one bit for each disk that may lack an epoch file.
 int disk_guards_open(const struct machine_config *config, unsigned new_disks,
                      struct machine_files *files, struct error *err);
 
-// Writes where the epoch of a block device is that only this host reaches: with this host's data,
-// as epochs/dev.group.volume.epoch. The path is without ".epoch".
+// Writes the path of the epoch file for a block device that only this host can reach. The file is
+// in this host's data directory, as epochs/dev.group.volume.epoch. The result omits ".epoch".
 int disk_guard_name_local(const char *disk, char path[PATH_MAX], struct error *err);
 // For kinds: the task of the guard's process.
 int disk_guard_run(void *arguments, struct error *err);
 // For kinds: waits for the last I/O of a machine that has ended, or has removed the disk. The
-// kernel keeps the machine's lock on a file or device until then, also after SIGKILL.
+// kernel keeps the machine's lock on a file or device until then, even after SIGKILL.
 void disk_guard_await_last_io(const char *path);
 
 extern const struct disk_guard_kind disk_guard_sanlock;
 // For disks of `ferry serve-disks`.
 extern const struct disk_guard_kind disk_guard_nbd;
-// Fails if a machine without a cluster is to write to such a disk, because it can't claim it.
+// Fails if a machine without a cluster would write to such a disk, because that machine can't claim
+// the disk.
 int disk_guard_nbd_check_unmanaged(const struct machine_config *config, struct error *err);
 // For tests: guards every disk if the environment has FERRY_TEST_DISK_GUARD=DIRECTORY. The lock and
 // the epoch are files in that directory.

@@ -10,8 +10,9 @@
 // - It dies: the second process keeps the lease until the machine has ended. The machine runs on,
 //   but can't claim the disk again.
 // - It hangs: the lease is not given up, and the next owner waits.
-// - The machine ends: both wait for its last I/O before they release the lease. Only if both
-//   processes are killed, sanlock's daemon kills the machine and releases the lease right away.
+// - The machine ends: both processes wait for its last I/O before they release the lease. Only if
+//   both processes are killed does sanlock's daemon kill the machine and release the lease right
+//   away.
 // - The host loses the storage: sanlock's daemon kills the machine, or else the watchdog resets the
 //   host, before another host gets the lease.
 #include <fcntl.h>
@@ -38,7 +39,7 @@ enum { HOLDER_START_MS = 30000 };
 static int sanlock_guard_hold(void *path, struct error *err)
 {
     char byte;
-    helper_send(HELPER_SOCKET, "c", 1, -1); // it has the connection to sanlock
+    helper_send(HELPER_SOCKET, "c", 1, -1); // report that the sanlock connection is held
     while (recv(HELPER_SOCKET, &byte, 1, 0) < 0 && errno == EINTR)
         continue;
     disk_guard_await_last_io(path);
@@ -69,7 +70,7 @@ static int name_file(const struct disk_guard *guard, char file[PATH_MAX], struct
                : error_set(err, ENAMETOOLONG, "disk '%s'", guard->path);
 }
 
-// Another host may have written the epoch since this one has last read it.
+// Another host may have written the epoch since this host last read it.
 static int claim_epoch(const char *file, const struct disk_guard *guard,
                        const struct disk_guard_request *request, struct error *err)
 {
@@ -90,7 +91,7 @@ static int sanlock_guard_claim(struct disk_guard *guard, const struct disk_guard
         r = sanlock_lease_take(guard->fd, file, err);
     if (r)
         return r;
-    guard->state = guard; // it has the lease
+    guard->state = guard; // non-NULL while the lease is held
     return claim_epoch(file, guard, request, err);
 }
 

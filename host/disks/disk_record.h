@@ -40,11 +40,11 @@ struct disk_record {
 // Returns NULL if the record doesn't list the disk.
 const struct recorded_disk *disk_record_find(const struct disk_record *record, unsigned number);
 bool recorded_disks_equal(const struct recorded_disks *a, const struct recorded_disks *b);
-// Reads an array of {"number", "uuid", "branch"}, which may be NULL. Leaves out invalid members.
+// Reads an array of {"number", "uuid", "branch"}, which may be NULL. Skips invalid members.
 void recorded_disks_from_json(struct recorded_disks *list, const json_t *array);
 
 bool disk_record_is_empty(const struct disk_record *record);
-// Returns a new object, or NULL without memory.
+// Returns a new object, or NULL if out of memory.
 json_t *disk_record_to_json(const struct disk_record *record);
 // `object` may be NULL: then the record is empty.
 void disk_record_from_json(struct disk_record *record, const json_t *object);

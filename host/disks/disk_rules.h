@@ -10,7 +10,7 @@
 enum disk_state {
     DISK_STATE_UNKNOWN,    // the evidence is missing or damaged, or a migration is undecided
     DISK_STATE_CURRENT,    // the disk of its machine
-    DISK_STATE_SHARED,     // the same, and the machine has taken this very file to another host
+    DISK_STATE_SHARED,     // current, and the machine uses this same file on another host
     DISK_STATE_DETACHED,   // its machine no longer uses the disk; perhaps the only copy
     DISK_STATE_OLD,        // a migration has copied it, and it hasn't changed since
     DISK_STATE_DIVERGED,   // a migration has copied it, and it has changed since
@@ -18,22 +18,23 @@ enum disk_state {
 };
 // The names by value. The list ends with NULL.
 extern const char *const disk_state_names[];
-// Returns the state of a file that a migration has copied, by what has happened to the file since.
+// Returns the state of a file that a migration has copied, based on what has happened to the file
+// since.
 enum disk_state disk_rules_state_of_copy(enum disk_change change);
 
 // With all members zero, nothing may be deleted.
 struct disk_facts {
     enum disk_state state;
-    bool made_by_ferry; // and not named by a user
-    bool is_needed;     // by a machine, snapshot or overlay that stays, or that can't be ruled out
+    bool made_by_ferry; // rather than named by a user
+    bool is_needed;     // a machine, snapshot or overlay that stays needs it, or might
     bool is_requested;  // a user has asked to delete this disk, or its machine
-    // What this copy is, compared with a complete copy that is known to exist. DISK_UNRELATED if no
+    // The relation of this copy to a complete copy that is known to exist. DISK_UNRELATED if no
     // such copy is known.
     enum disk_relation relation;
 };
 
 // Returns why the copy must stay, as the end of a sentence, or NULL if it may be deleted.
 const char *disk_rules_refuse_deletion(const struct disk_facts *facts);
-// The same for replacing its contents by those of the other copy. That is also allowed for a file
-// that a user has named.
+// Like disk_rules_refuse_deletion(), for overwriting this copy with the other copy. That is also
+// allowed for a file that a user has named.
 const char *disk_rules_refuse_replacement(const struct disk_facts *facts);

@@ -20,8 +20,8 @@ static uint64_t incoming_disks_time_ns(const struct statx_timestamp *time)
     return (uint64_t)time->tv_sec * NSEC_PER_SEC + time->tv_nsec;
 }
 
-// The record of the migration was last written when the machine left. A record that was written
-// right after its creation is a copy that has lost this time.
+// The migration record was last modified when the machine left. If it was modified right after its
+// creation, the file is a copy and has lost that timestamp.
 static bool incoming_disks_predates_departure(const struct inventory_machine *machine,
                                               const struct disk_stamp *stamp)
 {
@@ -47,7 +47,7 @@ struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, 
     return identity;
 }
 
-// ferry's own files don't count: their paths are the same on all hosts, and are used again.
+// ferry's own files don't count: their paths are the same on all hosts, and are reused.
 void incoming_disks_recognise(struct inventory_machine *machine,
                               const struct machine_config *config)
 {
@@ -93,7 +93,7 @@ int incoming_disks_check_variables(const struct inventory *inventory,
 
 // ---- choosing ----
 
-// Of several copies, the one that the machine has used last counts.
+// If there are several copies, choose the one that the machine used last.
 const struct inventory_disk *incoming_disks_find_copy(const struct inventory_machine *machine,
                                                       const struct disk_config *disk)
 {
@@ -146,7 +146,7 @@ static int incoming_disks_judge(const struct inventory *inventory,
     if (old->state == DISK_STATE_SHARED || (old->read_only && !old->made_by_ferry))
         return INCOMING_NEW;
     const enum disk_relation relation = disk_identity_compare(&old->identity, &disk->identity);
-    // Nobody depends on the path of ferry's own file, so a copy in doubt simply stays.
+    // Nobody depends on the path of ferry's own file, so a copy in an unknown state is simply kept.
     if (old->state == DISK_STATE_UNKNOWN && old->made_by_ferry &&
         (relation == DISK_OLDER || relation == DISK_SAME))
         return INCOMING_NEW;
@@ -155,7 +155,8 @@ static int incoming_disks_judge(const struct inventory *inventory,
                                          old->is_outdated && old->state == DISK_STATE_OLD,
                                      .relation = relation};
     const char *refusal = old->is_missing ? NULL : disk_rules_refuse_replacement(&facts);
-    // A read-only disk has no writes of the guest between which the user would have to choose.
+    // The guest can't have written to a read-only disk, so the user needn't choose between the
+    // copies.
     if (refusal && old->made_by_ferry && old->read_only && disk->read_only)
         return INCOMING_NEW;
     if (refusal)
@@ -171,8 +172,8 @@ static int incoming_disks_judge(const struct inventory *inventory,
                            disk->number, need.message);
 }
 
-// Adds a number to `path` while another disk of the machine has it. Creating the disk fails if a
-// file is there of which the inventory doesn't know.
+// Adds a number to `path` while another disk of the machine has that path. Creating the disk fails
+// if a file exists there that the inventory doesn't know.
 static int incoming_disks_find_free_path(const struct inventory_machine *machine,
                                          char path[PATH_MAX], struct error *err)
 {

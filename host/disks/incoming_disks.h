@@ -1,6 +1,6 @@
-// Where the copies of a machine's disks go when it migrates to this host, and how they become the
-// current ones (docs/internals/inventory.md). A cluster uses the functions that need no
-// inventory (host/pools/incoming_volumes.h).
+// Chooses the files for the disks of an incoming migration, and makes them the current copies
+// (docs/internals/inventory.md). A cluster uses the functions that need no inventory
+// (host/pools/incoming_volumes.h).
 //
 //   choose, for each disk -> begin -> the copy -> commit, or abort
 //
@@ -13,17 +13,17 @@ enum incoming_way {
     INCOMING_NONE,     // the disk isn't copied
     INCOMING_NEW,      // into a new file
     INCOMING_STAGED,   // into a new file, which replaces the old copy at the commit
-    INCOMING_IN_PLACE, // into the old copy, which another file can't replace
+    INCOMING_IN_PLACE, // into the old copy, if that can't be replaced by a new file
 };
 
-// By the index of the disks in the description.
+// The arrays are indexed by the disk's position in the description.
 struct incoming_disks {
     enum incoming_way ways[MACHINE_DISKS_LIMIT];
     struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // of the old copies that are replaced
 };
 
-// ferry 0.2.0 sends no UUIDs. Returns the identity for the copy of such a disk, from what the
-// source knows, too: the machine's UUID, and the disk's number and path there.
+// ferry 0.2.0 sends no UUIDs. Derives an identity for the copy of such a disk from values that the
+// source also knows: the machine's UUID, and the disk's number and path there.
 struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, unsigned number,
                                                     const char *path);
 // If the machine has left with ferry 0.2.0, finds the user's files from which the disks of `config`
@@ -37,12 +37,12 @@ int incoming_disks_check_variables(const struct inventory *inventory,
 // Finds this host's copy of a disk, or returns NULL. `machine` may be NULL.
 const struct inventory_disk *incoming_disks_find_copy(const struct inventory_machine *machine,
                                                       const struct disk_config *disk);
-// Returns how a file can get new contents, and keep its links and its owner. INCOMING_NEW: it
-// can't.
+// Returns the method by which a file can get new contents while it keeps its links and its owner,
+// or INCOMING_NEW if there is none.
 enum incoming_way incoming_disks_find_way(const struct inventory_disk *old);
-// Chooses the way and the path of a disk, and adds a state to its history. `machine` is NULL if the
-// machine wasn't here before. `path` has the path that a new file should get, and returns the
-// chosen one. `insists`: the user has asked for that directory. Changes no file.
+// Chooses the copy method and the path of a disk, and adds a state to its history. `machine` is
+// NULL if the machine wasn't here before. On entry, `path` is the preferred path for a new file; on
+// return, it is the chosen path. `insists`: the user has asked for that directory. Changes no file.
 int incoming_disks_choose(struct incoming_disks *incoming, const struct inventory *inventory,
                           const struct inventory_machine *machine, struct machine_config *config,
                           unsigned index, bool insists, char path[PATH_MAX], struct error *err);
@@ -50,18 +50,18 @@ int incoming_disks_choose(struct incoming_disks *incoming, const struct inventor
 const char *incoming_disks_path(const struct incoming_disks *incoming,
                                 const struct machine_config *config, unsigned index,
                                 char buffer[PATH_MAX]);
-// Deletes what earlier attempts have left. The inventory is locked and complete.
+// Deletes files left by earlier attempts. The inventory must be locked and fully read.
 void incoming_disks_clear(const struct inventory *inventory, struct inventory_machine *machine);
 // Records the copies as incomplete. The caller then creates them.
 int incoming_disks_begin(const struct incoming_disks *incoming, const struct inventory *inventory,
                          struct inventory_machine *machine, const struct machine_config *config,
                          struct error *err);
-// Locks an old copy, and checks that it hasn't changed. *fd returns a descriptor or a negative
-// number, also on failure.
+// Locks an old copy, and checks that it hasn't changed. *fd receives a descriptor or a negative
+// number, even on failure.
 int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *fd,
                          struct error *err);
 // The same for all old copies that the commit replaces. Closing `fds` frees the space of replaced
-// files, which can take long.
+// files, which can take a long time.
 int incoming_disks_claim_old(const struct incoming_disks *incoming,
                              const struct machine_config *config, int fds[MACHINE_DISKS_LIMIT],
                              struct error *err);
@@ -72,7 +72,7 @@ int incoming_disks_commit(const struct incoming_disks *incoming,
 void incoming_disks_abort(const struct incoming_disks *incoming, const char *root,
                           const struct machine_config *config);
 // Records the outcome after the commit, so that disks.json no longer calls the copies incomplete.
-// `are_old`: the machine has not started, and goes on at the source. `config` and the saved
+// `are_old`: the machine has not started, and keeps running at the source. `config` and the saved
 // description then have the source's states.
 int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
                        const struct machine_config *config, bool are_old, struct error *err);

@@ -116,7 +116,7 @@ struct inventory_disk *inventory_add_file(struct inventory_machine *machine, con
 
 static json_t *inventory_disk_to_json(const struct inventory_disk *disk)
 {
-    // Whether an old copy has diverged is found out each time.
+    // Divergence isn't stored: it is detected each time the inventory is read.
     bool was_old = disk->state == DISK_STATE_DIVERGED ||
                    (disk->state == DISK_STATE_UNKNOWN && disk->is_touched);
     enum disk_state state = was_old ? DISK_STATE_OLD : disk->state;
@@ -331,7 +331,7 @@ static int inventory_read_snapshots(const struct inventory *inventory,
     return r;
 }
 
-// Adds the files with the names that ferry gives to disks, which no document mentions.
+// Adds files that are named like ferry's disks but aren't listed in any document.
 static int inventory_read_unlisted(struct inventory_machine *machine, int dir)
 {
     char path[PATH_MAX];
@@ -412,7 +412,7 @@ static void inventory_settle_states(struct inventory_machine *machine)
             disk->is_forgotten = disk->is_outdated = false;
         if (disk->number < 0 || !disk->identity.state_count)
             continue;
-        // After a crash, a complete copy may still have to get its name.
+        // After a crash, a complete copy may still need to be renamed.
         struct inventory_disk *staged =
             inventory_find_file(machine, inventory_staging_path(disk->path, &disk->identity, path));
         if (staged && !staged->is_missing)

@@ -29,9 +29,9 @@ struct inventory_disk {
     char *base; // NULL: none
     int number; // in the machine's description; -1 if it isn't there
     enum disk_state state;
-    struct disk_stamp stamp; // from when the machine left, or gave the disk up
+    struct disk_stamp stamp; // taken when the machine left, or detached the disk
     bool made_by_ferry, read_only;
-    uint32_t next_state; // that a migration to this host is bringing; 0: none
+    uint32_t next_state; // the state that an incoming migration brings; 0: none
     bool is_missing;
     bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
     bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
@@ -45,13 +45,13 @@ struct inventory_machine {
     json_t *departure; // migration_record.h; NULL: none
     struct inventory_disk *disks;
     size_t disk_count, disk_capacity;
-    json_t *snapshots;      // their names
+    json_t *snapshots;      // the snapshots' names
     json_t *needs;          // files besides `disks` and their bases: [{"path", "user"}]
-    struct error damage;    // of a file that can't be read; its code is 0 if there is none
-    bool has_unknown_needs; // that file is the description, or the record of a snapshot
+    struct error damage;    // the error from an unreadable file; code 0 if there is none
+    bool has_unknown_needs; // the unreadable file is the description or a snapshot's record
 };
 
-// It begins as {0}, and owns all that it points to.
+// Initialise with {0}. The struct owns everything that it points to.
 struct inventory {
     char *root;
     int lock; // 0: not locked
@@ -63,13 +63,14 @@ struct inventory {
 // ---- reading (inventory.c) ----
 
 enum inventory_flags {
-    // Keeps other changes away until inventory_close(). Take this lock last, and don't fork.
+    // Blocks changes by other processes until inventory_close(). Take this lock last, and don't
+    // fork.
     INVENTORY_LOCK = 1,
     INVENTORY_AWAY = 2,       // also read the machines that are not on this host
     INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
 };
 // Reads the machine `name`, which may be NULL, and those that the flags add. Damaged files of
-// machines are no error. Close the inventory also after a failure.
+// machines are not an error. Close the inventory even after a failure.
 int inventory_open(struct inventory *inventory, const char *root, const char *name, unsigned flags,
                    struct error *err);
 void inventory_unlock(struct inventory *inventory);
@@ -80,7 +81,7 @@ struct inventory_machine *inventory_find_machine(const struct inventory *invento
 struct inventory_disk *inventory_find_file(const struct inventory_machine *machine,
                                            const char *path);
 // Finds a file's entry, or adds one for a current disk of the user, and sets its base, which may be
-// NULL. Other entries may move. Returns NULL without memory.
+// NULL. Other entries may move. Returns NULL if out of memory.
 struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
                                           const char *base);
 // Writes the machine's disks.json durably. The inventory is locked.
@@ -89,7 +90,7 @@ int inventory_save(const struct inventory *inventory, const struct inventory_mac
 
 // Whether two paths lead to one file. `other` may be NULL.
 bool inventory_is_same_file(const char *path, const char *other);
-// Whether ferry gives this file name to disks in the directories of machines.
+// Whether this is a file name that ferry uses for disks in a machine's directory.
 bool inventory_is_disk_name(const char *name);
 // Whether a path leads into the machine's directory, or names a link there.
 bool inventory_is_inside(const struct inventory_machine *machine, const char *path);
@@ -104,7 +105,8 @@ enum { INVENTORY_NAME_SIZE = NAME_LIMIT + NAME_MAX + 2 };
 // Writes "web/disk0", or "web/FILE" for a disk that isn't in the description. Returns `out`.
 const char *inventory_name_disk(const struct inventory_machine *machine,
                                 const struct inventory_disk *disk, char out[INVENTORY_NAME_SIZE]);
-// Finds a disk by that name, its UUID or its path. Fails if several fit.
+// Finds a disk by the name from inventory_name_disk(), its UUID or its path. Fails if several disks
+// match.
 int inventory_find(const struct inventory *inventory, const char *reference,
                    struct inventory_machine **machine, struct inventory_disk **disk,
                    struct error *err);
@@ -115,13 +117,14 @@ int inventory_check_readable(const struct inventory *inventory,
 // Fails with -EBUSY if a machine, an overlay or a snapshot needs the file, or may do so.
 int inventory_check_unneeded(const struct inventory *inventory, const char *path,
                              const struct inventory_machine *except, struct error *err);
-// Fails with -EBUSY if another machine is known to need a file that would go with this machine.
+// Fails with -EBUSY if another machine is known to need a file that would be deleted with this
+// machine.
 int inventory_check_independent(const struct inventory *inventory,
                                 const struct inventory_machine *machine, struct error *err);
 // Whether a disk that no description names is in use, because of `ferry device add`.
 bool inventory_is_plugged(const struct inventory_machine *machine,
                           const struct inventory_disk *disk);
-// For struct image_store, with the inventory as `opaque`.
+// The check_unneeded() callback for struct image_store, with the inventory as `opaque`.
 int inventory_check_image(const void *opaque, const char *path, struct error *err);
 // Return new JSON: a disk, all disks, and all problems as [{"name", "problem"}].
 json_t *inventory_describe(const struct inventory *inventory,
@@ -143,19 +146,19 @@ int inventory_take(const char *root, struct machine_config *config, struct error
 // identity.
 int inventory_identify(const char *root, const char *name, struct machine_config *added,
                        struct error *err);
-// Records that the machine has got these disks.
+// Records that these disks are attached to the machine.
 int inventory_attach(const char *root, const char *name, const struct machine_config *added,
                      struct error *err);
-// Before `config` replaces the saved description: records the disks that it no longer has, and the
-// histories of the others.
+// Call this before `config` replaces the saved description. Records the disks that `config` no
+// longer has, and the histories of the others.
 int inventory_detach_others(const char *root, const struct machine_config *config,
                             struct error *err);
 
-// These need INVENTORY_LOCK and INVENTORY_EVERYTHING. For a machine that isn't here, the caller
-// also holds the lock of its migration record, so that no copy is arriving.
+// The following functions need INVENTORY_LOCK and INVENTORY_EVERYTHING. For a machine that isn't
+// here, the caller also holds the lock of its migration record, so that no copy is arriving.
 //
-// Deletes a copy if the rules allow it. `is_requested`: a user has asked for that. Then a file of
-// the user is forgotten, and stays.
+// Deletes a copy if the rules allow it. `is_requested`: a user has asked for the deletion. A user's
+// own file is then removed from the inventory, but not deleted.
 int inventory_delete(const struct inventory *inventory, struct inventory_machine *machine,
                      struct inventory_disk *disk, bool is_requested, struct error *err);
 // Declares that a copy is old, whatever has happened to it so far.
@@ -164,6 +167,6 @@ int inventory_outdate(const struct inventory *inventory, const struct inventory_
 // Checks that all disks which ferry has made for a machine can be deleted with the machine.
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err);
-// Deletes them, and the machine's directory.
+// Deletes those disks, and the machine's directory.
 int inventory_remove_machine(const struct inventory *inventory,
                              const struct inventory_machine *machine, struct error *err);

@@ -1,4 +1,4 @@
-// Changes the inventory: machines take, get and lose disks, and disks are deleted.
+// Changes to the inventory: starting machines, and attaching, detaching and deleting disks.
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <string.h>
@@ -35,7 +35,7 @@ static int inventory_check_file(const struct inventory_machine *machine,
         return 0;
     return error_set(err, EBUSY,
                      "'%s' %s an old copy: its machine '%s' was migrated to another host. Migrate "
-                     "the machine back, or let ferry forget whose file this is (ferry disk rm %s)",
+                     "the machine back, or let ferry forget the file's owner (ferry disk rm %s)",
                      wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
                      machine->name, inventory_name_disk(machine, disk, name));
 }
@@ -60,7 +60,8 @@ int inventory_check_usable(const char *root, const struct machine_config *config
     return r;
 }
 
-// Gives a complete copy its name, if a crash at the end of a migration has prevented that.
+// Renames a complete copy to its final path, if a crash at the end of a migration has prevented
+// that.
 static int inventory_finish_return(const struct inventory_disk *disk, struct error *err)
 {
     char staged[PATH_MAX];
@@ -74,7 +75,7 @@ static int inventory_finish_return(const struct inventory_disk *disk, struct err
     return disk_files_replace(staged, disk->path, disk->base, err);
 }
 
-// The copies on the other host stay as they are, so these diverge from them.
+// The copies on the other host stay as they are, so the local copies diverge from them.
 static int inventory_take_back(const char *root, const char *name, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
@@ -167,8 +168,8 @@ int inventory_attach(const char *root, const char *name, const struct machine_co
     return inventory_save(&inventory, machine, err);
 }
 
-// Stamps the disks that `config` lacks. Returns whether there are any, or disks with another
-// history there, as in the description of a snapshot.
+// Stamps the disks that `config` lacks. Returns whether there are such disks, or disks whose
+// history differs in `config`, as in a snapshot's description.
 static bool inventory_stamp_others(struct inventory_machine *machine,
                                    const struct machine_config *config)
 {
@@ -192,7 +193,7 @@ int inventory_detach_others(const char *root, const struct machine_config *confi
                             struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
-    // Nearly always there is nothing to do, which needs no lock.
+    // Usually there is nothing to do, so check without the lock first.
     int r = inventory_open(&inventory, root, config->name, 0, err);
     if (r || !inventory_stamp_others(inventory_find_machine(&inventory, config->name), config))
         return r;
@@ -264,9 +265,8 @@ int inventory_outdate(const struct inventory *inventory, const struct inventory_
         return error_set(err, EBUSY, "'%s' is not known to be on another host", machine->name);
     if (disk->state != DISK_STATE_OLD && disk->state != DISK_STATE_DIVERGED &&
         disk->state != DISK_STATE_UNKNOWN)
-        return error_set(err, EINVAL,
-                         "'%s' is no copy that a migration has left: its state is '%s'", disk->path,
-                         disk_state_names[disk->state]);
+        return error_set(err, EINVAL, "'%s' is not a copy left by a migration: its state is '%s'",
+                         disk->path, disk_state_names[disk->state]);
     disk->state = DISK_STATE_OLD;
     disk->stamp = disk_stamp_read(disk->path);
     disk->is_outdated = true;
@@ -279,8 +279,8 @@ static struct disk_facts inventory_facts_of_removal(const struct inventory_disk 
         .state = disk->state, .made_by_ferry = disk->made_by_ferry, .is_requested = true};
 }
 
-// Whether ferry gives this name to a file in a machine's directory, if only while it is written.
-// NFS renames deleted files that are still open.
+// Whether ferry uses this name for a file in a machine's directory, even temporarily. NFS renames
+// deleted files that are still open.
 static bool inventory_is_own_name(const char *name)
 {
     static const char pattern[] =
@@ -291,7 +291,7 @@ static bool inventory_is_own_name(const char *name)
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
 
-// Without a description, there is only what an interrupted command has left.
+// Without a description, the directory only contains files left by an interrupted command.
 static int inventory_check_strays(const struct inventory_machine *machine, struct error *err)
 {
     auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);

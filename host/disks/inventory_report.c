@@ -60,8 +60,8 @@ int inventory_find(const struct inventory *inventory, const char *reference,
                 continue;
             if (*disk)
                 return error_set(err, EINVAL,
-                                 "'%s' can mean '%s' of '%s', or '%s' of '%s': give a name, a path "
-                                 "or a UUID that only one has (see `ferry disk ls --wide`)",
+                                 "'%s' is ambiguous between '%s' of '%s' and '%s' of '%s': give a "
+                                 "unique name, path or UUID (see `ferry disk ls --wide`)",
                                  reference, (*disk)->path, (*machine)->name, each->disks[i].path,
                                  each->name);
             *machine = each;
@@ -88,7 +88,7 @@ static bool inventory_is_attached(const struct inventory_machine *machine,
            machine->migration != SAVED_ARRIVING;
 }
 
-// Returns [{"path", "user"}] for all machines but one, or NULL without memory.
+// Returns [{"path", "user"}] for all machines but one, or NULL if out of memory.
 static json_t *inventory_list_needs(const struct inventory *inventory,
                                     const struct inventory_machine *except)
 {
@@ -195,7 +195,7 @@ int inventory_check_image(const void *opaque, const char *path, struct error *er
 
 // ---- lists ----
 
-// Writes a text that is the same for all paths of a file.
+// Writes a key that is the same for all paths of a file.
 static const char *inventory_key_of_file(const char *path, char out[48])
 {
     struct stat st;
@@ -205,7 +205,7 @@ static const char *inventory_key_of_file(const char *path, char out[48])
     return out;
 }
 
-// Returns the set of each file's users, by that text.
+// Returns the set of each file's users, indexed by inventory_key_of_file().
 static json_t *inventory_index_users(const struct inventory *inventory)
 {
     json_auto_t *needs = inventory_list_needs(inventory, NULL);

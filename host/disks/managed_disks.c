@@ -31,7 +31,7 @@ static enum disk_verdict managed_disk_judge(const struct disk_config *disk,
     return disk_evidence_judge_start(found, expected, slot);
 }
 
-// The messages have no paths, because a machine's record keeps only 200 characters of them.
+// The messages have no paths, because a machine's record keeps only 200 characters of a message.
 int managed_disk_check(const struct disk_config *disk, const struct disk_expectation *expected,
                        bool is_new, struct error *err)
 {
@@ -47,8 +47,8 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          disk->number);
     case DISK_VERDICT_GIVEN_UP:
         return error_set(err, ESTALE,
-                         "a migration has given up this copy of disk%u, which is on host '%s': put "
-                         "a backup with its '.epoch' in its place" OR_FORCE,
+                         "a migration has given up this copy of disk%u; the disk is on host '%s': "
+                         "put a backup with its '.epoch' in its place" OR_FORCE,
                          disk->number, expected->holder);
     case DISK_VERDICT_UNDECIDED:
         return error_set(err, ESTALE,
@@ -63,7 +63,7 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
     case DISK_VERDICT_DIVERGED:
         return error_set(err, ESTALE,
                          "the file of disk%u has diverged from the copy that the machine used "
-                         "last: put that one back" OR_FORCE,
+                         "last: put that copy back" OR_FORCE,
                          disk->number);
     case DISK_VERDICT_OLDER:
         return error_set(err, ESTALE,
@@ -201,7 +201,7 @@ int managed_disk_examine_locked(const char *path, int *lock, struct disk_evidenc
 {
     *lock = disk_epoch_open(-1, path, false, NULL);
     if (*lock >= 0 && block_image_claim(*lock, path, false, NULL) != 0)
-        return error_set(err, EBUSY, "a machine uses or receives '%s'", path);
+        return error_set(err, EBUSY, "a machine is using or receiving '%s'", path);
     disk_epoch_examine(path, found);
     return 0;
 }

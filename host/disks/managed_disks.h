@@ -18,7 +18,7 @@ int managed_disks_check(const struct machine_config *config,
                         const struct disk_expectation *expected, unsigned new_disks,
                         struct error *err);
 // Labels the images that have no identity yet or begin a new branch, and puts all identities into
-// `config`. Images that a later epoch than `epoch` has claimed stay as they are.
+// `config`. Images that were claimed under a later epoch than `epoch` are left unchanged.
 int managed_disks_identify(struct machine_config *config, const struct disk_expectation *expected,
                            unsigned new_disks, uint64_t epoch, struct error *err);
 // Only reads the identities into `config`.
@@ -28,15 +28,15 @@ int managed_disks_label_created(const struct machine_config *config, unsigned cr
                                 struct error *err);
 // Labels the copy that a migration brings, with the identity that `disk` has on the source.
 int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, struct error *err);
-// Marks the image as such a copy of the machine's disk (disk_epoch_mark_copy()). The image of an
-// incomplete copy needn't exist yet.
+// Flags the image as the given kind of copy of the machine's disk (disk_epoch_mark_copy()). The
+// image of an incomplete copy needn't exist yet.
 int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_copy copy,
                       uint64_t epoch, struct error *err);
 
 // The target of a migration can't lock its images before the switch. So it holds their open epoch
 // files with this shared lock, until it ends.
 int managed_disk_hold(int epoch_fd, const char *path, struct error *err);
-// Keeps such targets away, and then reads the evidence for a deletion. The caller closes *lock
+// Locks out migration targets, and then reads the evidence for a deletion. The caller closes *lock
 // after the deletion; it is negative without an epoch file. -EBUSY: a machine has the image.
 int managed_disk_examine_locked(const char *path, int *lock, struct disk_evidence *found,
                                 struct error *err);

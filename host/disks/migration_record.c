@@ -12,7 +12,7 @@ static const char *const state_lines[SAVED_DAMAGED] = {
     [SAVED_ARRIVING] = "arriving \n",
 };
 
-// The file never shrinks. Without a departure, the "-" invalidates an earlier one.
+// The file never shrinks. If `departure` is NULL, the "-" invalidates an earlier JSON object.
 int migration_record_write(int fd, enum saved_migration migration, const json_t *departure,
                            struct error *err)
 {

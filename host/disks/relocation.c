@@ -21,8 +21,8 @@ void relocation_note_root(json_t *document, const char *root)
     json_object_set_new(document, MACHINE_CONFIG_SAVED_IN, json_string(whole));
 }
 
-// A machine's own files always follow: a copy of the data directory must never write to the disks
-// of the original. The image store beside them may have stayed where it was.
+// A machine's own files are always relocated: a copy of the data directory must never write to the
+// disks of the original. The image store beside them may have stayed where it was.
 static void relocation_change_path(json_t *object, const char *key, const char *then,
                                    const char *now)
 {

@@ -78,8 +78,8 @@ bool sanlock_guards(const char *path)
 
 enum { HOSTS_LIMIT = 2000, JOIN_MS = 60000, JOIN_CHECK_MS = 500 };
 
-// Hosts have no numbers, so one follows from the name. If another host has the same, sanlock
-// notices, and the next one is tried.
+// Hosts have no numbers, so derive one from the host's name. If another host has the same number,
+// sanlock detects the conflict, and the next number is tried.
 static uint64_t sanlock_lease_number_of(const char *host)
 {
     uint32_t hash = 2166136261u;
@@ -172,7 +172,7 @@ int sanlock_lease_register(struct error *err)
     int r = sanlock_lease_load(err), socket = r ? r : library.sanlock_register();
     if (!r && socket < 0)
         return sanlock_lease_fail(socket, "registering this process for", "its disks", err);
-    // A machine takes SIGTERM for its power button.
+    // A machine treats SIGTERM as a press of its power button.
     if (socket >= 0 && (r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM)) < 0) {
         close(socket);
         return sanlock_lease_fail(r, "registering this process for", "its disks", err);
@@ -228,7 +228,7 @@ int sanlock_lease_take(int socket, const char *file, struct error *err)
         return r;
     r = library.sanlock_acquire(socket, -1, SANLK_ACQUIRE_OWNER_NOWAIT, 1, list, NULL);
     if (is_held(r))
-        return error_set(err, EAGAIN, "the lease in '%s' is another process's or host's", file);
+        return error_set(err, EAGAIN, "the lease in '%s' is held by another process or host", file);
     if (r == -ENOSPC)
         return error_set(err, ENOTCONN,
                          "'%s': this host has not joined the pool's lockspace (`sanlock client "

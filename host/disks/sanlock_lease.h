@@ -3,12 +3,12 @@
 //
 // A directory or volume group whose disks have such leases contains `ferry-lockspace`: a file or
 // volume with sanlock's lockspace, in which each host has a number, and with a lease for changes of
-// the pool. The lease of a disk is in DISK.epoch, behind the disk's epoch (vmm/disks/disk_epoch.h).
+// the pool. The lease of a disk is in DISK.epoch, after the disk's epoch (vmm/disks/disk_epoch.h).
 //
 // A lease belongs to the process that has called sanlock_lease_register(). When the host can't
 // renew its membership any more, sanlock's daemon kills that process. If even that fails, or if the
-// daemon itself has died, the host's watchdog resets the host. Only then another host gets the
-// lease. A host without a watchdog can't promise this last step.
+// daemon itself has died, the host's watchdog resets the host. Only then does another host get the
+// lease. A host without a watchdog can't guarantee this last step.
 #pragma once
 
 #include <stdbool.h>
@@ -28,9 +28,9 @@ int sanlock_join(const char *directory, const char *host, struct error *err);
 // Registers this process. Returns the socket with which the other functions take leases for it. The
 // process is killed, and its leases are free, when the last copy of the socket is closed.
 int sanlock_lease_register(struct error *err);
-// Formats the lease in `file`. `name` is for people.
+// Formats the lease in `file`. `name` is only for display.
 int sanlock_lease_format(const char *file, const char *name, struct error *err);
-// Takes a lease. Returns -EAGAIN if another process or host has it. If that host is dead, this
-// lasts until sanlock is sure of that: 60 s and eight I/O timeouts of its lockspace.
+// Takes a lease. Returns -EAGAIN if another process or host has it. If that host is dead, the error
+// persists until sanlock considers the host dead: 60 s and eight I/O timeouts of its lockspace.
 int sanlock_lease_take(int socket, const char *file, struct error *err);
 int sanlock_lease_drop(int socket, const char *file);

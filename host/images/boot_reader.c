@@ -13,7 +13,7 @@
 #include "host/images/store_internal.h"
 #include "host/images/work_files.h"
 
-// The files are smaller. The guest writes to it what it needs, and the rest takes no space.
+// The output disk is larger than any boot files. It is sparse, so the unused part takes no space.
 #define OUTPUT_SIZE (INT64_C(1) << 30)
 
 FILE_SYMBOL("ferry_boot_files_script", "host/images/boot_files.sh");
@@ -32,7 +32,7 @@ static int create_output(int box, struct error *err)
 {
     auto_close int fd = openat(box, "output", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = fd < 0 || ftruncate(fd, OUTPUT_SIZE) != 0 ? -errno : 0;
-    return r ? error_set_errno(err, -r, "making a disk in the image directory") : 0;
+    return r ? error_set_errno(err, -r, "creating a disk in the image directory") : 0;
 }
 
 static int boot_reader_prepare(struct image_boot_reader *reader, const struct image *image,
@@ -43,7 +43,7 @@ static int boot_reader_prepare(struct image_boot_reader *reader, const struct im
     if (r)
         return r;
     if (access(path, F_OK) == 0)
-        return error_set(err, EEXIST, "the image has its boot files");
+        return error_set(err, EEXIST, "the image already has its boot files");
     int n = snprintf(reader->directory, sizeof(reader->directory), "%s/work/%s/box",
                      reader->store.path, reader->work->key);
     if (n < 0 || (size_t)n >= sizeof(reader->directory))

@@ -97,7 +97,7 @@ static bool is_catalogue(const char *name)
     return name[0] != '.' && length > 5 && strcmp(name + length - 5, ".json") == 0;
 }
 
-// Adds the files of a directory in alphabetical order. It need not exist.
+// Adds the files of a directory in alphabetical order. The directory need not exist.
 static int catalogue_add_directory(struct catalogue *catalogue, const char *directory,
                                    struct error *err)
 {
@@ -149,7 +149,7 @@ void catalogue_free(struct catalogue *catalogue)
 
 // ---- finding images ----
 
-// Returns the name in the catalogue, or NULL. A name counts before an alias.
+// Returns the name in the catalogue, or NULL. A name takes precedence over an alias.
 static const char *find_name(const struct catalogue *catalogue, const char *reference)
 {
     const char *name;
@@ -170,7 +170,7 @@ static const char *find_similar(const struct catalogue *catalogue, const char *r
 {
     const char *name, *best = NULL;
     json_t *entry;
-    unsigned limit = strlen(reference) > 4 ? 3 : 2; // short words have many neighbours
+    unsigned limit = strlen(reference) > 4 ? 3 : 2; // short words have many near matches
     json_object_foreach (catalogue->images, name, entry) {
         const json_t *aliases = json_object_get(entry, "aliases");
         for (size_t i = 0; i <= json_array_size(aliases); i++) {
@@ -213,7 +213,7 @@ int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, ch
     return n < 0 || n >= ADDRESS_SIZE ? -ENAMETOOLONG : 0;
 }
 
-// Makes the address of a file from its name, which is relative to the image's, and uses a mirror if
+// Builds the URL of a file from its name, which is relative to the image's URL. Uses a mirror if
 // there is one.
 static int make_address(const struct catalogue *catalogue, const char *base, const char *name,
                         char *out)
@@ -265,7 +265,7 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     if (!name)
         return error_set(err, ENOENT,
                          "there is no image '%s' in the catalogue%s%s%s (ferry image search lists "
-                         "what there is)",
+                         "the available images)",
                          reference, similar ? ": did you mean '" : "", similar ? similar : "",
                          similar ? "'?" : "");
     const json_t *entry = json_object_get(catalogue->images, name);
@@ -283,9 +283,9 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     if (catalogue_read_addresses(catalogue, entry, image) != 0)
         return error_set(err, EINVAL, "image '%s' in the catalogue: 'url' is not an address", name);
     if (catalogue_read_keys(entry, image) != 0)
-        return error_set(err, EINVAL,
-                         "image '%s' in the catalogue: 'keys' must name what signs its checksums",
-                         name);
+        return error_set(
+            err, EINVAL,
+            "image '%s' in the catalogue: 'keys' must name the keys that sign its checksums", name);
     if (*fixed && checksum_parse(fixed, &checksum) != 0)
         return error_set(err, EINVAL,
                          "image '%s' in the catalogue: 'checksum' must be sha256:... or sha512:...",

@@ -1,7 +1,7 @@
 // The catalogue says where distributions publish their cloud images, and how to verify them. ferry
-// has one (host/images/catalogue.json). Files in /etc/ferry/images.d and ~/.config/ferry/images.d
-// add entries, replace fields of entries, and name mirrors. docs/guide/images.md describes the
-// format.
+// has a built-in catalogue (host/images/catalogue.json). Files in /etc/ferry/images.d and
+// ~/.config/ferry/images.d add entries, replace fields of entries, and name mirrors.
+// docs/guide/images.md describes the format.
 #pragma once
 
 #include <jansson.h>
@@ -13,7 +13,7 @@
 
 struct catalogue {
     json_t *images;  // entries by name
-    json_t *mirrors; // beginnings of addresses, with what replaces them
+    json_t *mirrors; // URL prefixes and their replacements
 };
 
 // Loads ferry's catalogue and the files of this host and user. Returns 0, or -errno with a message
@@ -32,27 +32,28 @@ struct published_image {
     char distribution[IMAGE_NAME_SIZE];
     const char *user;
     char url[ADDRESS_SIZE];
-    char checksum[CHECKSUM_SIZE]; // "sha512:..." if the catalogue has it itself, or ""
+    char checksum[CHECKSUM_SIZE]; // "sha512:..." if the catalogue contains the checksum, or ""
     char checksums[ADDRESS_SIZE]; // the file with the checksum, or ""
     char signature[ADDRESS_SIZE]; // the file with its signature, or ""
-    bool is_signed;               // the checksums have a signature, in a file or in themselves
+    bool is_signed;               // the checksums have a detached or inline signature
     const char *keys[KEYS_LIMIT]; // names of ferry's keys, or absolute paths
     const char *key_help;         // where to get the key; may be NULL
-    bool http;                    // addresses may begin with http://
+    bool http;                    // URLs may begin with http://
     enum firmware firmware;       // the preferred one, or FIRMWARE_NONE
 };
 
 // Finds an entry by its name or by one of its aliases. Returns 0, -ENOENT, or -EINVAL if the entry
-// is wrong; with a message.
+// is wrong. Errors have a message.
 int catalogue_find(const struct catalogue *catalogue, const char *reference,
                    struct published_image *image, struct error *err);
 // Finds the name that the catalogue has for a reference: "debian:bookworm" is "debian:12". `name`
 // has IMAGE_NAME_SIZE bytes. Returns 0 or -errno.
 int catalogue_find_name(const char *reference, char *name);
-// Replaces the beginning of an address if there is a mirror for it. `out` has ADDRESS_SIZE bytes.
-// Returns 0 or -ENAMETOOLONG.
+// Replaces the prefix of a URL if there is a mirror for it. `out` has ADDRESS_SIZE bytes. Returns 0
+// or -ENAMETOOLONG.
 int catalogue_find_mirror(const struct catalogue *catalogue, const char *url, char *out);
 
-// The catalogue and the keys in the program (catalogue_data.c). A key is ASCII armoured.
+// The catalogue and the keys that are built into the program (catalogue_data.c). A key is ASCII
+// armoured.
 const char *catalogue_text(size_t *length);
 const char *catalogue_key(const char *name, size_t *length);

@@ -6,7 +6,7 @@
 FILE_SYMBOL("ferry_image_catalogue", "host/images/catalogue.json");
 extern const char ferry_image_catalogue[];
 
-// One after the other: "NAME\0text\0", and an empty name at the end.
+// A sequence of "NAME\0text\0" entries, terminated by an empty name.
 #define KEY(name, path) ".asciz \"" name "\"\n.incbin \"" path "\"\n.byte 0\n"
 __asm__(".section .rodata\nferry_image_keys:\n"
 #include "images/keys.h"

@@ -68,7 +68,8 @@ static int convert_explain(const struct confined_program *program, const char *p
     const char *name = strrchr(program->arguments[0], '/') + 1;
     if (r == -ENOENT)
         return error_set(err, ENOENT, "the file needs %s: install the package %s", name, package);
-    // These programs exit with the same status for all faults, so only their text tells.
+    // These programs exit with the same status for all errors, so only their message shows the
+    // cause.
     if (r == -ENOSPC || strstr(program->complaint, "No space left"))
         return error_set(err, ENOSPC,
                          "the disk is full: free some space (ferry image prune), or choose another "
@@ -90,7 +91,7 @@ static int convert_check_needed(const struct conversion *c)
 struct unpacker {
     enum image_format format;
     const char *suffix, *package, *arguments[4];
-    int warning; // exit status if all data are there, and something else was behind them
+    int warning; // exit status for complete data followed by trailing garbage
 };
 static const struct unpacker unpackers[] = {
     {IMAGE_FORMAT_XZ, ".xz", "xz-utils", {"/usr/bin/xz", "-dc", NULL}, 2},
@@ -145,7 +146,7 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
     image_report_begin(c->report, IMAGE_STEP_UNPACK, c->report->progress.what);
     image_report_update(c->report, 0, (uint64_t)lseek(c->source, 0, SEEK_END));
     lseek(c->source, 0, SEEK_SET);
-    int r = fd < 0 ? error_set_errno(err, errno, "making a file") : 0;
+    int r = fd < 0 ? error_set_errno(err, errno, "creating a file") : 0;
     if (!r)
         r = confined_program_run(&program, err);
     if (r > 0 && r == unpacker->warning)
@@ -345,9 +346,9 @@ static int convert_check_length(int box, struct conversion *c, struct error *err
                          : convert_explain(&program, "qemu-utils", r, err);
 }
 
-// Begins to write what qemu-img has made so far, so that little is left for the sync. Errors show
-// there. This waits if the host's disk is slow, so it takes only a part: the check of the disk's
-// growth must not pause for long.
+// Starts the write-back of qemu-img's output so far, so that little is left for the final sync,
+// which also reports any errors. The call blocks if the host's disk is slow, so it covers a limited
+// range: the check of the disk's growth must not pause for long.
 static void convert_start_write_back(struct conversion *c)
 {
     for (off_t left = WRITE_BACK_LIMIT; left > 0;) {
@@ -402,7 +403,7 @@ static int convert(int box, struct conversion *c, uint64_t size, struct error *e
     image_report_update(c->report, 0, size);
     c->disk = openat(box, "disk", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (c->disk < 0)
-        return error_set_errno(err, errno, "making a disk");
+        return error_set_errno(err, errno, "creating a disk");
     int r = confined_program_run(&program, err);
     return r == -EOVERFLOW ? refuse_growth(err) : convert_explain(&program, "qemu-utils", r, err);
 }
@@ -440,10 +441,10 @@ static int convert_in_box(const struct image_work *work, enum image_format forma
         r = convert_check_length(box, c, err);
     if (!r)
         r = convert(box, c, *size, err);
-    // The name could lead elsewhere, if the image took control of the converter.
+    // A converter that the image has compromised could have replaced the file with a link.
     if (!r && (fstatat(box, "disk", &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISREG(st.st_mode) ||
                st.st_nlink != 1 || (uint64_t)st.st_size != *size))
-        r = error_set(err, EIO, "qemu-img has made no whole disk");
+        r = error_set(err, EIO, "qemu-img produced an incomplete disk");
     if (!r && renameat(box, "disk", work->fd, "disk") != 0)
         r = error_set_errno(err, errno, "converting");
     if (c->disk >= 0)
@@ -565,7 +566,7 @@ static void warn_of_missing_sandbox(void)
                     why.message);
 }
 
-// Unpacks a compressed file, and finds the format of what was in it.
+// Unpacks a compressed file, and finds the format of its contents.
 static int unpack_source(const struct image_work *work, enum image_format *format, uint64_t limit,
                          struct conversion *c, struct error *err)
 {
@@ -650,7 +651,7 @@ static int convert_file(const struct image_work *work, struct conversion *c, uin
     if (r)
         return r;
     const bool was_raw = format == IMAGE_FORMAT_RAW;
-    const uint64_t data = sparse_data_size(c->source); // holes cost a stranger nothing
+    const uint64_t data = sparse_data_size(c->source); // holes cost an attacker nothing
     if (!packed_size || data < packed_size)
         c->allowed = growth_start + GROWTH * data;
     if (!was_raw)

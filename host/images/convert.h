@@ -1,4 +1,4 @@
-// Makes a raw disk of an image in any supported format.
+// Converts an image in any supported format to a raw disk.
 #pragma once
 
 #include "base/error.h"

@@ -20,7 +20,7 @@ struct digest_task {
     bool of_data;
     enum checksum_kind kind; // computed besides SHA-256
     atomic_bool is_ready;
-    gnutls_hash_hd_t hash256, other_hash; // only in the process that computes
+    gnutls_hash_hd_t hash256, other_hash; // only in the hashing process
     struct checksum sha256, other;
 };
 
@@ -120,10 +120,11 @@ int digest_wait(struct digest_job *job, char *digest, struct image_report *repor
     int r = image_worker_wait(&job->child, report, err);
     const char *found = task->kind != CHECKSUM_SHA256 ? task->other.digits : task->sha256.digits;
     if (!r && checksum && strcmp(found, checksum->digits) != 0)
-        // The checksum that was found would tell about a file that the caller may not read.
+        // Don't print the actual checksum: it would leak information about a file that the caller
+        // may not read.
         r = error_set(err, EBADMSG,
-                      "its checksum isn't %.16s...: it was damaged on the way, or the server has "
-                      "an old file: try again later",
+                      "its checksum isn't %.16s...: the download is corrupt, or the server has an "
+                      "old file: try again later",
                       checksum->digits);
     if (!r)
         memcpy(digest, task->sha256.digits, IMAGE_DIGEST_SIZE);

@@ -15,7 +15,7 @@
 #include "host/images/worker.h"
 
 enum {
-    TRIES = 4,         // without receiving anything; the pauses between them double
+    TRIES = 4,         // attempts without progress; the delay doubles each time
     CONNECTIONS = 100, // at most
     CONNECT_SECONDS = 30,
     SILENCE_SECONDS = 60, // a transfer without data for this long has failed
@@ -34,7 +34,8 @@ struct download_transfer {
 
 // ---- the process that downloads ----
 
-// It can read what TLS and the resolver need, and write nothing but the file.
+// The helper can read the files that TLS and the resolver need, and write only to the downloaded
+// file.
 static int download_prepare(void *arguments, struct error *err)
 {
     const uint64_t file = LANDLOCK_ACCESS_FS_READ_FILE, read = file | LANDLOCK_ACCESS_FS_READ_DIR;
@@ -43,7 +44,7 @@ static int download_prepare(void *arguments, struct error *err)
         {"/usr", read},
         {"/lib", read},
         {"/lib64", read},
-        {"/etc/resolv.conf", file}, // may be a link to any place
+        {"/etc/resolv.conf", file}, // may be a link to any path
         {"/run/systemd/resolve", read},
         {"/run/resolvconf", read},
         {"/run/NetworkManager", read},
@@ -136,11 +137,11 @@ static const char *download_advise(CURLcode code, long status)
     case CURLE_COULDNT_CONNECT:
         return ": check this host's network. If it needs a proxy, https_proxy must name it";
     case CURLE_PEER_FAILED_VERIFICATION:
-        return ": check this host's clock. SSL_CERT_FILE can name your own authority's certificate";
+        return ": check this host's clock. SSL_CERT_FILE can name your own CA certificate";
     case CURLE_HTTP_RETURNED_ERROR:
         return status == 404
-                   ? " (not found): it has probably moved. Perhaps a newer ferry knows its "
-                     "place, and files in /etc/ferry/images.d can name it"
+                   ? " (not found): the image has probably moved. Perhaps a newer ferry knows the "
+                     "new URL; you can also set the URL in a file in /etc/ferry/images.d"
                    : "";
     default:
         return "";
@@ -171,7 +172,7 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
                      download_advise(code, status));
 }
 
-// Returns 0, -EAGAIN if a further try makes sense, or another -errno.
+// Returns 0, -EAGAIN if a retry makes sense, or another -errno.
 static int try_once(struct download_transfer *t, struct error *err)
 {
     long status = 0;
@@ -211,7 +212,8 @@ static int download_transfer(void *arguments, struct error *err)
 }
 
 // Unix sockets lead to the host's name services, but also to ferryd and to the user's machines. So
-// the helper has them only with a user ID of its own, and otherwise asks DNS servers itself.
+// the helper may use Unix sockets only if it has a user ID of its own, and otherwise asks DNS
+// servers itself.
 HELPER_KIND(download_helper, .name = "ferry-download",
             .variables = "SSL_CERT_FILE http_proxy https_proxy HTTPS_PROXY all_proxy ALL_PROXY "
                          "no_proxy NO_PROXY",

@@ -1,5 +1,5 @@
-// Makes files of the source tree part of the program. The assembler includes them, so
-// the folder's module.mk names them as prerequisites.
+// Embeds files of the source tree in the program. The assembler includes them, so the folder's
+// module.mk names them as prerequisites.
 #pragma once
 
 // Defines `symbol`, a string with the text of the file. Declare it as extern const char symbol[].

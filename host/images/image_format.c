@@ -44,7 +44,7 @@ static const struct magic magics[] = {
     {0, 4, "\x04\x22\x4d\x18", 0, "LZ4 is not supported: unpack the file first (lz4 -d)"},
     {0, 6, "Withou", 0,
      "Parallels disks are not supported: convert the disk first (qemu-img convert)"},
-    {0, 3, "QED", 0, "QED disks are not supported: convert it first (qemu-img convert)"},
+    {0, 3, "QED", 0, "QED disks are not supported: convert the disk first (qemu-img convert)"},
 };
 
 // How raw disks begin: with a partition table, a boot sector, or a file system without either.
@@ -144,8 +144,9 @@ static bool image_format_is_torrent(const uint8_t *bytes, size_t length)
            memmem(bytes, length, "4:infod", 7);
 }
 
-// Programs that write a partition table leave what was there before. So an older mark doesn't count
-// beside a table. A kernel's does: its first sector can look like a table.
+// Partitioning tools don't erase a disk's previous contents, so other signatures are ignored if
+// there is a partition table. A kernel's signature still counts, because its first sector can look
+// like a table.
 static bool is_outdated(const struct magic *m, const struct boot_disk *disk)
 {
     return disk->sector_size && m->format != IMAGE_FORMAT_KERNEL;

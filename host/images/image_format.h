@@ -1,6 +1,6 @@
-// Recognises what a file is by its content: a disk, in which format, a CD or a kernel. All commands
-// that take files use this. ferry always tells converters the format, and never lets them guess: a
-// guest can write any header to its raw disk.
+// Recognises the type of a file by its content: a disk (and its format), a CD or a kernel. All
+// commands that take files use this. ferry always tells converters the format, and never lets them
+// guess: a guest can write any header to its raw disk.
 #pragma once
 
 #include <stdbool.h>
@@ -27,7 +27,7 @@ enum image_format {
     IMAGE_FORMAT_SPLIT_VMDK,
     IMAGE_FORMAT_XML,
     IMAGE_FORMAT_TORRENT,
-    // No disks, but `ferry run` starts them.
+    // Not disks, but `ferry run` can boot them.
     IMAGE_FORMAT_CDROM, // ISO 9660
     IMAGE_FORMAT_KERNEL,
 };
@@ -45,7 +45,7 @@ enum { IMAGE_FORMAT_BYTES = 68 * 1024 }; // how much of a file is read
 // it without a file system.
 int image_format_find(const uint8_t *bytes, size_t length, const struct boot_disk *disk,
                       enum image_format *format, struct error *err);
-// The same for an open file. `disk` returns what boot_disk_probe_fd() has found.
+// The same for an open file. `disk` receives what boot_disk_probe_fd() has found.
 int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format *format,
                               struct error *err);
 // The format's name. For disks, it is the one that qemu-img uses.

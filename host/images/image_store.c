@@ -53,7 +53,7 @@ int image_store_open(struct image_store *store, const char *path, struct error *
                          "no directory for images: name one with --image-dir or FERRY_IMAGE_DIR");
     int r = data_dir_create(wanted);
     if (r)
-        return error_set_errno(err, -r, "making the image directory '%s'", wanted);
+        return error_set_errno(err, -r, "creating the image directory '%s'", wanted);
     int fd = open(wanted, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0)
         return error_set_errno(err, errno, "opening the image directory '%s'", wanted);
@@ -97,7 +97,7 @@ int image_store_lock(const struct image_store *store, struct error *err)
 
 // ---- machines that use an image ----
 
-#define FILE_USER "FILE" // in the place of a machine's name
+#define FILE_USER "FILE" // used instead of a machine's name
 
 struct user_count {
     int users; // the directory "users"
@@ -106,7 +106,7 @@ struct user_count {
 };
 
 // A link whose target is gone belongs to a machine that was removed. The target is itself a link,
-// to the image's disk. That may be missing while the image is damaged.
+// to the image's disk. The disk may be missing while the image is damaged.
 static int count_user(const char *entry, void *opaque)
 {
     struct user_count *found = opaque;
@@ -162,7 +162,7 @@ static void image_store_read_record(const json_t *record, struct image *image)
     image->firmware = firmware_find(json_string_value(json_object_get(record, "firmware")));
 }
 
-// Opens the image with this digest. `record` returns image.json, unless it is NULL. The caller
+// Opens the image with this digest. `record` receives image.json, unless it is NULL. The caller
 // holds the store's lock.
 int image_store_open_image(const struct image_store *store, const char *digest, struct image *image,
                            json_t **record, struct error *err)
@@ -187,7 +187,7 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
                          "image '%.12s' in '%s' is damaged: remove it (ferry image rm %.12s)",
                          digest, store->path, digest);
     }
-    // A shared lock. image_store_remove() wants it exclusively.
+    // A shared lock. image_store_remove() needs the exclusive lock.
     while (flock(image->lock, LOCK_SH) != 0 && errno == EINTR)
         continue;
     image_store_read_record(json, image);
@@ -292,7 +292,7 @@ int image_store_find_path(const struct image_store *store, const char *path, str
         memcpy(digest, end - digits, digits);
     return image_digest_is_valid(digest)
                ? image_store_find(store, digest, image, err)
-               : error_set(err, ENOENT, "'%s' is no image of an image store", path);
+               : error_set(err, ENOENT, "'%s' is not an image in an image store", path);
 }
 
 // ---- lists ----
@@ -335,9 +335,9 @@ int image_store_list(const struct image_store *store,
 
 // ---- use ----
 
-// The link in the machine's directory is what the record points to. So a new machine with the same
-// directory and another image does not count as a user of this one.
-// Adds a link to `mark`, which counts as long as that file exists.
+// Records a user of the image as a link to `mark`. The record is valid as long as that file exists.
+// For a machine, `mark` is the image's link in the machine's directory, so a new machine with the
+// same directory and another image does not count as a user of this image.
 static int image_store_add_user(const struct image_store *store, const struct image *image,
                                 const char *name, const char *user, const char *mark,
                                 struct error *err)

@@ -1,7 +1,7 @@
 // The image store contains the disks that machines start from. Each image is kept once, as a sparse
 // raw file that is never written again. Machines put their changes into files of their own.
 //
-//   DIR/lock                  held for moments, while images are added, used or removed
+//   DIR/lock                  held briefly, while images are added, used or removed
 //   DIR/images/DIGEST/        one image: "disk" and "image.json"
 //   DIR/images/DIGEST/pieces  what other hosts of a cluster need to get it (host/images/pieces.h)
 //   DIR/images/DIGEST/boot-files     its kernel and initrd (host/images/boot_reader.h)
@@ -11,10 +11,10 @@
 //   DIR/work/KEY/             an unfinished download or import; its process holds "lock" in it
 //
 // DIGEST is the SHA-256 digest of the file as its distribution publishes it, or as it was imported.
-// A directory gets its place in images/ by one rename, after its files have reached the disk. So
-// each image there is complete.
+// A directory is moved into images/ by one rename, after its files have reached the disk. So each
+// image there is complete.
 //
-// A machine that is started from an image by its name:
+// To start a machine from an image by its name:
 //
 //   r = image_store_open(&store, NULL, err);
 //   r = image_store_find(&store, "debian:12", &image, err);
@@ -37,7 +37,7 @@
 
 enum {
     IMAGE_DIGEST_SIZE = 65,
-    IMAGE_SHORTEST_DIGEST = 8, // digits that stand for a digest
+    IMAGE_SHORTEST_DIGEST = 8, // minimum length of an abbreviated digest
     IMAGE_NAME_SIZE = 65,
     IMAGE_USER_SIZE = 33,
     IMAGE_MACHINE_SIZE = 16 << 10,
@@ -52,7 +52,7 @@ struct image_store {
     // machines of image_store_use() (host/disks/inventory.h).
     int (*check_unneeded)(const void *opaque, const char *path, struct error *err);
     const void *opaque;
-    // Optional: an array of the caller, which gets the digests of the images that are new.
+    // Optional: a caller's array to which the digests of newly added images are appended.
     json_t *added;
 };
 
@@ -68,12 +68,12 @@ struct image {
     char digest[IMAGE_DIGEST_SIZE];     // 64 hexadecimal digits
     char name[IMAGE_NAME_SIZE];         // "debian:12"; empty if it has none any more
     char distribution[IMAGE_NAME_SIZE]; // "debian"; empty if unknown
-    char user[IMAGE_USER_SIZE];         // who logs in, unless a seed says otherwise; may be empty
+    char user[IMAGE_USER_SIZE];         // the login user, unless a seed overrides it; may be empty
     char path[PATH_MAX];                // the raw disk, absolute
     uint64_t size;                      // bytes, as the guest sees it
     uint64_t stored;                    // bytes that it takes in the store
     uint64_t added;                     // seconds since 1970
-    enum firmware firmware;             // with which a machine with this disk boots
+    enum firmware firmware;             // the firmware that boots this disk
     unsigned users;                     // number of machines that use it
     char machine[IMAGE_MACHINE_SIZE];   // for image_read_machine()
     int lock; // its directory, locked so that it isn't removed; -1 for none
@@ -82,10 +82,11 @@ struct image {
 // Finds an image that is in the store. `reference` is a name ("debian", "debian:12",
 // "debian:bookworm", or that of an import) or at least 8 digits of a digest. Never uses the
 // network. The image can't be removed until image_release(). Returns 0, -ENOENT if the store has no
-// such image, or another -errno; with a message.
+// such image, or another -errno. Errors have a message.
 int image_store_find(const struct image_store *store, const char *reference, struct image *image,
                      struct error *err);
-// The same for the path that an image has in the store of another host. Only its digest counts.
+// Like image_store_find(), for the path that an image has in the store of another host. Only the
+// digest in the path is used.
 int image_store_find_path(const struct image_store *store, const char *path, struct image *image,
                           struct error *err);
 // Releases an image. The struct keeps its values.
@@ -104,7 +105,7 @@ struct image_progress {
     enum image_step step;
     const char *what;     // a name or an address
     uint64_t done, total; // `total` is 0 if it is unknown
-    uint64_t resumed;     // download: this many bytes were there already
+    uint64_t resumed;     // download: bytes kept from an earlier attempt
 };
 
 struct image_pull_options {
@@ -113,7 +114,7 @@ struct image_pull_options {
     // Gets a sentence about something that the image has lost. NULL: it is logged.
     void (*note)(const char *text, void *opaque);
     void *opaque;
-    bool allow_http;     // also for addresses that need not be https
+    bool allow_http;     // allow http:// URLs
     uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
     // An import reads the files that a description names only with the user's consent: they or
     // their directory are in this list, which ends with NULL, or ask() returns true for their
@@ -122,8 +123,8 @@ struct image_pull_options {
     bool (*ask)(const char *const *paths, unsigned count);
 };
 
-// Downloads the present image of a distribution, verifies it, converts it, and gives it its name. A
-// name that the catalogue does not know returns -ENOENT. If the store already has the present
+// Downloads the current image of a distribution, verifies it, converts it, and gives it its name. A
+// name that the catalogue does not know returns -ENOENT. If the store already has the current
 // image, only its checksum is downloaded. Continues a download that was interrupted. If another
 // process downloads the same image, waits for it. Must not be called while other threads run.
 // Returns 0 or -errno with a message.
@@ -140,7 +141,7 @@ struct image_version {
     char user[IMAGE_USER_SIZE];
     enum firmware firmware; // FIRMWARE_NONE: only the disk itself shows how it boots
 };
-// Finds the present version of an image of the catalogue. Downloads only its checksum. If that
+// Finds the current version of an image of the catalogue. Downloads only its checksum. If that
 // fails, or if the catalogue doesn't know the image, returns the version in the store. Returns 0 or
 // -errno with a message.
 int image_store_find_version(const struct image_store *store, const char *reference,
@@ -178,14 +179,14 @@ int image_store_list(const struct image_store *store,
 // Returns all names of an image in alphabetical order, with NULL at the end; or NULL after an
 // error. One free() releases the list.
 char **image_store_list_names(const struct image_store *store, const char *digest);
-// Removes an image, or only the name if the image has others. Returns -EBUSY if a machine uses it;
-// with a message.
+// Removes an image, or only the name if the image has other names. Returns -EBUSY if a machine uses
+// it. Errors have a message.
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err);
 // Removes the images of `added`, unless another command has named them or uses them by now. The
 // caller has released them.
 void image_store_remove_added(const struct image_store *store);
-// Removes all images that no machine uses, and what interrupted downloads and imports have left.
-// Calls removed() for each image; it may be NULL.
+// Removes all images that no machine uses, and the files of interrupted downloads and imports.
+// Calls removed() for each image; the callback may be NULL.
 int image_store_prune(const struct image_store *store,
                       void (*removed)(const struct image *image, void *opaque), void *opaque,
                       struct error *err);

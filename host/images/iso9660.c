@@ -21,7 +21,7 @@ static void put_little(uint8_t *at, uint32_t value, unsigned size)
         at[i] = (uint8_t)(value >> 8 * i);
 }
 
-// Most numbers are there twice: first little-endian, then big-endian (7.2.3, 7.3.3).
+// Most numbers are stored twice: first little-endian, then big-endian (7.2.3, 7.3.3).
 static void put_both(uint8_t *at, uint32_t value, unsigned size)
 {
     put_little(at, value, size);
@@ -48,7 +48,7 @@ static size_t put_record(uint8_t *at, const char *name, size_t name_length, uint
 static void put_volume(uint8_t *at, const char *label, uint32_t sectors)
 {
     memset(at + 8, ' ', 64);    // the system's and the volume's identifier
-    memset(at + 190, ' ', 623); // who published it, and with what
+    memset(at + 190, ' ', 623); // publisher, application and other identifiers
     // Four dates that are not specified: 16 digits and a zero each.
     memset(at + 813, '0', 68);
     for (unsigned i = 813 + 16; i < 881; i += 17)
@@ -93,7 +93,7 @@ uint8_t *iso9660_create(const char *label, const struct iso9660_file *files, uns
     memcpy(image + TERMINATOR * SECTOR, "\377CD001\1", 7);
     put_paths(image);
 
-    // The directory itself, and the one above, which is the same.
+    // The "." and ".." entries, which both refer to the root.
     uint8_t *record = image + ROOT * SECTOR;
     record += put_record(record, "\0", 1, ROOT, SECTOR, IS_DIRECTORY);
     record += put_record(record, "\1", 1, ROOT, SECTOR, IS_DIRECTORY);

@@ -5,7 +5,7 @@
 #include <stdint.h>
 
 // Names are at most 31 characters, and in the order of strcmp(). They keep their lower case, which
-// the standard does not allow and all systems read.
+// the standard does not allow but all systems accept.
 struct iso9660_file {
     const char *name;
     const void *bytes;
@@ -13,6 +13,6 @@ struct iso9660_file {
 };
 
 // Creates an image with the files in its root directory. `label` has at most 32 characters. The
-// caller frees the result. Returns NULL without memory.
+// caller frees the result. Returns NULL if out of memory.
 uint8_t *iso9660_create(const char *label, const struct iso9660_file *files, unsigned count,
                         size_t *length);

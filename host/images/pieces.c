@@ -100,7 +100,7 @@ static int piece_list_read(int dir, struct piece_list *list)
     return 0;
 }
 
-// The file is complete as soon as it has its name, also after a power failure.
+// The file is complete as soon as it has its name, even after a power failure.
 static int piece_list_write(int dir, const struct piece_list *list, struct error *err)
 {
     auto_close int fd =
@@ -134,7 +134,7 @@ static int piece_list_compute(int disk, struct piece_list *list)
         byte_writer_bytes(&entries, hash, sizeof(hash));
     }
     size_t count = entries.length / PIECE_ENTRY_SIZE;
-    byte_writer_u8(&entries, 0); // so that an empty list has memory, too
+    byte_writer_u8(&entries, 0); // allocate even for an empty list
     list->entries = entries.data;
     list->count = (uint32_t)count;
     return r ? r : entries.failed ? -ENOMEM : count > PIECES_LIMIT ? -EFBIG : 0;
@@ -163,7 +163,7 @@ static void arriving_image_key(const char *digest, char key[IMAGE_WORK_KEY_SIZE]
     snprintf(key, IMAGE_WORK_KEY_SIZE, "receive-%.64s", digest);
 }
 
-// What the last process has written may not have reached the disk. So nothing counts unverified.
+// The previous process's writes may not have reached the disk, so verify every piece again.
 static int arriving_image_resume(struct arriving_image *arriving, uint8_t *have)
 {
     const struct piece_list *list = &arriving->list;
@@ -215,7 +215,7 @@ int arriving_image_open(struct arriving_image *arriving, const struct image_stor
         r = arriving_image_resume(arriving, have);
     if (r)
         arriving_image_close(arriving, store, true);
-    return r ? error_set_errno(err, -r, "making files in '%s/work/%s'", store->path, key) : 0;
+    return r ? error_set_errno(err, -r, "creating files in '%s/work/%s'", store->path, key) : 0;
 }
 
 // These files are only hints. So errors don't matter, and they needn't survive a power failure.
@@ -276,11 +276,11 @@ int arriving_image_finish(struct arriving_image *arriving, const struct image_st
                           struct image_record *record, struct image *image, struct error *err)
 {
     const int dir = arriving->work.fd;
-    // image_store_add() gives this directory its place in the store.
+    // image_store_add() moves this directory into the store.
     image_remove_tree(dir, "image");
     if (mkdirat(dir, "image", 0700) != 0)
         return error_set_errno(err, errno, "storing the image in '%s'", store->path);
-    // Without links, the list is computed again.
+    // If hard links aren't supported, the list is computed again.
     (void)!linkat(dir, "pieces", dir, "image/pieces", 0);
     (void)!linkat(dir, "transfer", dir, "image/transfer", 0);
     (void)!linkat(dir, "boot", dir, "image/boot", 0);
@@ -347,8 +347,8 @@ int arriving_image_ask(int store, const char *digest, const uint32_t *pieces, ui
 
 // ---- sending ----
 
-// Opens the directory of the image. One that no process is receiving doesn't count: its pieces may
-// not have survived a power failure.
+// Opens the directory of the image. An incomplete image that no process is receiving is ignored:
+// its pieces may not have survived a power failure.
 static int piece_source_open_directory(int store, const char *digest, bool *complete)
 {
     const int flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC;

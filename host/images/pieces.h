@@ -1,15 +1,15 @@
-// An image in pieces, as the hosts of a cluster pass it on (docs/internals/images.md).
+// Splits an image into pieces, which the hosts of a cluster exchange (docs/internals/images.md).
 //
 // The list of pieces has an entry for each 256 KiB of the disk that aren't only zeros: their offset
 // (u64, little-endian) and their SHA-256. So the same disk always has the same list. The SHA-256 of
 // the list verifies the list, and the list verifies each piece.
 //
-//   images/DIGEST/pieces     the list. Only an image that has one is passed on
+//   images/DIGEST/pieces     the list. Only an image with a list is shared
 //   images/DIGEST/transfer   how it was received (JSON)
 //   images/DIGEST/boot       the indices (u32) of the pieces that machines have read first
 //   work/receive-DIGEST/     an image that is arriving: "disk", "pieces", "transfer", and
 //     have                   a byte for each piece: 1 if it is verified and written
-//     checksum               the published one, by which machines name the image
+//     checksum               the published checksum, by which machines name the image
 //     asked                  the indices of the pieces that machines of this host have used
 #pragma once
 
@@ -20,7 +20,7 @@ enum {
     PIECE_ENTRY_SIZE = 40,
     PIECES_LIMIT = 1 << 22, // a terabyte of data
     BOOT_PIECES_LIMIT = 2048,
-    PIECES_READ_AHEAD = 32, // behind the last one that a guest has used
+    PIECES_READ_AHEAD = 32, // pieces after the last one that a guest has read
 };
 
 struct piece_list {
@@ -52,34 +52,34 @@ struct arriving_image {
 };
 
 // Opens the directory of an arriving image. `list` has its count and size. If an earlier process
-// has left the list with `list_digest`, this verifies what had arrived, and sets its bytes in
-// `have`. Returns 0 or -errno with a message.
+// has left the list with `list_digest`, this verifies the pieces that had arrived, and sets their
+// bytes in `have`. Returns 0 or -errno with a message.
 int arriving_image_open(struct arriving_image *arriving, const struct image_store *store,
                         const char *digest, const char *list_digest, uint8_t *have,
                         struct error *err);
-// Lets arriving_image_find() find it. `checksum` may be NULL.
+// Makes the image visible to arriving_image_find(). `checksum` may be NULL.
 void arriving_image_set_checksum(const struct arriving_image *arriving, const char *checksum);
 // Takes ownership of the entries of a valid list. Returns 0 or -errno with a message.
 int arriving_image_set_list(struct arriving_image *arriving, uint8_t *entries, struct error *err);
-// Writes a verified piece, and offers it to other hosts. For any thread. Returns 0 or -errno.
+// Writes a verified piece, and offers it to other hosts. Thread-safe. Returns 0 or -errno.
 int arriving_image_write(const struct arriving_image *arriving, uint32_t index, const void *bytes,
                          size_t length);
 // Replaces the file "transfer".
 void arriving_image_report(const struct arriving_image *arriving, const json_t *transfer);
-// Notes the pieces of a boot, at most BOOT_PIECES_LIMIT, for arriving_image_finish().
+// Records the pieces that a boot reads, at most BOOT_PIECES_LIMIT, for arriving_image_finish().
 void arriving_image_set_boot(const struct arriving_image *arriving, const uint32_t *pieces,
                              uint32_t count);
-// Makes it an image of the store, as image_store_add() does.
+// Adds the received image to the store, as image_store_add() does.
 int arriving_image_finish(struct arriving_image *arriving, const struct image_store *store,
                           struct image_record *record, struct image *image, struct error *err);
-// Without `remove`, the next process continues.
+// Without `remove`, the files are kept so that the next process can resume the transfer.
 void arriving_image_close(struct arriving_image *arriving, const struct image_store *store,
                           bool remove);
 
 // For other processes, with the store's directory: writes the digest of the image with this
 // checksum. Returns false if none is arriving.
 bool arriving_image_find(int store, const char *checksum, char digest[IMAGE_DIGEST_SIZE]);
-// Asks its receiver to get these pieces first. Returns 0 or -errno.
+// Asks the receiving process to fetch these pieces first. Returns 0 or -errno.
 int arriving_image_ask(int store, const char *digest, const uint32_t *pieces, uint32_t count);
 
 // ---- sending ----
@@ -88,7 +88,7 @@ int arriving_image_ask(int store, const char *digest, const uint32_t *pieces, ui
 // removed. `store` is the store's directory in these functions.
 struct piece_source {
     int disk, list;
-    int have; // -1: it has all pieces
+    int have; // -1 if the image is complete
     uint32_t count;
 };
 

@@ -27,7 +27,7 @@ static const uint64_t default_limit = UINT64_C(256) << 30, checksums_limit = UIN
 struct pull {
     const struct image_store *store;
     const struct published_image *published;
-    const char *name; // that the image gets in the store; "" for none
+    const char *name; // the image's name in the store; "" for none
     struct image_work work;
     struct image_report report;
     char checksum[CHECKSUM_SIZE]; // "sha512:..."
@@ -77,7 +77,7 @@ static int check_signature(struct pull *pull, char **text, size_t *length, struc
     return r;
 }
 
-// Finds the published checksum of the present image.
+// Finds the published checksum of the current image.
 static int find_checksum(struct pull *pull, struct error *err)
 {
     const struct published_image *published = pull->published;
@@ -103,7 +103,7 @@ static int find_checksum(struct pull *pull, struct error *err)
 
 // ---- the image ----
 
-// Opens the file to download to. Keeps what is there if it belongs to the same checksum.
+// Opens the file to download to. Keeps existing data if it belongs to the same checksum.
 static int pull_open_source(struct pull *pull, struct error *err)
 {
     char *wanted = NULL;
@@ -119,7 +119,7 @@ static int pull_open_source(struct pull *pull, struct error *err)
             return r;
     }
     int fd = openat(pull->work.fd, "source", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-    return fd < 0 ? error_set_errno(err, errno, "making a file in '%s'", pull->store->path) : fd;
+    return fd < 0 ? error_set_errno(err, errno, "creating a file in '%s'", pull->store->path) : fd;
 }
 
 static int download_and_verify(struct pull *pull, int fd, char *digest, struct error *err)
@@ -138,7 +138,7 @@ static int download_and_verify(struct pull *pull, int fd, char *digest, struct e
     return r ? error_prefix(err, "verifying '%s'", url) : 0;
 }
 
-// What image.json will say, except for what only the file itself shows.
+// Fills in the fields of image.json that are known before the download.
 static void describe_published(const struct pull *pull, struct image_record *record)
 {
     const struct published_image *published = pull->published;
@@ -164,7 +164,7 @@ static int store_disk(struct pull *pull, struct image_record *record, struct ima
     return image_store_add(pull->store, &pull->work, record, pull->name, image, err);
 }
 
-// Downloads, verifies and stores. `keep` returns whether a later pull can continue the download.
+// Downloads, verifies and stores. `keep` is set to whether a later pull can continue the download.
 static int pull_fetch(struct pull *pull, struct image_record *record, struct image *image,
                       bool *keep, struct error *err)
 {
@@ -177,7 +177,7 @@ static int pull_fetch(struct pull *pull, struct image_record *record, struct ima
         return fd;
     bool resumed = fstat(fd, &st) == 0 && st.st_size > 0;
     r = download_and_verify(pull, fd, digest, err);
-    // What was there before can be damaged, for example if the host has crashed.
+    // The data from an earlier attempt can be damaged, for example if the host has crashed.
     if (r == -EBADMSG && resumed && ftruncate(fd, 0) == 0) {
         err->code = 0;
         r = download_and_verify(pull, fd, digest, err);
@@ -187,7 +187,7 @@ static int pull_fetch(struct pull *pull, struct image_record *record, struct ima
     return r ? r : store_disk(pull, record, image, err);
 }
 
-// A process that was killed while it converted has left the file in the box, which the next step
+// A process that was killed during the conversion has left the file in the box, which the next step
 // empties.
 static void rescue_source(const struct image_work *work)
 {
@@ -195,7 +195,7 @@ static void rescue_source(const struct image_work *work)
         renameat(work->fd, "box/source", work->fd, "source");
 }
 
-// Gets the present image. `keep` returns whether the work directory still has a use.
+// Gets the current image. `keep` is set to whether the work directory is still needed.
 static int pull_present(struct pull *pull, struct image *image, bool *keep, struct error *err)
 {
     struct image_record record;
@@ -229,7 +229,7 @@ static int pull_published(struct pull *pull, struct image *image, struct error *
         return r;
     rescue_source(&pull->work);
     r = pull_present(pull, image, &keep, err);
-    // The files didn't fit together, because they were replaced in the meantime.
+    // The files didn't match, because they were replaced in the meantime.
     if (r == -EBADMSG && has_changed(pull)) {
         err->code = 0;
         r = pull_present(pull, image, &keep, err);
@@ -273,7 +273,7 @@ int image_store_pull(const struct image_store *store, const char *reference,
 
 // ---- versions ----
 
-// Reads the checksum of the present version.
+// Reads the checksum of the current version.
 static int find_present(const struct image_store *store, const struct published_image *published,
                         const struct image_pull_options *options, struct image_version *version,
                         struct error *err)
@@ -325,7 +325,7 @@ int image_store_find_version(const struct image_store *store, const char *refere
 }
 
 // A machine's record may name a large raw disk by the checksum of all its bytes. A host that
-// imports the same file leaves out the zeros, and has it under another digest. So it gets a second
+// imports the same file skips the zeros, and has it under another digest. So it gets a second
 // image.
 static int pull_import_again(struct pull *pull, struct image_record *record, struct image *image)
 {
@@ -358,11 +358,12 @@ static int pull_version(const struct image_store *store, const struct image_vers
     int r = image_store_adopt(store, &record, "", image, err);
     if (r == -ENOENT && pull_import_again(&pull, &record, image) == 0)
         return 0;
-    return r == -ENOENT ? error_set(err, ENOENT,
-                                    "this host doesn't have the image '%s' (%.19s...), and it has "
-                                    "no address: import the same file here (ferry image import)",
-                                    version->name, version->checksum)
-                        : r;
+    return r == -ENOENT
+               ? error_set(err, ENOENT,
+                           "this host doesn't have the image '%s' (%.19s...), and the image has no "
+                           "URL: import the same file here (ferry image import)",
+                           version->name, version->checksum)
+               : r;
 }
 
 int image_store_pull_version(const struct image_store *store, const struct image_version *version,

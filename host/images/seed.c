@@ -46,11 +46,11 @@ int seed_check_user_data(const void *text, size_t length, struct error *err)
             strncasecmp(text, beginnings[i].text, beginnings[i].length) == 0)
             return 0;
     return error_set(err, EINVAL,
-                     "cloud-init doesn't know its kind: the first line of a configuration is "
-                     "'#cloud-config', and that of a script '#!/bin/sh'");
+                     "cloud-init doesn't recognize the format: the first line of a configuration "
+                     "is '#cloud-config', and that of a script '#!/bin/sh'");
 }
 
-// Host names have no dots and underscores, which machines' names may have.
+// Host names can't contain dots or underscores, but machine names can.
 static void make_host_name(const char *name, char *host, size_t size)
 {
     snprintf(host, size, "%s", name);
@@ -90,7 +90,7 @@ static json_t *make_network(const struct seed *seed)
     return json_pack("{s:i, s:o}", "version", 2, "ethernets", cards);
 }
 
-// The distribution's own user gets another name, and keeps its groups, shell and rights.
+// The distribution's default user is renamed, and keeps its groups, shell and rights.
 static json_t *make_configuration(const struct seed *seed)
 {
     json_t *configuration =
@@ -128,8 +128,8 @@ static void seed_add_word(FILE *script, const char *before, const char *text)
     fputc('\'', script);
 }
 
-// cloud-init's own `mounts` takes the tag for the name of a disk, which is missing. So a script
-// does it at each boot. Returns NULL if memory is exhausted.
+// cloud-init's own `mounts` mistakes the tag for the name of a missing disk. So a script mounts the
+// folders at each boot. Returns NULL if memory is exhausted.
 static char *make_mount_script(const struct seed *seed)
 {
     char *text = NULL;
@@ -191,7 +191,7 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
 {
     int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
-        return error_set_errno(err, -fd, "making the seed '%s'", path);
+        return error_set_errno(err, -fd, "creating the seed '%s'", path);
     int r = file_stream_write(fd, image, length);
     if (!r && fsync(fd) != 0)
         r = -errno;
@@ -222,7 +222,7 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
         image = iso9660_create("CIDATA", files, sizeof(files) / sizeof(files[0]), &length);
     }
     int r = image ? seed_write_image(path, image, length, err)
-                  : error_set(err, ENOMEM, "making the seed '%s': out of memory", path);
+                  : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
     free(image);
     return r;
 }
@@ -237,7 +237,7 @@ int seed_write_early_script(const char *script, const char *path, struct error *
     auto_free uint8_t *image =
         iso9660_create("CIDATA", files, sizeof(files) / sizeof(files[0]), &length);
     return image ? seed_write_image(path, image, length, err)
-                 : error_set(err, ENOMEM, "making the seed '%s': out of memory", path);
+                 : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
 }
 
 // ---- credentials ----

@@ -2,7 +2,7 @@
 // name, its network, its host key, and who may log in. It is an ISO 9660 file system with the
 // label CIDATA, as cloud-init's data source NoCloud expects.
 //
-// What ferry wants is in the vendor data, and the user's file is the user data. cloud-init applies
+// ferry's settings are in the vendor data, and the user's file is the user data. cloud-init applies
 // both, and the user's settings win.
 #pragma once
 
@@ -20,18 +20,18 @@ enum {
 
 struct seed_network {
     uint8_t mac[6];
-    bool optional; // the boot does not wait until it has an address
+    bool optional; // the boot does not wait for this card's address
 };
 
 // A file system of the host (virtiofs), which the guest mounts at each boot.
 struct seed_share {
     const char *tag;
-    const char *path; // where; without control characters
+    const char *path; // the mount point; without control characters
 };
 
 struct seed {
-    const char *name;        // the machine's; its host name is derived from it
-    struct uuid uuid;        // cloud-init starts anew when it changes
+    const char *name;        // the machine's name, from which the host name is derived
+    struct uuid uuid;        // cloud-init runs its setup again if this changes
     const char *user;        // who logs in; may use sudo without a password
     const char *const *keys; // public SSH keys of the user, as in authorized_keys; NULL at the end
     // The guest's SSH host key: ed25519, OpenSSH's format. NULL: the guest makes its own.
@@ -55,10 +55,10 @@ int seed_check_user_data(const void *text, size_t length, struct error *err);
 int seed_write(const struct seed *seed, const char *path, struct error *err);
 
 // Writes a seed for a machine without a network that only runs this script, in one of cloud-init's
-// formats, and that as early as possible.
+// formats, as early as possible.
 int seed_write_early_script(const char *script, const char *path, struct error *err);
 
 // For images without cloud-init: creates strings for the SMBIOS tables, from which systemd reads
-// the host name, root's SSH keys, and the host key (systemd 252). Without a host key, the last one
-// is NULL. The caller frees them. Returns 0 or -ENOMEM.
+// the host name, root's SSH keys, and the host key (systemd 252). Without a host key, the last
+// string is NULL. The caller frees them. Returns 0 or -ENOMEM.
 int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS]);

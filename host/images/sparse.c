@@ -17,7 +17,7 @@ enum { BLOCK = 4096, PIECE = 1 << 20 };
 
 int sparse_write(struct sparse_writer *w, const void *bytes, size_t length)
 {
-    const char *at = bytes, *run = at; // what is not written yet begins at `run`
+    const char *at = bytes, *run = at; // the unwritten data begins at `run`
     int r = 0;
     if (length > w->limit || w->offset > w->limit - length)
         return -EFBIG;
@@ -68,12 +68,12 @@ int sparse_copy(int from, struct sparse_writer *w)
                 r = n < 0 && errno == EINTR ? 0 : n < 0 ? -errno : -EIO;
             else
                 r = sparse_write(w, piece, (size_t)n);
-            if (n > 0 && w->will_sync) // an error shows there
+            if (n > 0 && w->will_sync) // the later sync reports errors
                 sync_file_range(w->fd, data, n, SYNC_FILE_RANGE_WRITE);
             data += n > 0 ? n : 0;
         }
     }
-    if (!r && data < 0 && errno != ENXIO) // ENXIO: no data behind this
+    if (!r && data < 0 && errno != ENXIO) // ENXIO: no more data
         r = -errno;
     free(piece);
     w->offset = (uint64_t)st.st_size;

@@ -8,19 +8,18 @@
 struct sparse_writer {
     int fd;
     uint64_t offset; // where the next bytes go
-    uint64_t limit;  // largest size
-    uint64_t stored; // bytes that were written and not left out
-    bool will_sync;  // so sparse_copy() lets the disk begin to write at once
+    uint64_t limit;  // maximum file size
+    uint64_t stored; // bytes actually written, without holes
+    bool will_sync;  // makes sparse_copy() start the write-back early
 };
 
-// Appends bytes, and leaves out blocks of zeros. Returns 0, -EFBIG beyond the limit, or another
-// -errno.
+// Appends bytes, and skips blocks of zeros. Returns 0, -EFBIG beyond the limit, or another -errno.
 int sparse_write(struct sparse_writer *writer, const void *bytes, size_t length);
-// Sets the file's size, up to which it may have a hole.
+// Sets the file's final size, in case it ends with a hole.
 int sparse_end(struct sparse_writer *writer);
-// Copies a file, by reflink if the file system can do it. `writer` is at its beginning.
+// Copies a file, by reflink if the file system can do it. `writer` must be at offset 0.
 int sparse_copy(int from, struct sparse_writer *writer);
-// Frees the space of the blocks of a file that have only zeros.
+// Punches holes where a file has blocks of zeros.
 int sparse_dig(int fd);
 // Returns the bytes of a file without its holes. Keeps the position.
 uint64_t sparse_data_size(int fd);

@@ -39,8 +39,9 @@ static int store_add_write_record(int dir, const struct image_record *record)
     return text ? replace_file(dir, "image.json", text, 0600) : -ENOMEM;
 }
 
-// Overlays of version 0.2.0 know their base by its size and time. The time comes from the digest.
-// So if the image is damaged or lost, the disk of the next pull is the same one for them.
+// Overlays of version 0.2.0 identify their base by its size and modification time. Derive the time
+// from the digest, so that they still accept the base after a damaged or lost image is pulled
+// again.
 static int store_add_set_time(int disk, const char *digest)
 {
     unsigned seconds = 0, nanoseconds = 0;
@@ -84,8 +85,8 @@ static void keep_users(const struct image_store *store, const struct image_work 
     renameat(store->fd, path, work->fd, "image/machines");
 }
 
-// Moves the new image to its place. If the store has an image with this digest, that one stays,
-// unless it is damaged. The caller holds the store's lock.
+// Moves the new image into place. If the store has an image with this digest, the existing image is
+// kept, unless it is damaged. The caller holds the store's lock.
 static int store_add_place(const struct image_store *store, const struct image_work *work,
                            const char *digest)
 {
@@ -107,7 +108,7 @@ static int store_add_place(const struct image_store *store, const struct image_w
     return !r && renameat(work->fd, "image", store->fd, path) != 0 ? -errno : r;
 }
 
-// Gives the open image the name, unless that is empty, and the record's hardware.
+// Assigns the name (unless it is empty) and the record's hardware to the open image.
 static int store_add_name(const struct image_store *store, const struct image_record *record,
                           const char *name, struct image *image, struct error *err)
 {
@@ -225,7 +226,7 @@ int image_store_adopt(const struct image_store *store, const struct image_record
         return -ENOENT;
     int r = image_store_upgrade_machine(store, image, err);
     if (!r && (r = store_add_describe(record, image)) != 0)
-        error_set_errno(err, -r, "describing the image '%.12s'", image->digest);
+        error_set_errno(err, -r, "writing the record of image '%.12s'", image->digest);
     if (!r)
         r = store_add_name(store, record, name, image, err);
     if (r)

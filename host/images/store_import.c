@@ -9,7 +9,7 @@
 #include "host/images/sparse.h"
 
 // The digest is that of the original, and the converters get a copy. So a converter that the file
-// has taken over can't change what is hashed, and the sandbox's user needs no right to the
+// has compromised can't change what is hashed, and the sandbox's user needs no access to the
 // original. Both have the same bytes, unless the original changes before both are complete.
 struct file_import {
     const struct image_store *store;
@@ -22,7 +22,7 @@ struct file_import {
     struct image_record *record;
     struct image *image;
     struct error *err;
-    struct digest_job *digest; // NULL: it has ended
+    struct digest_job *digest; // NULL once the job has ended
     int known;                 // the result of import_look_up()
 };
 
@@ -89,8 +89,8 @@ static int import_take_in(struct file_import *import, bool is_raw)
     return r;
 }
 
-// Converts the copy beside the digest. The conversion ends early, and its errors don't count, if
-// the digest shows that the store has the image.
+// Converts the copy while the digest is computed. The conversion ends early, and its errors are
+// ignored, if the digest shows that the store has the image.
 static int import_store(struct file_import *import, bool is_raw)
 {
     struct image_record *record = import->record;
@@ -101,7 +101,8 @@ static int import_store(struct file_import *import, bool is_raw)
                                             .is_needless = import_needs_no_disk,
                                             .opaque = import};
     struct error failure = {0};
-    // `ferry run FILE` imports the same file again and again, which should write no second disk.
+    // `ferry run FILE` imports the same file repeatedly, and should not write a second copy of the
+    // disk.
     bool waits = !import->digest || is_raw || image_store_has_source(import->store, record->source);
     import->known = waits ? import_look_up(import, import->report) : 1;
     if (import->known <= 0)

@@ -108,8 +108,8 @@ static int store_names_write_machine(const struct image_store *store, const char
     return store_names_write_json(dir, path, machine);
 }
 
-// Version 0.2.0 ignores a link that doesn't end with a digest. So it doesn't find the name of an
-// imported machine, which it would start without its further disks.
+// Version 0.2.0 ignores a link that doesn't end with a digest. This hides the name of an imported
+// machine from that version, which would start the machine without its additional disks.
 int image_store_set_name(const struct image_store *store, const char *name, const char *digest,
                          const json_t *machine)
 {
@@ -220,7 +220,8 @@ int image_store_apply_name(const struct image_store *store, const char *name, st
 }
 
 // Version 0.2.0 didn't record the import's name, but made its link right after image.json. A name
-// with another time may be a trusted one with the same disk. So may one of two with the same time.
+// with a different timestamp may be a trusted name for the same disk, and so may either of two
+// names with the same timestamp.
 static const char *store_names_find_importer(const struct image_store *store,
                                              const struct image *image, char **names)
 {

@@ -10,7 +10,7 @@
 #include "host/images/store_internal.h"
 
 // Removes an image that image_store_open_image() has opened, and releases it. Its directory leaves
-// images/ by one rename, so that no half image remains there. The caller holds the store's lock.
+// images/ by one rename, so that no partial image remains there. The caller holds the store's lock.
 static int remove_image(const struct image_store *store, struct image *image, struct error *err)
 {
     char from[IMAGE_DIGEST_SIZE + 8], to[IMAGE_DIGEST_SIZE + 24];
@@ -19,11 +19,11 @@ static int remove_image(const struct image_store *store, struct image *image, st
     // An exclusive lock is possible only if no other process has the image open.
     if (flock(image->lock, LOCK_EX | LOCK_NB) != 0) {
         image_release(image);
-        return error_set(err, EBUSY, "image '%s' is just being used by another command",
+        return error_set(err, EBUSY, "image '%s' is in use by another command",
                          *image->name ? image->name : image->digest);
     }
     image_store_remove_names(store, image->digest);
-    int r = image_remove_tree(store->fd, to); // what an interrupted removal left
+    int r = image_remove_tree(store->fd, to); // left by an interrupted removal
     if (!r && renameat(store->fd, from, store->fd, to) != 0)
         r = -errno;
     if (!r)
@@ -64,7 +64,7 @@ int image_store_remove(const struct image_store *store, const char *reference, s
     if (!r && image_store_remove_alias(store, name))
         return 0;
     if (!r && image_store_open_image(store, digest, &image, NULL, err) != 0) {
-        // A damaged image has no lock to take. But its disk may be whole, and machines need it.
+        // A damaged image has no lock to take. But its disk may be intact, and machines need it.
         snprintf(path, sizeof(path), "images/%s", digest);
         snprintf(image.digest, sizeof(image.digest), "%s", digest);
         r = refuse_used(store, &image, err);

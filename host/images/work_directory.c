@@ -71,7 +71,7 @@ int image_work_open(const struct image_store *store, const char *key, struct ima
             continue;
     }
     if (r)
-        return error_set_errno(err, -r, "making '%s/work/%s'", store->path, key);
+        return error_set_errno(err, -r, "creating '%s/work/%s'", store->path, key);
     return 0;
 }
 
@@ -99,7 +99,7 @@ void image_work_close(const struct image_store *store, struct image_work *work, 
 {
     char path[IMAGE_WORK_KEY_SIZE + 8];
     snprintf(path, sizeof(path), "work/%s", work->key);
-    // Removed while it is locked: afterwards it may belong to another process.
+    // Remove the directory while it is locked: afterwards it may belong to another process.
     if (remove)
         image_remove_tree(store->fd, path);
     close(work->lock);

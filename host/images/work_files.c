@@ -15,7 +15,7 @@ int work_box_open(const struct image_work *work, struct error *err)
         r = -errno;
     int box = r ? r : openat(work->fd, "box", O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (box < 0)
-        return error_set_errno(err, r ? -r : errno, "making a directory in the image directory");
+        return error_set_errno(err, r ? -r : errno, "creating a directory in the image directory");
     return box;
 }
 

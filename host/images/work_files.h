@@ -1,5 +1,5 @@
-// Small files, and the box: a directory in a work directory, with the files that a confined program
-// works on (base/sandbox/confined_program.h).
+// Helpers for small files and for the "box": a directory in a work directory, with the files that a
+// confined program works on (base/sandbox/confined_program.h).
 #pragma once
 
 #include <stddef.h>
@@ -16,5 +16,5 @@ void work_box_close(const struct image_work *work, int box);
 int work_file_create(int dir, const char *name, const void *bytes, size_t length,
                      struct error *err);
 // Reads a regular file of at most `limit` bytes, without following symbolic links in `dir`. The
-// caller frees *text, which has a zero behind its end. Returns 0 or -errno.
+// caller frees *text, which is NUL-terminated. Returns 0 or -errno.
 int work_file_read(int dir, const char *name, size_t limit, char **text, size_t *length);

@@ -29,8 +29,9 @@
 #include "host/pools/pools.h"
 #include "vmm/machine.h"
 
-// Finds the file that the source has marked. It has that file open, so it already has what it gets
-// here. `path` returns the file's path without symbolic links: others may be able to change those.
+// Finds the file on which the source holds its probe lock. The source has that file open, so it
+// gains no new access here. `path` receives the file's path with symbolic links resolved, because
+// other users may be able to change links.
 static bool find_marked(const struct disk_config *disk, struct claim claimed, uint64_t mark,
                         char path[PATH_MAX])
 {
@@ -53,9 +54,9 @@ static int arrival_use_marked(struct disk_config *disk, struct claim claimed, co
     return machine_option_set_text(&disk->path, is_old ? old->path : path, err);
 }
 
-// Finds the image from which a disk was made in this host's store. The disk can be made from it
+// Searches this host's store for the image that a disk was made from. The disk can be made from it
 // here too, because the source compares the contents. An overlay needs a map with a bit for each
-// cluster that can arrive.
+// block that can arrive.
 static bool find_image(struct claim base, uint64_t size, struct image *image)
 {
     struct image_store store;
@@ -71,7 +72,7 @@ static bool find_image(struct claim base, uint64_t size, struct image *image)
     return false;
 }
 
-// The name doesn't come from the source: the directory also has files that ssh reads.
+// The name must not come from the source: the directory also has files that ssh reads.
 static int choose_path(const struct arrival *arrival, const char *runtime_dir, const char *name,
                        const struct disk_config *disk, char path[PATH_MAX], struct error *err)
 {
@@ -84,7 +85,7 @@ static int choose_path(const struct arrival *arrival, const char *runtime_dir, c
     return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s'", arrival->directory);
 }
 
-// Whether the disk can be made from its base here too. That needn't be the same file as the
+// Whether the disk can be made from its base here too. The base needn't be the same file as the
 // source's, because the source compares the contents.
 static bool arrival_has_base(const struct disk_config *disk, uint64_t size)
 {
@@ -142,8 +143,8 @@ static bool arrival_is_own_disk(struct claim path)
     return strstr(path.unchecked, "machines/") && inventory_is_disk_name(basename(path.unchecked));
 }
 
-// Whether a file of the user waits for this disk. It would stay outdated if the machine went on
-// with the file at `shared`, which both hosts reach.
+// Whether a user's file on this host is an older copy of this disk. That file would stay outdated
+// if the machine continued with the file at `shared`, which both hosts reach.
 static bool arrival_is_awaited(const struct inventory_disk *copy, const char *shared)
 {
     return copy && !copy->made_by_ferry && !copy->read_only && copy->state != DISK_STATE_SHARED &&
@@ -190,7 +191,7 @@ static int arrival_choose_disk(const struct choice *c, unsigned index, struct er
     return r ? r : machine_option_set_text(&disk->path, path, err);
 }
 
-// Only subtracts, because the source chooses the sizes.
+// Subtract instead of adding, because the source chooses the sizes and could cause an overflow.
 static int arrival_check_size(const struct arrival *arrival,
                               const struct migrate_description *description, struct error *err)
 {
@@ -202,7 +203,7 @@ static int arrival_check_size(const struct arrival *arrival,
             return error_set(err, EFBIG,
                              "the machine's disks are larger than the %s that this host takes (%s)",
                              units_format_size(arrival->size_limit, limit, sizeof(limit)),
-                             arrival->lease ? "the other cluster has offered that"
+                             arrival->lease ? "the size that the other cluster announced"
                                             : "ferry receive --new-disks");
         left -= size;
     }
@@ -283,7 +284,7 @@ static int arrival_check_space(const struct arrival *arrival,
                 units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
                 arrival->disks.ways[i] == INCOMING_STAGED
                     ? "delete its old copy on this host (see `ferry disk ls`)"
-                    : "free some");
+                    : "free some space");
     }
     return 0;
 }
@@ -348,7 +349,7 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
                 : 0;
     struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
     incoming_disks_recognise(machine, config);
-    // A machine that hasn't left is refused later, as a whole.
+    // If the machine hasn't left this host, a later check refuses the whole migration.
     bool has_left =
         machine && (machine->migration == SAVED_MIGRATED || machine->migration == SAVED_ARRIVING);
     const struct choice choice = {.arrival = arrival,
@@ -371,7 +372,8 @@ int arrival_choose_files(struct arrival *arrival, struct grants *grants,
     return r || !arrival->may_bring_disks ? r : grants_add_net_pattern(grants, "user", err);
 }
 
-// Keeps a base that is an image of the store as long as the machine exists.
+// If the base is an image in the store, keeps the image from being removed while the machine
+// exists.
 static int use_image(const char *runtime_dir, const char *name, const char *path, struct error *err)
 {
     struct image_store store;
@@ -400,7 +402,7 @@ static int arrival_create_disk(struct migration_target *target, unsigned index, 
     int map_fd = -1;
     int r = block_create_new(path, disk->base, migration_target_disk(target, index)->size, err);
     if (r > 0 && disk->base && block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_COPY) {
-        free(disk->base); // the disk is a reflink copy of it
+        free(disk->base); // the disk is a reflink copy of the base
         disk->base = NULL;
     }
     int fd = r < 0 ? -1 : open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
@@ -452,7 +454,7 @@ static int arrival_prepare_path(struct arrival *arrival, const struct machine_co
                                   err);
 }
 
-// Creates a disk that gets all of its contents. Returns its descriptor, or -errno with a message.
+// Creates a disk that will be copied in full. Returns its descriptor, or -errno with a message.
 static int create_in_pool(const struct machine_lease_params *lease, const char *path, uint64_t size,
                           struct error *err)
 {
@@ -466,7 +468,8 @@ static int create_in_pool(const struct machine_lease_params *lease, const char *
     return r || fd >= 0 ? fd : error_set_errno(err, -fd, "opening the disk '%s'", path);
 }
 
-// Gives the target a disk that needs no base. If its description has one, a map says so.
+// Gives the target a disk that needs no base. If its description names a base, a map records that
+// the disk is complete.
 static int arrival_create_whole(const struct arrival *arrival, struct migration_target *target,
                                 unsigned index, const char *path, struct error *err)
 {
@@ -488,7 +491,8 @@ static int arrival_create_whole(const struct arrival *arrival, struct migration_
     return r;
 }
 
-// Opens an old copy, from which the target takes what hasn't changed. Without it, all is sent.
+// Opens an old copy, whose unchanged data the target reuses. Without an old copy, the whole disk is
+// sent.
 static bool open_old_disk(const struct disk_config *old, struct block_files *files)
 {
     struct disk_config disk = *old;
@@ -511,7 +515,7 @@ static int arrival_keep_access(const struct disk_config *disk, const char *path,
              : 0;
 }
 
-// No old copy changes unless all disks can arrive.
+// Checks all disks first, so that no old copy is changed unless every disk can be received.
 static int arrival_check_pool_disks(struct arrival *arrival, struct migration_target *target,
                                     struct error *err)
 {
@@ -572,7 +576,7 @@ static void arrival_undo_pool_disks(const struct arrival *arrival,
     }
 }
 
-// Lets the source overwrite the old copy, which the inventory calls incomplete by now.
+// Lets the source overwrite the old copy, which the inventory now lists as incomplete.
 static int arrival_overwrite_disk(const struct arrival *arrival, struct migration_target *target,
                                   unsigned index, struct error *err)
 {
@@ -584,7 +588,7 @@ static int arrival_overwrite_disk(const struct arrival *arrival, struct migratio
                : migration_target_receive_disk(target, index, fd, -1, arrival->may_use_images, err);
 }
 
-// Lets the target take what hasn't changed from the machine's earlier disk. The source compares the
+// Lets the target reuse unchanged data from the machine's earlier disk. The source compares the
 // contents, so for a disk of ferry 0.2.0, a guess by its number is good enough.
 static void arrival_use_old_disk(const struct inventory_machine *machine,
                                  struct migration_target *target, unsigned index)
@@ -643,7 +647,7 @@ static int arrival_create_host_disks(const struct arrival *arrival, struct migra
         r = incoming_disks_begin(&arrival->disks, &inventory, machine, config, err);
     if (r)
         return r;
-    // The lock of the machine's record protects the new files. Reading a base can take long.
+    // The lock of the machine's record protects the new files. Reading a base can take a long time.
     inventory_unlock(&inventory);
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (arrival->new_disks & 1u << i)

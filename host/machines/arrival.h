@@ -1,5 +1,6 @@
-// Which files of this host a machine from another one uses, beyond what the user has allowed
-// (vmm/grants.h): disks that both hosts reach, and new files for what only the source has.
+// Chooses and creates the local files of an incoming machine, beyond those that the user has
+// allowed (vmm/grants.h): disks that both hosts share, and new files for disks that only the source
+// has.
 #pragma once
 
 #include <jansson.h>
@@ -13,15 +14,15 @@
 #include "vmm/machine_lease.h"
 
 struct arrival {
-    bool may_bring_disks;  // else only what `grants` or the source's marks allow
-    bool may_use_images;   // of this host, and old copies of its disks: the source can read them
+    bool may_bring_disks;  // else only what `grants` or the source's probe locks allow
+    bool may_use_images;   // use local images and old disk copies, which the source can then read
     const char *directory; // for new disks; NULL: the machine's data directory
-    uint64_t size_limit;   // of all new disks together; 0: none
+    uint64_t size_limit;   // for all new disks together; 0: no limit
     const json_t *login;   // how ferry logs in (login_export()); NULL: unknown
-    // From a user who has logged in (snapshot_transfer_list_removed()); NULL: unknown.
+    // Sent by an SSH user (snapshot_transfer_list_removed()); NULL: unknown.
     const json_t *removed_snapshots;
     unsigned new_disks;    // out: one bit for each disk that the source will send
-    unsigned marked_disks; // out: those that the source has open and that are at the same path here
+    unsigned marked_disks; // out: disks that the source has open, at the same path here
     // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
     const struct machine_lease_params *lease;
     const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
@@ -32,21 +33,21 @@ struct arrival {
     json_t *obstacles;
 };
 
-// Gives its path to each disk that the source has open and that is at the same path here. If the
-// machine may bring its disks, it chooses a new file for each other disk, and adds to `grants` a
-// file for the UEFI variables, and networks of the kind "user". Creates nothing. 0 or -errno with a
-// message.
+// Sets the path of each disk that the source has open and that is at the same path here. If the
+// machine may bring its disks, this function chooses a new file for each other disk, and adds to
+// `grants` a file for the UEFI variables, and networks of the kind "user". Creates nothing. Returns
+// 0 or -errno with a message.
 int arrival_choose_files(struct arrival *arrival, struct grants *grants,
                          struct migrate_description *description, const char *runtime_dir,
                          struct error *err);
-// Checks that the disks which the machine has opened are still those that the source has open. 0 or
-// -ESTALE with a message.
+// Checks that the disks which the machine has opened are still those that the source has open.
+// Returns 0 or -ESTALE with a message.
 int arrival_check_disks(const struct arrival *arrival, struct migration_target *target,
                         const struct machine_files *files, struct error *err);
-// Creates the new disks, and gives them to the target. The process has the machine's name, and its
-// description is saved. If this host has older copies of them, and the machine may use them or is
-// of a cluster, the target takes from these what hasn't changed. In a pool, the copy can't be used
-// before machine_disks_complete(). On failure no new disk is left.
+// Creates the new disks, and gives them to the target. The process must hold the machine's name,
+// and its description must be saved. If this host has older copies of them, and the machine may use
+// them or belongs to a cluster, the target reuses their unchanged data. In a pool, the copy can't
+// be used before machine_disks_complete(). On failure no new disk is left.
 int arrival_create_disks(struct arrival *arrival, struct migration_target *target,
                          const char *runtime_dir, struct error *err);
 // Like machine_files_open_incoming(), for new disks that may not have their final paths yet.
@@ -54,7 +55,7 @@ int arrival_create_disks(struct arrival *arrival, struct migration_target *targe
 int arrival_open_files(const struct arrival *arrival, const struct machine_config *config,
                        const char *machine_path, bool own_images, struct machine_files *files,
                        struct error *err);
-// Whether new files have to take the place of old copies before the machine runs.
+// Whether new files have to replace old copies before the machine runs.
 bool arrival_replaces_disks(const struct arrival *arrival);
 // Deletes the new disks of a machine that has not started here.
 void arrival_undo_disks(const struct arrival *arrival, const struct machine_config *config,

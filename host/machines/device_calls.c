@@ -18,7 +18,7 @@
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 
-// What the machine chooses itself.
+// Removes the members that the machine chooses itself.
 static void forget_place(json_t *object, bool keep_id)
 {
     if (!keep_id)
@@ -48,7 +48,7 @@ int device_create_disks(const char *runtime_dir, struct machine_config *config, 
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
             return error_set(err, EPERM,
-                             "disk image '%s' is that of a machine which a cluster manages, as its "
+                             "disk image '%s' belongs to a machine which a cluster manages, as its "
                              "'.epoch' file says",
                              config->disks[i].path);
     int r = image_check_disks(config, err);
@@ -100,8 +100,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     int fds[BLOCK_PLACES + 1], epoch_fd = -1;
     unsigned count = 0;
     int r = managed ? 0 : disk_guard_nbd_check_unmanaged(config, err);
-    // The machine locks files itself, and knows whether it has them already. An image of Ceph is
-    // locked by its helper process.
+    // The machine locks files itself, and knows whether it has them already. A Ceph image is locked
+    // by its helper process.
     bool lock = !managed && rbd_address_is(disk->path);
     if (r == 0)
         r = machine_files_open_disk(disk, lock, &files, err);
@@ -142,7 +142,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     uint16_t mtu;
     char path[LOCAL_SOCKET_PATH_LIMIT];
     if (net->kind == NET_NONE)
-        return error_set(err, EINVAL, "'none' is no network that can be added");
+        return error_set(err, EINVAL, "the network 'none' can't be added");
     int r = machine_files_check_card(config, index, err);
     if (r == 0)
         r = machine_files_open_net(net, run_record_machine_path(client, path), true, fds, err);
@@ -179,8 +179,8 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
                     : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
         if (r == -ETIMEDOUT)
             return error_set(err, ETIMEDOUT,
-                             "the guest hasn't given '%s' up yet (does it have a driver for ACPI "
-                             "PCI hot plug?): it may still do so, or use --force",
+                             "the guest hasn't released '%s' yet (does it have a driver for ACPI "
+                             "PCI hot plug?): wait longer, or use --force",
                              id);
         const char *name = json_string_value(json_object_get(event, "event"));
         const json_t *data = json_object_get(event, "data");

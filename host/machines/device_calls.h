@@ -10,16 +10,18 @@
 #define DEVICE_REMOVE_NS (30 * NSEC_PER_SEC)
 
 // Checks the disks that a user adds (host/machines/image_check.h), and creates the missing ones.
-// Returns what machine_files_create_disks() returns: -EPERM if a cluster manages a machine with one
-// of them. The disks get their identities, and can be opened. `config` has the machine's name.
+// Returns what machine_files_create_disks() returns: -EPERM if one of the disks belongs to a
+// cluster's machine. The disks get their identities, and can be opened. `config` has the machine's
+// name.
 int device_create_disks(const char *runtime_dir, struct machine_config *config, struct error *err);
-// Records in the inventory that the machine has got these disks. 0 or -errno with a message.
+// Records in the inventory that these disks are attached to the machine. Returns 0 or -errno with a
+// message.
 int device_record_disks(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
-// Add a disk or network of `config`. The disk's image exists. `keep_id`: it gets the ID that it has
-// there, and not the lowest free one. *result has the "id". `config` has the machine's name. Return
-// 0 or -errno with a message. `managed`: a cluster manages the machine, and its record has the
-// disk.
+// Add a disk or network of `config`. The disk's image exists. `keep_id`: the device keeps its ID
+// from `config`, instead of getting the lowest free one. *result has the "id". `config` has the
+// machine's name. Return 0 or -errno with a message. `managed`: a cluster manages the machine, and
+// its record has the disk.
 int device_call_add_disk(struct control_client *client, const struct machine_config *config,
                          unsigned index, bool keep_id, bool managed, json_t **result,
                          struct error *err);

@@ -29,7 +29,7 @@ static int lives_at_cpl3(const struct machine_config *config, int fd, bool *answ
         return error_prefix(err, "kernel '%s'", config->kernel);
     auto_free uint8_t *bytes = malloc(size ? size : 1);
     if (!bytes)
-        return error_set(err, ENOMEM, "kernel '%s': no memory to read it", config->kernel);
+        return error_set(err, ENOMEM, "kernel '%s': not enough memory to read it", config->kernel);
     ssize_t n = file_range_read(fd, bytes, size, 0); // less if the file became shorter
     if (n < 0)
         return error_set_errno(err, (int)-n, "reading kernel '%s'", config->kernel);
@@ -87,15 +87,15 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                      disk->path, image_format_name(format));
 }
 
-// Data that only the guest knows still come in whole sectors.
+// Even a disk in an unknown format must consist of whole sectors.
 static int check_unknown(const struct disk_config *disk, int fd, struct error *err)
 {
     struct stat st;
     return fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_size % BOOT_DISK_SECTOR
                ? error_set(err, EINVAL,
-                           "disk image '%s' is no disk: it has neither a partition table nor a "
-                           "file system, nor whole sectors. If it is the guest's data, add "
-                           ",format=raw",
+                           "disk image '%s' doesn't look like a disk: it has neither a partition "
+                           "table nor a file system, nor whole sectors. If it is the guest's data, "
+                           "add ,format=raw",
                            disk->path)
                : 0;
 }

@@ -5,15 +5,15 @@
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
-// If KVM emulates ring 0 on this host, only images that run at CPL 3 get far. Other images are
+// If KVM emulates ring 0 on this host, only images that run at CPL 3 are usable. Other images are
 // refused with a message, unless `force` is set. With debug_exit there is only a warning. Returns 0
 // or -errno.
 int image_check(const struct runtime_dir *dir, const struct machine_config *config, int kvm_fd,
                 int kernel_fd, struct error *err);
 
-// Refuses files that are no raw disks, such as qcow2 or an archive: the guest would see the file's
-// own contents, and could destroy them. Gives the guest the sectors in which a disk's partition
-// table counts, unless the description names others. Returns 0 or -EINVAL with a message.
+// Refuses files that aren't raw disks, such as qcow2 or an archive: the guest would see the file's
+// own contents, and could destroy them. Sets each disk's sector size to match its partition table,
+// unless the description specifies a size. Returns 0 or -EINVAL with a message.
 int image_check_disks(struct machine_config *config, struct error *err);
 // For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so a
 // writable file gets the size that completes its last sector. Logs a warning for a read-only file.

@@ -31,7 +31,7 @@
 #include "vmm/machine.h"
 #include "vmm/runtime_dir.h"
 
-// As docker: the pauses between restarts double, until the machine has run for a while.
+// As in docker: the pauses between restarts double, until the machine has run for a while.
 enum {
     FIRST_PAUSE_MS = 100,
     LONGEST_PAUSE_MS = 60000,
@@ -118,7 +118,7 @@ static bool is_still_ended(const struct keeper_task *task)
            saved_migration_read(task->runtime_dir, task->config->name) == SAVED_AT_HOME;
 }
 
-// Holds a lock until this process ends, by which others see that it will start the machine again.
+// Holds a lock until this process ends. The lock shows other processes that a restart is pending.
 static void lock_restart(const struct keeper_task *task)
 {
     struct runtime_dir dir;
@@ -175,7 +175,7 @@ static enum keeper_report keeper_receive(int socket)
     return n == 1 ? report : 0;
 }
 
-// The machine's next process must use the same directories from "/".
+// Changes to "/", and makes sure that the machine's next process still finds the same directories.
 static void leave_directory(const struct keeper_task *task)
 {
     struct runtime_dir dir;
@@ -223,8 +223,8 @@ static int keeper_commit_disks(const struct keeper_task *task, struct error *err
     return r ? r : incoming_disks_commit(&arrival->disks, task->config, err);
 }
 
-// From now on, the disks that have just arrived count, and not the old copy. The guest may not run
-// before.
+// Makes the received disks the current copies, instead of the old ones. The guest must not run
+// before this.
 static bool accept_arrival(const struct keeper_task *task, int socket)
 {
     struct error err = {0};
@@ -239,7 +239,8 @@ static bool accept_arrival(const struct keeper_task *task, int socket)
     return err.code == 0;
 }
 
-// `are_old`: the machine goes on at the source, so the disks that have arrived are old copies.
+// `are_old`: the machine keeps running at the source, so the disks that have arrived are old
+// copies.
 static void keeper_end_arrival(const struct keeper_task *task, bool are_old)
 {
     struct machine_config config = *task->config;
@@ -254,7 +255,7 @@ static void keeper_end_arrival(const struct keeper_task *task, bool are_old)
         syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
 }
 
-// The process was killed, so it has left its directory, too.
+// The process was killed, so it has left its runtime directory behind, too.
 static void remove_dead(const struct keeper_task *task)
 {
     struct runtime_dir dir;
@@ -323,10 +324,10 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
     if (self < 0)
-        return error_set_errno(err, errno, "ferry-keeper: no descriptor of this process");
+        return error_set_errno(err, errno, "ferry-keeper: pidfd_open() failed");
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "ferry-keeper: no socket");
+        return error_set_errno(err, errno, "ferry-keeper: creating a socket");
     pid_t child =
         process_fork(&(struct process_spawn){.fds = {-1, -1, -1, ends[1], self}, .fd_count = 5});
     if (child == 0) {
@@ -339,7 +340,7 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
     close(ends[1]);
     if (child < 0) {
         close(ends[0]);
-        return error_set_errno(err, -child, "ferry-keeper: no process");
+        return error_set_errno(err, -child, "ferry-keeper: starting the process");
     }
     fcntl(ends[0], F_SETFL, O_NONBLOCK);
     *keeper = ends[0];

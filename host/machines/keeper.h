@@ -5,11 +5,11 @@
 // - remove the new disks of a start that has failed, and the description that names them,
 // - replace the old copy of a machine that comes back from another host.
 //
-// It ends with its last task. A machine that it starts again has a keeper of its own.
+// The supervisor exits after its last task. A restarted machine gets a new supervisor.
 //
-// It is the part of the machine's process that stays outside the sandbox, and no helper: a machine
-// that it starts needs the user's environment, and would inherit a filter. From the machine it
-// reads only single bytes.
+// The supervisor is a fork of the machine's process that stays outside the sandbox. It isn't a
+// sandboxed helper, because a machine that it starts needs the user's environment, and would
+// inherit a seccomp filter. It reads only single bytes from the machine.
 #pragma once
 
 #include <stdbool.h>
@@ -21,24 +21,25 @@
 
 struct keeper_task {
     const struct machine_config *config;
-    const char *runtime_dir; // the command's option; may be NULL
-    unsigned new_disks;      // one bit for each disk of `config` that this start has created
-    bool new_description;    // and this start has saved it
-    bool new_files;          // and all other files in the machine's data directory are new too
-    bool is_next;            // the description is that of saved_machine_write_next()
+    const char *runtime_dir;       // the command's option; may be NULL
+    unsigned new_disks;            // one bit for each disk of `config` that this start has created
+    bool new_description;          // this start has saved the description
+    bool new_files;                // all other files in the machine's data directory are new too
+    bool is_next;                  // the description is that of saved_machine_write_next()
     const struct arrival *arrival; // NULL unless the machine comes from another host
     bool restarts;                 // the machine's restart policy applies
     bool sandbox_off;
 };
 
-// What the machine's process reports. If it only ends, it has died.
+// What the machine's process reports. If it exits without a report, it has died.
 enum keeper_report {
-    // The guest is about to run. If the process then dies, its new disks stay: they may have what
-    // the guest has written, and the migration's source may have given up its copy. With `is_next`,
-    // the keeper answers when they count.
+    // The guest is about to run. If the process then dies, its new disks stay: they may contain the
+    // guest's writes, and the migration's source may have given up its copy. With `is_next`, the
+    // keeper answers once they are the current copies.
     KEEPER_STARTING = 1,
-    // The cluster may give the machine to this host from now on. Only its record knows whether it
-    // has, so the new disks stay. If they replace old copies, the keeper answers when they have.
+    // The cluster may give the machine to this host from now on. Only the cluster's record shows
+    // the decision, so the new disks stay. If they replace old copies, the keeper answers after the
+    // replacement.
     KEEPER_UNDECIDED,
     KEEPER_STARTED,
     KEEPER_NOT_STARTED,
@@ -60,7 +61,8 @@ int keeper_start(const struct keeper_task *task, int *keeper, struct error *err)
 // Reports to the keeper; does nothing if `keeper` is -1. After the end, the machine's process still
 // holds the machine's name, and has closed its disks.
 void keeper_tell(int keeper, enum keeper_report report);
-// Waits for the keeper's answer to KEEPER_STARTING or KEEPER_UNDECIDED. 0 or -errno with a message.
+// Waits for the keeper's answer to KEEPER_STARTING or KEEPER_UNDECIDED. Returns 0 or -errno with a
+// message.
 int keeper_await_answer(int keeper, struct error *err);
-// Waits until the keeper has removed what it has to remove, and closes the socket.
+// Waits until the keeper has finished its cleanup, and closes the socket.
 void keeper_await(int keeper);

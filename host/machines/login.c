@@ -36,7 +36,7 @@ int login_read_user_data(const char *path, char **text, size_t *length, struct e
 {
     int r = work_file_read(AT_FDCWD, path, SEED_USER_DATA_LIMIT, text, length);
     if (r)
-        error_set_errno(err, -r, "reading it");
+        error_set_errno(err, -r, "reading the file");
     else
         r = seed_check_user_data(*text, *length, err);
     if (!r)
@@ -175,7 +175,7 @@ static int login_sync_keys(const char *directory, struct error *err)
     return 0;
 }
 
-// Makes the guest's key and ferry's own, which may log in.
+// Generates the guest's host key, and the key with which ferry logs in.
 static int make_keys(struct login_files *files, struct login_keys *keys, struct error *err)
 {
     const char *directory = files->directory;
@@ -213,7 +213,8 @@ static int login_write_file(const char *directory, const char *name, const char 
     return whole_file_end(&file, 0, err);
 }
 
-// ssh reads quotes, and %-signs as placeholders. Other special characters can't be escaped.
+// ssh interprets quotes, and treats %-signs as placeholders. Other special characters can't be
+// escaped.
 static int quote_directory(const char *directory, char *out, size_t size, struct error *err)
 {
     size_t used = 0;
@@ -247,7 +248,7 @@ static int write_ssh_config(const struct machine_config *config, const char *dir
     int r = quote_directory(directory, quoted, sizeof(quoted), err);
     if (r)
         return r;
-    if (port) // or else its address isn't known yet (host/machines/ssh_server.h)
+    if (port) // otherwise the address isn't known yet (host/machines/ssh_server.h)
         snprintf(place, sizeof(place), "    HostName 127.0.0.1\n    Port %u\n", port);
     if (asprintf(&text, format, config->name, place, user, quoted, config->name, quoted) < 0)
         return error_set(err, ENOMEM, "out of memory");
@@ -275,7 +276,7 @@ unsigned login_list_networks(const struct machine_config *config, struct seed_ne
     for (unsigned i = 0; i < config->net_count; i++) {
         if (config->nets[i].kind == NET_NONE)
             continue;
-        // Elsewhere than behind passt, perhaps no server gives addresses.
+        // Networks other than passt's may have no DHCP server.
         networks[count].optional = config->nets[i].kind != NET_USER;
         machine_config_net_mac(config, i, networks[count++].mac);
     }
@@ -363,7 +364,7 @@ int login_create(struct machine_config *config, const char *directory,
 
 // ---- the next start ----
 
-// Replaces the port's digits, of which all ports from LOGIN_FIRST_PORT on have the same number.
+// Replaces the port in place: all ports from LOGIN_FIRST_PORT on have the same number of digits.
 static void replace_port(struct machine_config *config, uint16_t from, uint16_t to)
 {
     char old[32], new[32];
@@ -389,7 +390,7 @@ int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct er
     return r;
 }
 
-// Chooses another port if the present one is taken.
+// Chooses another port if the current one is taken.
 static int login_free_port(struct machine_config *config, struct error *err)
 {
     uint16_t port = login_find_port(config), other;
@@ -442,7 +443,7 @@ int login_import(struct machine_config *config, const char *directory, const jso
     public_key = json_string_value(json_object_get(login, "ssh_key.pub"));
     host = json_string_value(json_object_get(login, "ssh_host_key.pub"));
     if (!user || !seed_user_is_valid(user) || !key || !public_key || !host)
-        return error_set(err, EPROTO, "the source has sent no complete SSH keys of the machine");
+        return error_set(err, EPROTO, "the source sent incomplete SSH keys for the machine");
     char *line = strndup(host, strcspn(host, "\n"));
     struct login_files files = {.directory = directory, .public_host_key = line};
     int r = line ? 0 : error_set(err, ENOMEM, "out of memory");

@@ -5,8 +5,8 @@
 // In the machine's data directory (host/machines/saved_machine.h):
 //
 //   seed.iso                    what cloud-init reads at the first boot
-//   ssh_key, ssh_key.pub        with which ferry logs in
-//   ssh_host_key.pub            the guest's own; the private one is in the seed
+//   ssh_key, ssh_key.pub        the key with which ferry logs in
+//   ssh_host_key.pub            the guest's host key; the private key is in the seed
 //   known_hosts, ssh_config     for ssh, which calls the machine NAME.ferry
 #pragma once
 
@@ -24,13 +24,14 @@ enum { LOGIN_USER_SIZE = 40 };
 struct login_options {
     const char *user;       // who logs in; NULL: the user who runs ferry
     const char *user_data;  // a file for cloud-init; may be NULL
-    struct login_keys keys; // may log in besides those of the user who runs ferry
+    struct login_keys keys; // authorized in addition to the keys of the user who runs ferry
 };
 
 // `type` is the struct with the command's values, and `login` its member of struct login_options.
 #define OPTIONS_LOGIN(type, login)                                                                 \
     TEXT_OPTION("user", "NAME", type, login.user,                                                  \
-                "with an image: who logs in, and may use sudo (your own name)", .letter = 'u'),    \
+                "with an image: the user who logs in and may use sudo (your own name)",            \
+                .letter = 'u'),                                                                    \
         MEMBER_CALL_OPTION("ssh-key", "FILE", login_option_add_key, type, login.keys,              \
                            "with an image: a public SSH key that may also log in, besides "        \
                            "~/.ssh/*.pub; can be repeated"),                                       \
@@ -40,17 +41,17 @@ int login_option_add_key(void *keys, const char *text, struct error *err);
 
 // Whether an option says who may log in, or how.
 bool login_is_wanted(const struct login_options *options);
-// Returns the name of the user who will log in: by default that of the user who runs ferry, if
-// guests can have such a user.
+// Returns the name of the user who will log in: by default that of the user who runs ferry, if that
+// name is valid in a guest.
 const char *login_find_user(const struct login_options *options);
 // Reads and checks a file for cloud-init. The caller frees *text. Returns 0 or -errno with a
 // message.
 int login_read_user_data(const char *path, char **text, size_t *length, struct error *err);
-// Lists the machine's network cards for its seed. `networks` has MACHINE_NETS_LIMIT places. Returns
-// their number.
+// Lists the machine's network cards for its seed. `networks` has MACHINE_NETS_LIMIT elements.
+// Returns their number.
 unsigned login_list_networks(const struct machine_config *config, struct seed_network *networks);
-// Images without cloud-init can still let root in, if they have systemd. Adds what that needs to
-// the description. Returns 0 or -errno with a message.
+// Images without cloud-init can still let root in, if they have systemd. Adds the necessary
+// credentials to the description. Returns 0 or -errno with a message.
 int login_add_credentials(struct machine_config *config, const struct seed *seed,
                           struct error *err);
 
@@ -71,12 +72,12 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads who logs in to the machine with this data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
-// Before the machine starts again: if another program uses the forwarded port now, chooses another
-// one. Does nothing for machines without these files.
+// Call this before the machine starts again. If another program uses the forwarded port now,
+// chooses another one. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);
 
-// For a machine that migrates: the files with which ferry logs in, as an object. Returns NULL if it
-// has none.
+// For a migration, returns the files with which ferry logs in, as an object. Returns NULL if the
+// machine has none.
 json_t *login_export(const char *directory);
 // Creates these files on the new host, and chooses another port if the machine's is taken here.
 // `login` may come from an attacker. Returns 0 or -errno with a message.

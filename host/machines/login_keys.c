@@ -26,7 +26,7 @@ static bool is_key(const char *line)
     return known && length >= 16 && (!space[1 + length] || space[1 + length] == ' ');
 }
 
-// Adds a line without its comment if that isn't plain ASCII: others may be no valid UTF-8.
+// Adds a key. Its comment is dropped unless it is plain ASCII, because it might not be valid UTF-8.
 static int add_line(struct login_keys *keys, const char *line)
 {
     size_t length = strlen(line);
@@ -68,8 +68,8 @@ int login_keys_add(struct login_keys *keys, const char *path, struct error *err)
     if (r == -ENOMEM)
         return error_set(err, ENOMEM, "out of memory");
     if (r || !found)
-        return error_set(err, EINVAL, "'%s' is no public SSH key%s", path,
-                         is_private ? ": it is a private one, so name the file that ends in .pub"
+        return error_set(err, EINVAL, "'%s' is not a public SSH key%s", path,
+                         is_private ? ": it is a private key, so name the file that ends in .pub"
                                     : " (a line such as: ssh-ed25519 AAAA...)");
     return 0;
 }

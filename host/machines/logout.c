@@ -63,9 +63,9 @@ static int logout_ask_logind(const char *user)
 static bool logout_ends_cgroup(const struct runtime_dir *dir, const char *cgroup, const char *user)
 {
     char safe[CGROUP_SIZE];
-    if (!strstr(cgroup, ".slice/session-")) // desktops name their applications and terminals so
+    if (!strstr(cgroup, ".slice/session-")) // a desktop's application or terminal
         return strstr(cgroup, "/app-") || strstr(cgroup, "-spawn-");
-    // Asking takes as long as starting a machine, so it happens once in a session.
+    // Asking logind takes as long as starting a machine, so it happens once in a session.
     if (runtime_dir_recall(dir, SAFE_SESSION, safe, sizeof(safe)) && strcmp(safe, cgroup) == 0)
         return false;
     int ends = logout_ask_logind(user);

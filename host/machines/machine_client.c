@@ -111,7 +111,7 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
         auto_close int process = machine_client_open_process(dir, name, NULL);
         if (process >= 0)
             wait_ready(process, POLLIN, limit);
-        // While a machine starts or ends, only its lock shows it.
+        // While a machine starts or ends, only its lock shows that it is alive.
         clock_sleep_ns(pause_ns);
         if (pause_ns < 50 * NSEC_PER_MSEC)
             pause_ns += pause_ns / 4;

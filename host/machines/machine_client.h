@@ -15,15 +15,15 @@ enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers 
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
                            struct control_client **client, struct error *err);
 // Connects to the agent of a running machine. Waits up to `timeout_ms` while other clients use it.
-// With `thaw`, the machine thaws the guest's file systems after this connection, also if this
+// With `thaw`, the machine thaws the guest's file systems when this connection closes, even if this
 // process is killed. Returns 0 or an error with a message.
 int machine_client_connect_agent(const struct runtime_dir *dir, const char *name, bool thaw,
                                  int timeout_ms, struct agent_client **client, struct error *err);
 // Connects, calls one method and closes the connection.
 int machine_client_call(const struct runtime_dir *dir, const char *name, const char *method,
                         json_t **result, struct error *err);
-// Returns a pidfd for the process that listens at the machine's socket, or -1. It need not answer.
-// `pid` may be NULL.
+// Returns a pidfd for the process that listens at the machine's socket, or -1. The process may be
+// unresponsive. `pid` may be NULL.
 int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid);
 // Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
 // (-1: without limit). Returns true if the process has ended.
@@ -34,7 +34,7 @@ bool machine_client_is_migrating(struct control_client *client);
 // then it sets `note`, whose message names the new host.
 bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
                                  struct error *note);
-// Changes CPU time settings, which `changes` names as "cpu_time" of a description does. With NULL,
-// it only returns them.
+// Changes CPU time settings. `changes` has the format of a description's "cpu_time". If it is NULL,
+// the settings are only returned.
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
                        json_t *changes, json_t **result, struct error *err);

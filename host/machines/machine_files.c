@@ -41,8 +41,8 @@ static int open_kvm(struct error *err)
     case EACCES:
     case EPERM:
         return error_set(err, errno,
-                         "/dev/kvm: no right to open it (join the group kvm: "
-                         "`usermod -aG kvm USER`, then log in again)");
+                         "/dev/kvm: permission denied (join the group kvm: `usermod -aG kvm USER`, "
+                         "then log in again)");
     default:
         return error_set_errno(err, errno, "opening /dev/kvm");
     }
@@ -54,7 +54,7 @@ static int machine_files_check_disk(const struct disk_config *disk, struct error
         block_incomplete_exists(disk->path) || access(disk->path, F_OK) == 0 || errno != ENOENT)
         return 0;
     return error_set(err, ENOENT, "disk image '%s' can't be opened: No such file or directory%s",
-                     disk->path, disk->read_only ? "" : " (with ',size=20G' it is created)");
+                     disk->path, disk->read_only ? "" : " (add ',size=20G' to create it)");
 }
 
 static int machine_files_check_net(const struct net_config *net, struct error *err)
@@ -109,7 +109,7 @@ static int settle_base(struct disk_config *disk, struct error *err)
 {
     int kind = disk->base ? block_overlay_find_kind(disk->path, err) : BLOCK_OVERLAY_NEEDED;
     if (kind == BLOCK_OVERLAY_NONE && access(disk->path, F_OK) != 0)
-        return 0; // opening it reports that it is missing
+        return 0; // open() reports the missing file later
     if (kind == BLOCK_OVERLAY_NONE)
         return error_set(err, EINVAL,
                          "disk image '%s' exists and was not made from a base ('%s.map' is "
@@ -158,7 +158,7 @@ void machine_files_undo_disks(const struct machine_config *config, unsigned crea
             disk_files_undo_creation(config->disks[i].path);
 }
 
-// Opens what the image needs besides: nothing, or the map and the base of an overlay.
+// Opens the map and the base if the image is an overlay.
 static int open_overlay(const struct disk_config *disk, const struct block_file_config *config,
                         struct block_files *files, struct error *err)
 {
@@ -389,8 +389,8 @@ int machine_files_check_unmanaged(const struct machine_config *config, struct er
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
             return error_set(err, EPERM,
-                             "disk image '%s' is that of a machine which a cluster manages, as its "
-                             "'.epoch' file says: let the cluster start it, or say --force",
+                             "disk image '%s' belongs to a machine which a cluster manages, as its "
+                             "'.epoch' file says: let the cluster start it, or use --force",
                              config->disks[i].path);
     return 0;
 }

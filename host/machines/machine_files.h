@@ -6,10 +6,10 @@
 // Creates the disk images that are missing, and enlarges those that are smaller than their
 // description says. Afterwards the description has no sizes, and a base only where the image needs
 // it. For the start of a machine that isn't restored and doesn't come from another host. `create`
-// has one bit for each disk; without it, a missing image stays missing. Returns one bit for each
-// disk that was created, or -errno with a message.
+// has one bit for each disk; without its bit, a missing image stays missing. Returns one bit for
+// each disk that was created, or -errno with a message.
 int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err);
-// Removes the disks that it has created, after a start that failed.
+// Removes the disks that machine_files_create_disks() has created, after a start that failed.
 void machine_files_undo_disks(const struct machine_config *config, unsigned created);
 // Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named
 // network. Not for a machine that comes from another host, which may still run there.
@@ -17,9 +17,9 @@ int machine_files_check_macs(const struct machine_config *config, struct error *
 // The same for one card.
 int machine_files_check_card(const struct machine_config *config, unsigned index,
                              struct error *err);
-// Checks what machine_files_open() will need of this host: KVM, firmware, disks, networks, folders,
-// passt and virtiofsd. For callers that have a long download before it. Returns 0 or -errno with a
-// message.
+// Checks what machine_files_open() will need from this host: KVM, firmware, disks, networks,
+// folders, passt and virtiofsd. For callers that are about to start a long download. Returns 0 or
+// -errno with a message.
 int machine_files_check_host(const struct machine_config *config, struct error *err);
 // The same for the disks, networks and shared folders alone.
 int machine_files_check_devices(const struct machine_config *config, struct error *err);
@@ -28,13 +28,13 @@ int machine_files_check_devices(const struct machine_config *config, struct erro
 // `machine_path` is the machine's directory in the runtime directory (vmm/helpers/helper_passt.h).
 int machine_files_open(struct machine_files *files, const struct machine_config *config,
                        const char *machine_path, struct error *err);
-// The same, but without locks on the disks, because another process may still use them for a while.
-// With `at_once`, the host's ports must be free now. Refuses shared folders, which other hosts and
-// earlier processes cannot pass on.
+// Like machine_files_open(), but without locks on the disks, because another process may still use
+// them for a while. With `at_once`, the host's ports must be free now. Refuses shared folders,
+// which other hosts and earlier processes cannot pass on.
 int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
                                 const char *machine_path, bool at_once, struct error *err);
-// The same for a machine that comes from another host: without images, and disks are not locked
-// yet.
+// Like machine_files_open(), for a machine that comes from another host: without images, and disks
+// are not locked yet.
 int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
                                 const char *machine_path, struct error *err);
 // Returns -EPERM if a disk of an unmanaged machine has an epoch file, because the disk then belongs

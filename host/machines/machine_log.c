@@ -12,8 +12,8 @@
 #include "host/machines/machine_client.h"
 #include "vmm/control/console_hub.h"
 
-// Returns where the last `*lines` lines begin, and subtracts those that the file has. The newest
-// one may still grow.
+// Returns where the last `*lines` lines begin, and subtracts the number of lines found. The last
+// line may still grow.
 static off_t machine_log_find_tail(int fd, uint64_t *lines)
 {
     char block[16 * 1024];
@@ -78,7 +78,7 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
     bool alive = true;
     while (alive && !r) {
         char events[4096];
-        // Without the process, as when the machine starts or ends, only its lock shows it.
+        // Without a pidfd, such as while the machine starts or ends, poll the machine's lock.
         poll(ready, 2, ready[1].fd < 0 ? ALIVE_CHECK_MS : -1);
         if (ready[1].revents)
             ready[1].fd = -1;
@@ -92,7 +92,7 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
     return r;
 }
 
-// Prints the end of what the console had shown before the machine came here, up to `lines` lines.
+// Prints the end of the console output from before the machine migrated here, up to `lines` lines.
 static int machine_log_print_earlier(const struct runtime_dir *dir, const char *name,
                                      uint64_t lines, const struct machine_log_request *request,
                                      struct error *err)
@@ -102,7 +102,7 @@ static int machine_log_print_earlier(const struct runtime_dir *dir, const char *
                             ? regular_file_open(AT_FDCWD, path)
                             : -ENOENT;
     if (fd < 0)
-        return 0; // most machines have been here from their start
+        return 0; // most machines have never migrated
     off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
     return machine_log_print_rest(fd, &at, request, err);
 }

@@ -1,4 +1,4 @@
-// Reads the logs of a machine of this host, also after its end.
+// Reads the logs of a machine of this host, even after the machine has ended.
 #pragma once
 
 #include <stdbool.h>

@@ -65,7 +65,8 @@ int machine_option_complete_append(struct machine_config *config, const char *co
 int machine_option_set_cpu(void *config, const char *text, struct error *err)
 {
     if (*text && strspn(text, "0123456789") == strlen(text))
-        return error_set(err, EINVAL, "'%s' is no CPU model: use --cpus N for their number", text);
+        return error_set(err, EINVAL, "'%s' is no CPU model: use --cpus N for the number of CPUs",
+                         text);
     struct cpu_model model;
     int r = cpu_model_parse(text, &model, err);
     if (r)
@@ -152,7 +153,7 @@ int machine_option_add_disk_path(struct machine_config *config, const char *path
     return r;
 }
 
-// Writes "disk0, disk1 and net0", or what fits.
+// Writes "disk0, disk1 and net0", or as much as fits.
 static void list_devices(const struct machine_config *config, char *out, size_t size)
 {
     const unsigned count = config->disk_count + config->net_count;

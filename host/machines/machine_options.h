@@ -12,13 +12,13 @@ int machine_option_set_cpu(void *config, const char *text, struct error *err);
 int machine_option_set_cpus(void *config, const char *text, struct error *err);
 int machine_option_add_disk(void *config, const char *text, struct error *err);
 int machine_option_add_net(void *config, const char *text, struct error *err);
-// Linux prints nothing to the console that ferry shows without console=ttyS0. Adds it if a Linux
+// Without console=ttyS0, Linux prints nothing to ferry's console. Adds that argument if a Linux
 // kernel has no command line, and otherwise prints a hint if there is no console.
 int machine_option_complete_append(struct machine_config *config, const char *command,
                                    struct error *err);
 // Makes all paths absolute, so that the description is valid in any directory.
 int machine_options_make_absolute(struct machine_config *config, struct error *err);
-// Adds a disk by its path, in which a comma needs no second one. `options` is "" or ",ro,...". With
+// Adds a disk by its path, in which commas needn't be doubled. `options` is "" or ",ro,...". With
 // `first`, the disk becomes the guest's first one, from which it boots.
 int machine_option_add_disk_path(struct machine_config *config, const char *path,
                                  const char *options, bool first, struct error *err);
@@ -34,7 +34,7 @@ int machine_option_set_text(char **member, const char *text, struct error *err);
 #define OPTIONS_MACHINE(type, config)                                                              \
     MEMBER_CALL_OPTION(                                                                            \
         "kernel", "FILE", machine_option_set_kernel, type, config,                                 \
-        "start this kernel, not what the disk has: bzImage, or ELF with a PVH note, or multiboot", \
+        "boot this kernel instead of the disk: bzImage, or ELF with a PVH note, or multiboot",     \
         .letter = 'k'),                                                                            \
         MEMBER_CALL_OPTION("initrd", "FILE", machine_option_set_initrd, type, config,              \
                            "initial RAM disk (the module of a multiboot kernel)", .letter = 'i'),  \
@@ -52,16 +52,17 @@ int machine_option_set_text(char **member, const char *text, struct error *err);
             "disk", "FILE[,OPTION]...", machine_option_add_disk, type, config,                     \
             "a raw disk image, a block device, nbd://HOST[:PORT][/EXPORT] or rbd:POOL/IMAGE. "     \
             "Options: ro; size=SIZE: creates a missing image, and enlarges a smaller one; "        \
-            "base=IMAGE: the raw image that a new disk begins as; cache=writeback, none (past "    \
-            "the host's page cache) or unsafe (flushes do nothing); sector=512 or 4096, as the "   \
-            "guest sees it; reconnect-delay=TIME: how long requests wait for an NBD server "       \
-            "before they fail (until it is back); and LIMIT: bps=SIZE, iops=N (each a second), "   \
-            "burst=TIME (of both, that may be saved up: 100ms). Can be repeated"),                 \
+            "base=IMAGE: the raw image that a new disk is based on; cache=writeback, none "        \
+            "(bypasses the host's page cache) or unsafe (flushes do nothing); sector=512 or "      \
+            "4096, as the guest sees it; reconnect-delay=TIME: how long requests wait for an NBD " \
+            "server before they fail (until it is back); and LIMIT: bps=SIZE, iops=N (both per "   \
+            "second), burst=TIME (how much unused allowance may accumulate: 100ms). Can be "       \
+            "repeated"),                                                                           \
         MEMBER_CALL_OPTION(                                                                        \
             "net", "KIND[,...][,LIMIT]...", machine_option_add_net, type, config,                  \
             "a network card: NAME[,queues=N], a network that `ferry net create` has made; "        \
             "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] through passt, "  \
-            "without rights; socket=PATH[,listen] to another machine; or none. Each may have "     \
+            "without privileges; socket=PATH[,listen] to another machine; or none. Each may have " \
             "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none)",     \
             .letter = 'n')
 

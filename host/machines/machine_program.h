@@ -1,5 +1,5 @@
-// ferry-machine: the program that is a machine. The commands (machine_spawn.h), ferryd and keepers
-// start it. Users never do.
+// ferry-machine: the program that runs one machine. The commands (machine_spawn.h), ferryd and
+// keepers start it. Users never do.
 //
 // It reads one start request, a document, from standard input. If its first arguments are
 // `--request FD`, it reads from that descriptor. All other arguments only name the machine, for
@@ -12,7 +12,8 @@
 //   checked      with a new machine: the sender has checked the description and its disks
 //   saved        the name of a saved machine (host/machines/saved_machine.h)
 //   snapshot     a file: the machine continues from there. With `again`, it is a saved machine's.
-//   restore      instead: NAME@EPOCH, a named snapshot whose disks it has got (cluster_snapshots.h)
+//   restore      instead: NAME@EPOCH, a named snapshot whose disks are restored
+//                (cluster_snapshots.h)
 //   receive      {listen, certificate, key, ca, peer, disk_bytes}: waits for the machine from
 //                another host. `disk_bytes`: its new disks are at most this large together. A
 //                command adds {token, insecure, new_disks, allow_images, keep, detach, stdio}, as
@@ -29,7 +30,7 @@
 //   offline, record, expected, sandbox_off
 //                as in struct start_request
 //
-// A member that is missing has the meaning of an option that wasn't given. An unknown one is
+// A member that is missing is treated like an option that wasn't given. An unknown member is
 // ignored: an update can replace the program while its callers run.
 //
 // With `command`, the program has replaced that command. It becomes the machine, prints errors as
@@ -49,7 +50,7 @@
 #define MACHINE_REQUEST_OPTION "--request"
 
 // Finds ferry-machine: beside the running program, as in the build tree, or in ../libexec/ferry
-// from there. A file of a third user doesn't count. Returns 0, or -errno with a message.
+// from there. A file that an unrelated user owns is ignored. Returns 0, or -errno with a message.
 int machine_program_find(char path[PATH_MAX], struct error *err);
 
 // Reads the request from `fd`, and closes it unless it is standard input. Returns the exit status.

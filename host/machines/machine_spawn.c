@@ -23,8 +23,8 @@ const char *const sandbox_choice_names[] = {"on", "off", NULL};
 
 // ---- the request ----
 
-// A request while it is written. After an error it isn't sent: without one of its members, it would
-// mean another start.
+// A request under construction. It isn't sent after an error, because a missing member would change
+// its meaning.
 struct spawn_document {
     json_t *object;
     int failure; // the exit status of an error
@@ -32,14 +32,14 @@ struct spawn_document {
     struct error err;
 };
 
-// Takes `value`, and adds it to a member of the document, or to the document itself.
+// Takes ownership of `value`, and adds it to a member of the document, or to the document itself.
 static void spawn_set(struct spawn_document *d, json_t *object, const char *key, json_t *value)
 {
     if (json_object_set_new(object, key, value) != 0 && !d->err.code)
         error_set(&d->err, ENOMEM, "out of memory");
 }
 
-// A document can only have UTF-8. `text` may be NULL.
+// JSON strings must be UTF-8. `text` may be NULL.
 static void spawn_check_text(struct spawn_document *d, const char *text)
 {
     json_auto_t *value = json_string(text ? text : "");
@@ -93,7 +93,7 @@ static void spawn_set_description(struct spawn_document *d, const struct machine
     if (!*config->name)
         json_object_del(description, "name");
     for (unsigned i = 0; i < config->disk_count; i++)
-        if (config->disks[i].is_local) // descriptions are saved without it
+        if (config->disks[i].is_local) // saved descriptions omit this flag
             spawn_set(d, json_array_get(json_object_get(description, "disks"), i), "local",
                       json_true());
     spawn_set(d, d->object, "description", description);
@@ -168,7 +168,7 @@ static int spawn_write_request(const json_t *object, struct error *err)
 
 struct spawn_call {
     char program[PATH_MAX], descriptor[16];
-    char *line; // of this process
+    char *line; // this process's command line
     char **arguments;
 };
 
@@ -197,8 +197,9 @@ static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct er
     return 0;
 }
 
-// Starts the program with `output` as its standard output. It inherits what this process has
-// inherited: a path such as /dev/fd/5 may name it, or it may be a lock of the caller.
+// Starts the program with `output` as its standard output. The program inherits this process's
+// inherited descriptors: a path such as /dev/fd/5 may refer to one, or one may hold a lock for the
+// caller.
 static int spawn_start_program(const struct spawn_call *call, int output, pid_t *child)
 {
     posix_spawn_file_actions_t actions;
@@ -218,7 +219,7 @@ static json_t *spawn_ask(const struct spawn_call *call, struct error *err)
     int ends[2], how = 0;
     pid_t child = 0;
     if (pipe2(ends, O_CLOEXEC) != 0) {
-        error_set_errno(err, errno, "making a pipe");
+        error_set_errno(err, errno, "creating a pipe");
         return NULL;
     }
     auto_close int input = ends[0];
@@ -231,7 +232,7 @@ static json_t *spawn_ask(const struct spawn_call *call, struct error *err)
     json_t *answer = json_file_read(input, JSON_DISABLE_EOF_CHECK, NULL);
     program_wait(child, &how);
     if (!answer && WIFSIGNALED(how))
-        error_set(err, EIO, "the machine's process died of signal %d", WTERMSIG(how));
+        error_set(err, EIO, "the machine's process was killed by signal %d", WTERMSIG(how));
     else if (!answer)
         error_set(err, EIO, "'%s' has ended without an answer", call->program);
     return answer;

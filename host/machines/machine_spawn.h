@@ -1,9 +1,9 @@
 // Starts machines for the commands: sends a start request to ferry-machine (machine_program.h).
 //
-// With request->command, that program replaces this one, and the functions return only if that
-// fails. Otherwise the machine gets a new process, in a session of its own. Then they return when
-// the machine runs, after request->started(), or when its start has failed. They return an exit
-// status. If ferry itself fails, `err` has the message.
+// With request->command, that program replaces the calling process, and the functions return only
+// if that fails. Otherwise the machine gets a new process, in a session of its own. In that case
+// the functions return when the machine runs, after request->started(), or when its start has
+// failed. They return an exit status. If ferry itself fails, `err` has the message.
 #pragma once
 
 #include "host/machines/receive_request.h"

@@ -1,4 +1,5 @@
-// How ferry-machine is to wait for a machine from another host (ferry-machine/receiver.h).
+// The options with which ferry-machine waits for a machine from another host
+// (ferry-machine/receiver.h).
 #pragma once
 
 #include "host/machines/start_request.h"
@@ -6,13 +7,14 @@
 
 struct receiver {
     const char *listen; // tcp://ADDRESS:PORT or tls://ADDRESS:PORT
-    const char *token;  // what the source must send; "auto" makes one; NULL: none
+    const char *token;  // the token that the source must send; "auto": generate; NULL: none
     bool insecure;      // neither token nor TLS are needed
     const char *tls_certificate, *tls_key, *tls_ca; // files, with tls://
-    const char *new_disks; // the directory for disks that only the source has; "off": it may bring
-                           // none; NULL: the default
-    uint64_t new_disks_size;  // of all of a machine's, at most; 0: no limit
-    bool allow_images;        // new disks may begin with what this host has
+    // The directory for disks that only the source has; "off": no disks are accepted; NULL: the
+    // default.
+    const char *new_disks;
+    uint64_t new_disks_size;  // maximum total size per machine; 0: no limit
+    bool allow_images;        // new disks may reuse this host's images and old copies
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
     const char *tls_peer;     // the certificate that the source must have; NULL: any
     bool keep, detach, stdio; // the options of `ferry receive`

@@ -101,7 +101,7 @@ json_t *run_record_read(struct control_client *machine)
 
 // ---- changes ----
 
-// In the place of a method: "device.remove" only asks the guest.
+// A pseudo-method, because "device.remove" only asks the guest to release the device.
 #define DEVICE_IS_GONE "device-removed"
 
 // Each function applies a request to the description, and returns 0 or -errno with a message.
@@ -213,7 +213,7 @@ static int run_record_change(struct control_client *machine, const char *method,
     json_t *description = json_object_get(record, "description");
     if (machine_config_init(&checked) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    // The machine's consent doesn't prove that the request is valid.
+    // The request may be invalid even though the machine has accepted it.
     bool has_failed = description ? run_record_find_edit(method)(description, request, err) ||
                                         machine_config_from_json(&checked, description, err) ||
                                         run_record_write(fd, record, err)

@@ -6,7 +6,7 @@
 //   {"pid": N, "pid_namespace": N, "birth": "...", "description": {...},
 //    "cluster_name": "web", "ssh_port": N}
 //
-// The last two members are for machines of a cluster. A control connection leads to its machine's
+// The last two members are for machines of a cluster. A control connection identifies its machine's
 // record, because the kernel knows the path and the process of the socket. A connection through
 // ferryd has no record. For a process of ferry 0.2.0, the file only lists later "requests".
 #pragma once

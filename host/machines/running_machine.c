@@ -196,7 +196,8 @@ static int running_machine_add_cards(struct machine_config *config,
 // ---- the description ----
 
 // A saved description may have been changed for the next start, so only the process knows the
-// guest's present settings. A run record lacks only the boot order, which a removed disk leaves.
+// guest's current settings. A run record lacks only the boot order, which changes when a disk is
+// removed.
 static int running_machine_add_settings(struct machine_config *config,
                                         const struct machine_config *record, bool is_saved,
                                         const struct guest_hardware *hardware, struct error *err)

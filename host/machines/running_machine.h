@@ -1,4 +1,4 @@
-// Describes a running machine without believing its process. The process says which devices the
+// Describes a running machine without trusting its process. The process says which devices the
 // guest has now. All else comes from this host's records (docs/internals/gate.md).
 //
 // Functions return 0 or -errno with a message.
@@ -7,7 +7,7 @@
 #include "base/control/control_client.h"
 #include "vmm/config/machine_offer.h"
 
-// Asks the process for its description. Free `offer` also after a failure.
+// Asks the process for its description. Free `offer` even after a failure.
 int running_machine_ask(struct control_client *machine, struct machine_offer *offer,
                         struct error *err);
 
@@ -21,8 +21,8 @@ struct unknown_devices {
     struct error disk, card; // each is set if the description lacks such a device
 };
 
-// Fills `config`, which the caller frees also after a failure. Without a run record, the saved
-// description serves. Returns -ENODATA if there is neither.
+// Fills `config`, which the caller frees even after a failure. Without a run record, the saved
+// description is used. Returns -ENODATA if there is neither.
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err);

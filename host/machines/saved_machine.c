@@ -157,10 +157,10 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
     char path[PATH_MAX];
     struct whole_file file;
     if (!saved_machine_exists(runtime_dir, name))
-        return saved_machine_read(runtime_dir, name, config, err); // says what is missing
+        return saved_machine_read(runtime_dir, name, config, err); // reports what is missing
     int r = saved_machine_path(runtime_dir, name, "description.json", path, err);
     if (!r)
-        r = whole_file_open(&file, path, err); // also keeps others from changing it now
+        r = whole_file_open(&file, path, err); // also locks out other writers
     if (r)
         return r;
     r = saved_machine_read(runtime_dir, name, config, err);
@@ -196,7 +196,8 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
     r = machine_config_from_json(config, description, err);
     if (r)
         error_prefix(err, "%s", path);
-    // Somebody has renamed or copied the directory. The machine would replace the other one.
+    // Somebody has renamed or copied the directory. The machine would replace the machine that its
+    // description names.
     if (!r && strcmp(config->name, name) != 0)
         r = error_set(err, EINVAL, "'%s' describes a machine named '%s': correct the name there",
                       path, config->name);
@@ -236,11 +237,11 @@ static int lock_record(int fd, const char *name, struct error *err)
 {
     if (flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
         return 0; // some network file systems have no locks
-    return error_set(err, EBUSY,
-                     "'%s' is just being created, or running with another runtime directory (see "
-                     "--runtime-dir; each needs a FERRY_DATA_DIR of its own): wait, or stop it "
-                     "there first",
-                     name);
+    return error_set(
+        err, EBUSY,
+        "'%s' is just being created, or running with another runtime directory (see --runtime-dir; "
+        "each needs a FERRY_DATA_DIR of its own): wait, or stop the machine there first",
+        name);
 }
 
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name)
@@ -262,8 +263,8 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (dir < 0)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "removing '%s'", path);
-    // A command that creates the machine holds this lock. The file can be missing if it has just
-    // begun, and can't be made if the disk is full.
+    // A command that creates the machine holds this lock. The file can be missing if the command
+    // has just begun, and can't be made if the disk is full.
     auto_close int record =
         openat(dir, MIGRATION_RECORD, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     r = record >= 0 ? lock_record(record, name, err) : 0;
@@ -413,7 +414,7 @@ static int read_migration(const char *runtime_dir, const char *name, struct erro
         return fd;
     int r = migration_record_read(fd, NULL);
     if (r < 0)
-        return error_set_errno(err, -r, "reading whether '%s' was migrated", name);
+        return error_set_errno(err, -r, "checking whether '%s' was migrated", name);
     return r == SAVED_DAMAGED ? SAVED_MIGRATING : r;
 }
 
@@ -431,7 +432,7 @@ bool saved_machine_stop_restarts(const char *runtime_dir, const char *name)
                     saved_machine_read(runtime_dir, name, &config, NULL) == 0 &&
                     config.restart != RESTART_NO;
     machine_config_free(&config);
-    // The lock keeps the machine's process away, which could record a migration at the same moment.
+    // The lock excludes the machine's process, which could record a migration at the same moment.
     auto_close int fd = restarts ? saved_migration_open(runtime_dir, name, false, NULL) : -1;
     if (fd < 0)
         return false;
@@ -456,18 +457,18 @@ int saved_migration_check(const char *runtime_dir, const char *name, struct erro
     if (migration == SAVED_ARRIVING)
         return error_set(err, EBUSY,
                          "the disks of '%s' are incomplete, because its migration to this host has "
-                         "not finished: use it at the source. Migrate it again, or remove it here "
-                         "(ferry rm %s)",
+                         "not finished: use the machine at the source. Migrate it again, or remove "
+                         "it here (ferry rm %s)",
                          name, name);
     if (migration == SAVED_MIGRATED)
         return error_set(err, EBUSY,
-                         "'%s' was migrated to another host, where it may run: use it there. If it "
-                         "is gone there, start it with this host's disks, which may be older "
-                         "(ferry start --force %s)",
+                         "'%s' was migrated to another host, where it may be running: use it "
+                         "there. If it is gone there, start it with this host's disks, which may "
+                         "be older (ferry start --force %s)",
                          name, name);
     return error_set(err, EBUSY,
-                     "'%s' ended in the middle of a migration, and may run on the target: look "
-                     "there. If it doesn't run there, start it here (ferry start --force %s)",
+                     "'%s' ended in the middle of a migration, and may be running on the target: "
+                     "look there. If it doesn't run there, start it here (ferry start --force %s)",
                      name, name);
 }
 
@@ -481,8 +482,8 @@ static bool has_writable_disk(const struct machine_config *config)
     return false;
 }
 
-// A machine that is elsewhere may still write to its disks. So a new one, which probably has the
-// same disks, doesn't replace it.
+// A machine that is elsewhere may still write to its disks. So a new machine, which probably has
+// the same disks, must not replace it.
 static int check_elsewhere(const char *runtime_dir, const struct machine_config *config,
                            struct error *err)
 {

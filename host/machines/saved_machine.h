@@ -2,10 +2,11 @@
 // and its seed. `ferry start` starts it again, and `ferry rm` removes all of it.
 //
 //   DIR/NAME/description.json   as `ferry inspect` prints it
-//   DIR/NAME/description.next   the same for a machine that is just coming back
+//   DIR/NAME/description.next   the same for a machine that is migrating back
 //   DIR/NAME/migration          whether the machine is now on another host
-//   DIR/NAME/disks.json         its part of the inventory of disks (host/disks/inventory.h)
-//   DIR/NAME/kernel, initrd     those that came with it from another host
+//   DIR/NAME/disks.json         the machine's part of the inventory of disks
+//                               (host/disks/inventory.h)
+//   DIR/NAME/kernel, initrd     the images that came with the machine from another host
 //   DIR/NAME/...                the machine's own files
 //
 // DIR is "machines" in the data directory (base/files/data_dir.h). If a runtime directory was
@@ -34,47 +35,49 @@ int saved_machine_path(const char *runtime_dir, const char *name, const char *fi
 int saved_machine_root(const char *runtime_dir, char *out, struct error *err);
 // Whether the machine is saved. Needs no claim.
 bool saved_machine_exists(const char *runtime_dir, const char *name);
-// Whether it has a data directory. An interrupted `ferry run` or `ferry rm` can leave one without a
-// description. Needs no claim.
+// Whether the machine has a data directory. An interrupted `ferry run` or `ferry rm` can leave one
+// without a description. Needs no claim.
 bool saved_machine_has_directory(const char *runtime_dir, const char *name);
-// Whether it has files of its own, such as a disk. Needs no claim.
+// Whether the machine has files of its own, such as a disk. Needs no claim.
 bool saved_machine_has_files(const char *runtime_dir, const char *name);
-// Whether a command is creating it at this moment. Needs no claim.
+// Whether a command is creating the machine at this moment. Needs no claim.
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name);
 
-// Saves the description, and replaces an earlier one. It is on the disk when this returns 0. The
-// directory exists: saved_migration_open().
+// Saves the description, and replaces an earlier one. The file is durable when this returns 0. The
+// directory must exist: see saved_migration_open().
 int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
-// Saves the description of a machine that comes back from another host. It counts when
-// saved_machine_use_next() has returned 0. Until then, the one of the old copy does.
+// Saves the description of a machine that comes back from another host. The description takes
+// effect when saved_machine_use_next() has returned 0. Until then, the old copy's description
+// applies.
 int saved_machine_write_next(const char *runtime_dir, const struct machine_config *config,
                              struct error *err);
 int saved_machine_use_next(const char *runtime_dir, const char *name, struct error *err);
-// Reads the description that this host has of a machine from another one, because it was here
-// before. Returns false if there is none. Needs no claim.
+// Reads this host's description of an incoming machine that was here before. Returns false if there
+// is none. Needs no claim.
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,
                              struct machine_config *saved);
 // Changes the description: reads it into `config`, calls edit(), checks the result and saves it.
-// For the next start, so the machine may run. Needs no claim. Returns 0 or -errno with a message.
+// The change applies at the next start, so the machine may be running. Needs no claim. Returns 0 or
+// -errno with a message.
 int saved_machine_edit(const char *runtime_dir, const char *name, struct machine_config *config,
                        int (*edit)(struct machine_config *config, void *opaque, struct error *err),
                        void *opaque, struct error *err);
-// Reads the description. Returns 0, -ENOENT if there is none, or another -errno; with a message.
-// Needs no claim.
+// Reads the description. Returns 0, -ENOENT if there is none, or another -errno. Errors have a
+// message. Needs no claim.
 int saved_machine_read(const char *runtime_dir, const char *name, struct machine_config *config,
                        struct error *err);
-// Whether a new machine may replace the ended one with its name: not if a disk would be lost, nor
-// if the old one may run on another host, and has disks or is the same machine, from its
-// description. Returns 0 or -errno with a message.
+// Checks whether a new machine may replace the ended machine of the same name. It may not if a disk
+// would be lost. Nor may it if the old machine might be running on another host, and either has
+// disks or is the same machine according to its description. Returns 0 or -errno with a message.
 int saved_machine_check_new(const char *runtime_dir, const struct machine_config *config,
                             struct error *err);
-// Removes the machine's data, and the disks that ferry has made for it. Returns 0, also if there is
+// Removes the machine's data, and the disks that ferry has made for it. Returns 0, even if there is
 // none, or -errno with a message: -EBUSY if the machine is being created, or runs with another
 // runtime directory, or its disk is in use, or another machine needs one of its files.
 int saved_machine_remove(const char *runtime_dir, const char *name, struct error *err);
-// The same for a machine that has ended, with its logs. It claims the name itself. Returns 0 or
-// -errno with a message: -EBUSY if the machine is running.
+// Like saved_machine_remove(), but also removes the logs of the ended machine, and claims the name
+// itself. Returns 0 or -errno with a message: -EBUSY if the machine is running.
 int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtime_dir,
                                const char *name, struct error *err);
 // Calls visit() for each machine that has a data directory, in the order of their names, until it
@@ -89,11 +92,11 @@ int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned 
 // Opens the inventory, and lets the store ask it before an image is removed. Needs no claim.
 int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,
                                  struct image_store *store, struct error *err);
-// Calls inventory_delete(), unless the machine is just arriving or leaving. Needs no claim.
+// Calls inventory_delete(), unless the machine is migrating. Needs no claim.
 int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *inventory,
                               struct inventory_machine *machine, struct inventory_disk *disk,
                               bool is_requested, struct error *err);
-// Refuses to replace a file that another machine may use, also one that is stopped: -EBUSY with a
+// Refuses to replace a file that another machine may use, even a stopped machine: -EBUSY with a
 // message. `name` is the machine that replaces it. Needs no claim.
 int saved_machine_check_file(const char *runtime_dir, const char *name, const char *path,
                              struct error *err);
@@ -104,14 +107,15 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
 // `ferry start` refuses to start it.
 
 // Opens the record for the machine's process, which can't open files later, and locks it until the
-// descriptor is closed. Names are claimed in a runtime directory, and several of them can have the
-// same data directory. `create`: also if there is no such machine yet. Returns a descriptor or
-// -errno with a message: -EBUSY if the machine runs with another runtime directory.
+// descriptor is closed. Names are claimed in a runtime directory, and several runtime directories
+// can share the same data directory. `create`: create the record even if there is no such machine
+// yet. Returns a descriptor or -errno with a message: -EBUSY if the machine runs with another
+// runtime directory.
 int saved_migration_open(const char *runtime_dir, const char *name, bool create, struct error *err);
 // Reads the record. Returns -errno if that fails. Needs no claim.
 int saved_migration_read(const char *runtime_dir, const char *name);
-// Records that a user has stopped the machine. For one that has ended, and is about to be started
-// again. Needs no claim. Returns false if the machine has no restart policy, or runs.
+// Records that a user has stopped the machine. For a machine that has ended, and is about to be
+// started again. Needs no claim. Returns false if the machine has no restart policy, or runs.
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name);
 // Lets an ended machine start at the next boot as if it hadn't been stopped.
 void saved_machine_forget_stop(const char *runtime_dir, const char *name);

@@ -12,7 +12,7 @@ int screen_client_check(const struct control_client *machine, struct error *err)
     return control_client_has_feature(machine, "screen")
                ? 0
                : error_set(err, ENOTSUP,
-                           "the machine has no screen: an older version of ferry runs it");
+                           "the machine has no screen: it runs with an older version of ferry");
 }
 
 static int screen_client_connect(struct control_client *machine, const char *method,
@@ -20,7 +20,7 @@ static int screen_client_connect(struct control_client *machine, const char *met
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     int r = control_client_call(machine, method, json_pack("{s:{s:i}}", "socket", "fd", 0), ends, 1,
                                 CALL_MS, NULL, err);
     close(ends[0]);

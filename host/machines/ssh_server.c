@@ -78,15 +78,15 @@ static int connect_once(const struct sockaddr_in *server, uint64_t end)
 }
 
 // Whether the server sends its greeting (RFC 4253, 4.2). passt accepts connections before the guest
-// has a server, and closes them again. That of Debian 12 completes a connection to the guest only
-// when the client has sent something.
+// has a server, and closes them again. The passt of Debian 12 completes a connection to the guest
+// only when the client has sent something.
 static bool greets(const struct sockaddr_in *server, uint64_t end)
 {
     char greeting[4];
     auto_close int fd = connect_once(server, end);
     if (fd < 0)
         return false;
-    // Closing resets the connection. After a normal end, passt would use a whole CPU until the
+    // Closing resets the connection. After a normal close, passt would use a whole CPU until the
     // guest answers.
     setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
     return send(fd, SSH_GREETING, strlen(SSH_GREETING), MSG_NOSIGNAL) > 0 &&
@@ -112,8 +112,8 @@ static int ssh_server_find_own_port(struct control_client *machine, struct error
     json_auto_t *record = run_record_read(machine);
     if (record)
         return (uint16_t)json_field_number(record, "ssh_port");
-    // Only a process of ferry 0.2.0 itself knows its port. A lie leads to no other service than an
-    // SSH server in ferry's own range of ports.
+    // With ferry 0.2.0, only the machine's process knows its port. If the process lies, the
+    // connection can still only reach an SSH server in ferry's own port range.
     int r = running_machine_ask(machine, &offer, err);
     for (unsigned i = 0; !r && i < offer.hardware.card_count; i++) {
         uint16_t port = port_forwards_find_ssh(offer.cards[i].forwards.unchecked);
@@ -137,13 +137,13 @@ int ssh_server_connect(struct control_client *machine, const char *name, const j
                                          : machine_config_from_json(&config, description, err);
     if (r)
         return r;
-    // Another service of this host may have a port that the record names.
+    // Another service of this host may be using a port that the record names.
     for (unsigned i = config.net_count; i-- > 0;)
         if (config.nets[i].kind != NET_NAMED)
             machine_config_remove_net(&config, i);
     if (!ssh_server_is_reachable(&config))
         return error_set(err, ENETUNREACH,
-                         "the machine has neither a network of the kind 'user' nor one that gives "
-                         "addresses (ferry net ls)");
+                         "the machine has neither a network of the kind 'user' nor a network with "
+                         "DHCP (ferry net ls)");
     return ssh_server_find(&config, &server) ? ssh_server_connect_server(&server) : -EAGAIN;
 }

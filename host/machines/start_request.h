@@ -1,5 +1,5 @@
-// What a machine's process has to know besides the machine's description. It gets this as a
-// document (machine_program.h).
+// The parameters that a machine's process needs besides the machine's description. They are passed
+// as a JSON document (machine_program.h).
 #pragma once
 
 #include <stdbool.h>
@@ -14,11 +14,12 @@
 
 struct start_request {
     const char *runtime_dir; // NULL: the default
-    // The command whose own process becomes the machine, such as "run". NULL: a new process does.
+    // The command whose own process becomes the machine, such as "run". NULL: the machine gets a
+    // new process.
     const char *command;
     bool foreground; // with `command`: standard input and output are the guest's console
-    // For the first start from an image: the file with which it starts without firmware
-    // (vmm/boot/boot_files.h). NULL, or a missing file: by firmware.
+    // For the first start from an image: the file with which the machine boots without firmware
+    // (vmm/boot/boot_files.h). NULL, or a missing file: boot with firmware.
     const char *boot_files;
     // Called once the machine runs. May be NULL.
     void (*started)(void *opaque, const char *name);
@@ -26,19 +27,19 @@ struct start_request {
     // For a machine that comes from another host. The description then belongs to this target. NULL
     // otherwise.
     struct migration_target *incoming;
-    // What the user who has logged in by SSH requests for the incoming machine: the description in
-    // the source's own record, or JSON's null if the source has none. NULL without SSH.
+    // The settings that the SSH user requests for the incoming machine: the description in the
+    // source's own record, or JSON's null if the source has none. NULL without SSH.
     const json_t *requested;
     const json_t *next_start; // with `requested`: the saved description of the source, or NULL
-    struct arrival arrival;   // the files that it gets on this host
+    struct arrival arrival;   // the incoming machine's files on this host
     // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
     // otherwise.
     struct snapshot_file *snapshot;
-    // For both: the name that the machine gets (NULL: it keeps its own), and what it may use of
-    // this host.
+    // For incoming and restored machines: the name that the machine gets (NULL: it keeps its own),
+    // and the host resources that it may use.
     const char *name;
     struct grants *grants;
-    bool own_images; // the kernel and initrd are those of `grants`, not those that came with it
+    bool own_images; // use the kernel and initrd of `grants`, not the received ones
     bool load_whole; // read the snapshot's memory instead of mapping it
     bool keep_clock; // the guest's clock continues from the time of the snapshot
     // With a snapshot: restore it even if a disk has changed since. With `again`: start the machine
@@ -46,11 +47,11 @@ struct start_request {
     bool force;
     // Keep the description for `ferry start` (host/machines/saved_machine.h).
     bool save;
-    bool again; // the description comes from there
-    // The guest doesn't run: the machine is paused from its start, migrates, and ends. For both
-    // hosts.
+    bool again; // the description is a saved one
+    // The guest doesn't run: the machine is paused from its start, migrates, and ends. Set on both
+    // source and target.
     bool offline;
-    int record; // of migrations, from saved_migration_open(); 0: the process opens it
+    int record; // the migration record from saved_migration_open(); 0: the process opens it
     // For a machine that a cluster manages. NULL otherwise.
     const struct machine_lease_params *lease;
     // In the process of such a machine: what the cluster knows of its disks.

@@ -52,7 +52,7 @@ int network_check_right(struct error *err)
         return 0;
     return error_set(
         err, EPERM,
-        "named networks need root (CAP_NET_ADMIN): use sudo. Any user can have --net user");
+        "named networks need root (CAP_NET_ADMIN): use sudo. Any user can use --net user");
 }
 
 int network_lock(bool waits, struct error *err)
@@ -152,11 +152,10 @@ static int read_network(const char *name, struct network *network, char director
         return r;
     snprintf(path, sizeof(path), "%s/description.json", directory);
     if (access(path, F_OK) != 0 && errno == ENOENT)
-        return error_set(
-            err, ENOENT,
-            "there is no network named '%s': `ferry net ls` lists them, and `ferry net "
-            "create %s` makes it",
-            name, name);
+        return error_set(err, ENOENT,
+                         "there is no network named '%s': `ferry net ls` lists the networks, and "
+                         "`ferry net create %s` creates it",
+                         name, name);
     json_auto_t *object = json_load_file(path, 0, &fault);
     snprintf(network->name, sizeof(network->name), "%s", name);
     r = object ? from_json(network, object, err) : error_set(err, EINVAL, "%s", fault.text);
@@ -269,7 +268,7 @@ int network_list(int (*visit)(const char *name, void *opaque), void *opaque, str
     int lock = network_lock(true, err);
     if (lock < 0)
         return lock;
-    close(lock); // visit() may call functions that take it
+    close(lock); // visit() may call functions that take the lock
     return visit_all(visit, opaque, err);
 }
 
@@ -394,7 +393,7 @@ int network_check_card(const char *name, const struct network_card *card, struct
 // ---- create, remove, inspect ----
 
 struct taken {
-    struct subnet subnets[ROUTES_LIMIT]; // first those of routes, then those of networks
+    struct subnet subnets[ROUTES_LIMIT]; // the routes' subnets, then the networks'
     unsigned routes, count;
 };
 
@@ -409,8 +408,8 @@ static int add_taken(const char *name, void *opaque)
     return 0;
 }
 
-// The host would lose what it reaches there. But a network may be part of a larger route, such as
-// that of a VPN.
+// An overlapping subnet would hide hosts that this host can reach now. But a network may be part of
+// a larger route, such as that of a VPN.
 static int check_subnet(const struct taken *taken, const struct subnet *subnet, struct error *err)
 {
     char text[SUBNET_TEXT_SIZE], other[SUBNET_TEXT_SIZE];
@@ -431,7 +430,7 @@ static int settle_subnet(struct subnet *subnet, struct error *err)
     int r = subnet_read_routes(taken->subnets, ROUTES_LIMIT / 2, err);
     if (r >= 0) {
         taken->count = taken->routes = (unsigned)r;
-        r = visit_all(add_taken, taken, err); // those that are down have no routes
+        r = visit_all(add_taken, taken, err); // networks that are down have no routes
     }
     if (!r)
         r = subnet->prefix ? check_subnet(taken, subnet, err)
@@ -446,7 +445,7 @@ int network_settle(struct network *network, struct error *err)
         // An existing bridge may lead to a network that has a DHCP server.
         network->dhcp = network->dhcp && network->subnet.prefix;
         return network->nat && !network->subnet.prefix
-                   ? error_set(err, EINVAL, "NAT at an existing bridge needs the subnet there")
+                   ? error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet")
                    : 0;
     }
     snprintf(network->bridge, sizeof(network->bridge), "br-%s", network->name);
@@ -465,7 +464,7 @@ static int networks_network_create(struct network *network, const char *director
                                    struct error *err)
 {
     if (network_exists(network->name))
-        return error_set(err, EEXIST, "it exists already");
+        return error_set(err, EEXIST, "the network exists already");
     network->filters = true;
     int r = network_settle(network, err);
     if (!r)

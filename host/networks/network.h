@@ -1,22 +1,23 @@
 // Named networks: machines of this host, and of others, that reach each other by name.
 //
 // A network is a bridge with a tap for each of its machines. It can have a subnet with DHCP and
-// DNS, a way out through the host (NAT), and a VXLAN tunnel to the same network on other hosts.
+// DNS, outside access through the host (NAT), and a VXLAN tunnel to the same network on other
+// hosts.
 //
-//   DIR/NAME/description.json   what `ferry net create` was told
+//   DIR/NAME/description.json   the settings from `ferry net create`
 //   DIR/NAME/hosts/TAP          which machine is at this tap (network_ports.h)
-//   DIR/NAME/cluster/UUID       the same of a cluster's machines on all hosts, which ferryd writes
+//   DIR/NAME/cluster/UUID       the same for a cluster's machines on all hosts, which ferryd writes
 //   DIR/NAME/plan.json          of a cluster's network (network_cluster.h)
 //   DIR/NAME/addresses, names   the cards of that plan, for dnsmasq
 //   DIR/NAME/leases, dnsmasq.pid
 //
 // DIR is "networks" in the data directory (base/files/data_dir.h). Interfaces, rules and dnsmasq
-// are gone after a reboot of the host. The next machine at the network, or `ferry net up`, makes
-// them again.
+// are gone after a reboot of the host. The next machine that joins the network, or `ferry net up`,
+// recreates them.
 //
-// A tap lives as long as the machine's process has it open. So none is left, however the machine
-// ends. DIR/.lock is held while a function changes something. All functions need CAP_NET_ADMIN, and
-// return 0 or -errno with a message.
+// A tap lives as long as the machine's process has it open. So no tap is left behind, however the
+// machine ends. DIR/.lock is held while a function changes something. All functions need
+// CAP_NET_ADMIN, and return 0 or -errno with a message.
 #pragma once
 
 #include <jansson.h>
@@ -47,10 +48,10 @@ struct network_in_cluster {
 struct network {
     char name[NETWORK_NAME_LIMIT + 1];
     char bridge[IFNAMSIZ];
-    bool own_bridge;      // ferry makes and removes it
+    bool own_bridge;      // ferry creates and removes the bridge
     struct subnet subnet; // of DHCP and NAT; prefix 0: none
     bool dhcp, nat;
-    uint32_t vxlan;                                     // the tunnel's number; 0: none
+    uint32_t vxlan;                                     // the VXLAN ID; 0: no tunnel
     char peers[NETWORK_PEERS_LIMIT][NETWORK_PEER_SIZE]; // the other hosts: names or IPv4 addresses
     unsigned peer_count;
     bool filters; // the guests' frames are checked; false for networks of version 0.2.0
@@ -65,12 +66,12 @@ struct network_card {
     struct card_rules rules;
 };
 
-// Saves the network and brings it up. An empty `bridge` stands for one of its own. Without a
-// subnet, an own bridge with DHCP or NAT gets a free one.
+// Saves the network and brings it up. If `bridge` is empty, ferry creates a bridge. If that bridge
+// has DHCP or NAT but no subnet, a free subnet is chosen.
 int network_create(struct network *network, struct error *err);
-// Reads what was saved. This needs no rights.
+// Reads the saved description. Needs no privileges.
 int network_read(struct network *network, const char *name, struct error *err);
-// Makes interfaces, rules and the DHCP server again.
+// Recreates the interfaces, the rules and the DHCP server.
 int network_up(const char *name, struct error *err);
 // Returns -EBUSY if a machine is connected.
 int network_remove(const char *name, struct error *err);
@@ -90,8 +91,8 @@ int network_attach(const char *name, const char *tap, const struct network_card 
 // Returns -EADDRINUSE with a message if a machine of this host has the card's addresses or host
 // name in the network. A copy of a machine would take over its traffic.
 int network_check_card(const char *name, const struct network_card *card, struct error *err);
-// Writes a machine's name as a host name, which has only letters, digits and hyphens. It is as
-// long.
+// Writes a machine's name as a host name, which has only letters, digits and hyphens. The length
+// stays the same.
 void network_write_host_name(const char *machine, char *out);
 // Whether two names of machines become one host name.
 bool network_is_same_host_name(const char *machine, const char *other);

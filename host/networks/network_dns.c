@@ -27,7 +27,8 @@ enum { ARGUMENTS_LIMIT = 32, END_MS = 5000 };
 
 // ---- the process ----
 
-// Whether the process has this argument. So it isn't another one that has got the same number.
+// Whether the process has this argument. This rules out an unrelated process that has reused the
+// PID.
 static bool has_argument(pid_t pid, const char *argument)
 {
     char line[16384];
@@ -89,7 +90,8 @@ int network_dns_stop(const char *directory, struct error *err)
 
 // ---- its files ----
 
-// dnsmasq's user must reach the names. ferry may open its own directories for that, but no others.
+// dnsmasq's user must be able to read the files with the names. ferry may loosen the permissions of
+// its own directories for that, but not those of others.
 static int let_others_pass(const char *directory, struct error *err)
 {
     char path[PATH_MAX + 1], own[PATH_MAX];
@@ -247,17 +249,17 @@ static void add_dhcp(struct arguments *arguments, const struct network *network,
     add(arguments, "--dhcp-leasefile=%s/leases", directory);
     add(arguments, "--dhcp-authoritative");
     // Guests often derive their client ID from /etc/machine-id, which copies of a disk share. Then
-    // they would get one address.
+    // they would get the same address.
     add(arguments, BY_MAC);
-    add(arguments, "--no-ping"); // it would delay each new machine by three seconds
+    add(arguments, "--no-ping"); // the ping would delay each new machine by three seconds
     add(arguments, "--dhcp-option=option:mtu,%u", net_tap_mtu(network->bridge));
     subnet_format_address(router, own);
     add(arguments, "--dhcp-option=option:dns-server,%s", own);
-    // A network without a way out must not become the machine's default route.
+    // A network without outside access must not become the machine's default route.
     add(arguments, "--dhcp-option=option:router%s%s", network->nat ? "," : "",
         network->nat ? own : "");
-    // This host doesn't know the names of machines on others, so they bring their own. They can't
-    // take the name of a machine that it knows.
+    // This host doesn't know the names of machines on other hosts, so guests may supply their own
+    // names. They can't take the name of a machine that this host knows.
     if (!network->vxlan)
         add(arguments, "--dhcp-ignore-names");
 }
@@ -272,7 +274,7 @@ static int networks_network_dns_start(const struct network *network, uint32_t ro
     add(&arguments, "--interface=%s", network->bridge);
     add(&arguments, "--except-interface=lo");
     add(&arguments, "--bind-dynamic");
-    add(&arguments, "--port=%d", NETWORK_DNS_PORT); // rules lead port 53 there
+    add(&arguments, "--port=%d", NETWORK_DNS_PORT); // a NAT rule redirects port 53 here
     add(&arguments, "--no-hosts");
     add(&arguments, "--domain-needed");
     add(&arguments, "--domain=%s.internal", network->name);

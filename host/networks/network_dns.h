@@ -8,7 +8,7 @@
 
 // `directory` is the network's directory.
 bool network_dns_is_running(const char *directory);
-// Also whether it was started as this version does it.
+// Whether the server is running, and was started with this version's options.
 bool network_dns_is_current(const char *directory);
 // Replaces a running server.
 int network_dns_start(const struct network *network, const char *directory, struct error *err);

@@ -311,7 +311,7 @@ int network_links_make(const struct network *network, const json_t *plan, struct
         r = network->own_bridge
                 ? make_bridge(network, err)
                 : error_set(err, ENODEV,
-                            "there is no bridge '%s': make it first (ip link add %s type bridge)",
+                            "there is no bridge '%s': create it first (ip link add %s type bridge)",
                             network->bridge, network->bridge);
     if (!r && network->own_bridge && network->subnet.prefix)
         r = network_links_add_address(network, err);

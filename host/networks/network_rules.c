@@ -200,7 +200,8 @@ static void rules_protect_tunnel(FILE *out, const struct network *network)
     fputs("}\n", out);
 }
 
-// The DNS server has another port, because a server of the host may use port 53 at all addresses.
+// The DNS server listens on another port, because a server of the host may use port 53 at all
+// addresses.
 static void rules_redirect_dns(FILE *out, const char *router)
 {
     rules_begin_hook(out, "dns", "nat", "prerouting", "dstnat");

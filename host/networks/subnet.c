@@ -45,8 +45,8 @@ int subnet_parse(const char *text, struct subnet *subnet, struct error *err)
         units_parse_number(slash + 1, 32, &prefix) != 0)
         return error_set(err, EINVAL, "'%s' is not a subnet, such as 10.1.2.0/24", text);
     if (prefix < PREFIX_LEAST || prefix > PREFIX_MOST)
-        return error_set(err, EINVAL, "subnet '%s': the number after the slash is from %d to %d",
-                         text, PREFIX_LEAST, PREFIX_MOST);
+        return error_set(err, EINVAL, "subnet '%s': the prefix length must be from %d to %d", text,
+                         PREFIX_LEAST, PREFIX_MOST);
     *subnet = (struct subnet){ntohl(in.s_addr), (unsigned)prefix};
     if (!(subnet->address & ~subnet_mask(subnet)))
         return 0;
@@ -101,7 +101,8 @@ int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err)
     unsigned count = 0;
     if (!file)
         return error_set_errno(err, errno, "reading '%s'", path);
-    // Interface, destination, gateway, flags, three counters, mask. The numbers are as in memory.
+    // Interface, destination, gateway, flags, three counters, mask. The numbers are in network byte
+    // order.
     while (count < limit && fgets(line, sizeof(line), file)) {
         unsigned destination, mask;
         if (sscanf(line, "%*s %x %*x %*x %*s %*s %*s %x", &destination, &mask) == 2 && mask)
@@ -131,6 +132,7 @@ int subnet_choose(const struct subnet *taken, unsigned count, struct subnet *sub
                 return 0;
         }
     }
-    return error_set(err, ENOSPC,
-                     "the routes of this host leave no private subnet: choose one with --subnet");
+    return error_set(
+        err, ENOSPC,
+        "the routes of this host leave no private subnet free: choose one with --subnet");
 }

@@ -14,7 +14,7 @@ static const struct disk_facts unfinished = {.state = DISK_STATE_INCOMPLETE, .ma
 
 // ---- choosing ----
 
-// The record of the migration keeps only a short text.
+// Keep the message short, because the migration's record truncates it.
 static int incoming_volumes_refuse(const char *path, const struct disk_facts *facts,
                                    struct error *err)
 {
@@ -26,7 +26,7 @@ static int incoming_volumes_refuse(const char *path, const struct disk_facts *fa
 }
 
 // The source knows its disk better than the record, which can be from before the source's start.
-// Returns an enum incoming_way, which holds until the caller closes *lock.
+// Returns an enum incoming_way, which is valid until the caller closes *lock.
 static int incoming_volumes_judge(const struct disk_config *disk, struct disk_expectation expected,
                                   int *lock, struct error *err)
 {
@@ -55,7 +55,7 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     const struct inventory_disk old = {
         .path = disk->path,
         .made_by_ferry = facts.made_by_ferry || pool_was_made_for(disk->path, &expected.machine)};
-    // The machine's description names the path, so a new file can't get another one.
+    // The machine's description names the path, so the copy can't go to a different path.
     if (incoming_disks_find_way(&old) == INCOMING_STAGED)
         return INCOMING_STAGED;
     return old.made_by_ferry && st.st_nlink > 1
@@ -112,7 +112,7 @@ int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine
     disk_epoch_examine(disk->path, &found);
     if (way == INCOMING_NEW)
         r = disk_files_delete_managed(path, &unfinished, err);
-    // The label comes first, because an incomplete file without one counts as made by ferry.
+    // Write the label first, because an incomplete file without one counts as made by ferry.
     if (!r)
         r = managed_disk_label_copy(disk, way == INCOMING_NEW || found.label.made_by_ferry, err);
     return r ? r : managed_disk_mark(path, &config->uuid, DISK_COPY_INCOMPLETE, epoch, err);
@@ -120,7 +120,7 @@ int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine
 
 // ---- the end ----
 
-// With the old copy's mark, the new file would count as diverged after a crash.
+// With the old copy's flag, the new file would count as diverged after a crash.
 int incoming_volumes_commit(const struct incoming_disks *incoming,
                             const struct machine_config *config, uint64_t epoch, struct error *err)
 {

@@ -10,13 +10,13 @@
 #include "host/disks/disk_evidence.h"
 #include "host/disks/incoming_disks.h"
 
-// Chooses the way of a disk, which has its identity from the source. Fails unless the disk's path
-// is free, or has a proven older copy of the disk. Changes no file.
+// Chooses the copy method for a disk, which has its identity from the source. Fails unless the
+// disk's path is free, or has a proven older copy of the disk. Changes no file.
 int incoming_volumes_choose(struct incoming_disks *incoming, const struct machine_config *config,
                             unsigned index, const struct disk_expectation *expected,
                             struct error *err);
-// Checks that again, and marks the file into which the disk is copied as incomplete, under the
-// target's `epoch`. The caller then creates or overwrites that file.
+// Repeats the check of incoming_volumes_choose(), and flags the file into which the disk is copied
+// as incomplete, under the target's `epoch`. The caller then creates or overwrites that file.
 int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine_config *config,
                            unsigned index, const struct disk_expectation *expected, uint64_t epoch,
                            struct error *err);

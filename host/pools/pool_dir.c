@@ -18,7 +18,7 @@
 #include "host/pools/volumes.h"
 #include "vmm/config/machine_config.h"
 
-// What ferry has made for a machine that a user has deleted.
+// The facts for a volume that ferry has made for a machine which the user has deleted.
 static const struct disk_facts of_deleted_machine = {.made_by_ferry = true, .is_requested = true};
 
 static int pool_dir_find(const char *where, char path[PATH_MAX], struct error *err)
@@ -42,8 +42,8 @@ static int touch(int directory, const char *name)
     return 0;
 }
 
-// The mark comes first, so that no volume stays behind after a crash. A volume is never made
-// smaller, so it doesn't matter which of two hosts makes it.
+// Create the marker file first, so that no volume stays behind after a crash. A volume is never
+// made smaller, so it doesn't matter which of two hosts makes it.
 static int pool_dir_make(int directory, const char *volume, uint64_t size,
                          const struct uuid *machine)
 {
@@ -66,7 +66,8 @@ static int pool_dir_make(int directory, const char *volume, uint64_t size,
     return r || fsync(directory) == 0 ? r : -errno;
 }
 
-// The directory can be one that an operator has named. With "/.", path_open() checks all of it.
+// The directory can be one that an operator has named. With "/.", path_open() checks every path
+// component.
 static int pool_dir_open_pool(const struct pool *pool, struct error *err)
 {
     char path[PATH_MAX + 2];
@@ -112,7 +113,8 @@ static int pool_dir_remove_volume(const char *directory, const char *volume,
     char path[PATH_MAX];
     if (snprintf(path, sizeof(path), "%s/%s", directory, volume) >= (int)sizeof(path))
         return error_set(err, ENAMETOOLONG, "'%s/%s'", directory, volume);
-    // A detached volume stays, and another machine may have it. The volume's mark keeps it listed.
+    // A detached volume stays, and another machine may use it. The volume's marker file keeps it
+    // listed.
     if (!pool_removal_includes(removal, path) && pool_dir_has(path, ""))
         return pool_was_made_for(path, &removal->machine)
                    ? volumes_give_up(path, &removal->machine, err)
@@ -190,7 +192,7 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
     if (r)
         return r == -EEXIST
                    ? 0
-                   : error_set_errno(err, -r, "making the directory '%s' for the machine's disk",
+                   : error_set_errno(err, -r, "creating the directory '%s' for the machine's disk",
                                      name);
     int directory = path_open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW, 0);
     r = directory < 0 ? directory : touch(directory, mark);
@@ -201,8 +203,8 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
     return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;
 }
 
-// A machine from another cluster has further disks than the first: "disk1", "disk2", ... Without an
-// epoch file, such a name is that of a user's file.
+// A machine from another cluster can have additional disks: "disk1", "disk2", ... Without an epoch
+// file, such a name is that of a user's file.
 static int pool_dir_remove_disks(const char *directory, const struct pool_removal *removal,
                                  struct error *err)
 {
@@ -239,7 +241,7 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
         r = disk_files_delete_side_file(opened, others[i], err);
     if (r)
         return error_prefix(err, "'%s'", directory);
-    // What users have put there stays.
+    // Files that users have put there are kept.
     return rmdir(directory) == 0 || errno == ENOTEMPTY || errno == EEXIST
                ? 0
                : error_set_errno(err, errno, "removing '%s'", directory);

@@ -19,7 +19,7 @@
 #include "host/pools/pools.h"
 
 #define PACKAGE "lvm2"
-// Tags of volumes: whose it is, and that it may still have the data of others.
+// Volume tags: the owning machine, and a flag that the volume may still contain old data.
 #define TAG_MACHINE "ferry.machine="
 #define TAG_DIRTY   "ferry.dirty"
 
@@ -72,7 +72,7 @@ static json_t *pool_lvm_report(const char *program, const char *fields, const ch
     free(text);
     if (!json_is_array(list)) {
         json_decref(list);
-        error_set(err, EPROTO, "%s prints no list that ferry understands", program);
+        error_set(err, EPROTO, "can't parse the output of %s", program);
         return NULL;
     }
     return list;
@@ -106,9 +106,9 @@ static json_t *list_volumes(const struct pool *pool, struct error *err)
 enum { LOCK_MS = 240000, LOCK_RETRY_MS = 200 };
 #define EPOCH ".epoch"
 
-// Takes the lease in a file, and waits for it for four minutes: sanlock needs two and
-// a half to be sure that a lost host is dead. Returns the socket that holds it. It
-// must be closed only at the end of the process, which sanlock would kill.
+// Takes the lease in a file, and waits for it for four minutes: sanlock needs two and a half to be
+// sure that a lost host is dead. Returns the socket that holds it. Keep the socket open until the
+// process ends, because sanlock kills the process when it is closed.
 static int pool_lvm_take_lease(const char *file, struct error *err)
 {
     static int socket = -1;
@@ -163,7 +163,7 @@ static int pool_lvm_join(const struct pool *pool, struct error *err)
 
 // ---- making ----
 
-// A new volume has the data of those that were removed before it.
+// A new volume may still contain the data of deleted volumes.
 static int clear(const char *path, uint64_t size, FILE *progress, struct error *err)
 {
     int r = 0, fd = open(path, O_WRONLY | O_CLOEXEC | O_EXCL);
@@ -211,7 +211,7 @@ static int pool_lvm_make(const struct pool *pool, const char *name, uint64_t siz
     return pool_lvm_change(pool, arguments, err);
 }
 
-// Clears a volume, and formats its lease if it is for that. Then it can be used.
+// Clears a volume, and formats its lease if it is a lease volume. Then the volume can be used.
 static int pool_lvm_finish(const struct pool *pool, const json_t *volume, bool is_lease,
                            struct error *err)
 {
@@ -295,7 +295,7 @@ static bool is_epoch(const char *name)
 }
 
 // A host that is lost may still have writes to the volume in flight. Its lease ends after them, and
-// only then the space can be another volume's.
+// only then can the space be reused.
 static int pool_lvm_remove_volume(const struct pool *pool, const char *name,
                                   const struct pool_removal *removal, struct error *err)
 {
@@ -364,7 +364,7 @@ static int pool_lvm_space(const struct pool *pool, struct pool_space *out, struc
 
 // ---- using ----
 
-// Another host may have made or enlarged the volume. A path is a volume's if LVM knows its group.
+// Another host may have made or enlarged the volume. A path names a volume if LVM knows its group.
 static int activate(const char *path, struct error *err)
 {
     char group[NAME_SIZE] = "", name[NAME_SIZE] = "", end;

@@ -1,5 +1,5 @@
 // Pools that are directories of another host, which serves them with `ferry serve-disks`. The
-// server keeps the volumes as pool_dir.c does, and lets only the present owner of each write to it
+// server keeps the volumes as pool_dir.c does, and lets only the current owner of each write to it
 // (devices/block/disk_right.h).
 #include <inttypes.h>
 #include <stdio.h>
@@ -39,8 +39,8 @@ static int pool_nbd_find(const char *where, char path[PATH_MAX], struct error *e
     if (snprintf(path, PATH_MAX, PREFIX "%s", where) >= PATH_MAX ||
         !pool_nbd_parse(path, &address, &certificates))
         return error_set(err, EINVAL,
-                         "'%s' is not the address of a server of disks: give "
-                         "HOST[:PORT][" CERTIFICATES "/DIRECTORY]",
+                         "'%s' is not the address of a disk server: give HOST[:PORT][" CERTIFICATES
+                         "/DIRECTORY]",
                          where);
     return 0;
 }
@@ -52,7 +52,7 @@ static int pool_nbd_ask(const struct pool *pool, const char *volume,
     struct host_port address;
     struct disk_right_server server = {.address = &address};
     if (!pool_nbd_parse(pool->path, &address, &server.certificates))
-        return error_set(err, EINVAL, "'%s' is not the address of a server of disks", pool->path);
+        return error_set(err, EINVAL, "'%s' is not the address of a disk server", pool->path);
     int r = disk_right_ask(connection, &server, volume, request,
                            clock_monotonic_ns() + ANSWER_LIMIT_S * NSEC_PER_SEC, err);
     return r ? error_prefix(err, "the disks of %s", address.host) : 0;
@@ -74,7 +74,7 @@ static int pool_nbd_create(const struct pool *pool, const char *volume, uint64_t
     return r;
 }
 
-// The server checks itself whether a volume can go.
+// The server checks itself whether a volume can be removed.
 static int pool_nbd_remove_marked(const struct pool *pool, const struct pool_removal *removal,
                                   struct error *err)
 {

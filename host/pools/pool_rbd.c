@@ -1,5 +1,5 @@
-// Pools that are pools of a Ceph cluster. A volume is an image (RBD). Its metadata "ferry.machine"
-// say for which machine it was made. Ceph's own program `rbd` does the work.
+// Pools in a Ceph cluster. A volume is an image (RBD). Its metadata "ferry.machine" says for which
+// machine it was made. Ceph's own program `rbd` does the work.
 //
 // Ceph locks each image while a machine writes to it (devices/block/rbd_image.h), so such pools
 // need no other guard.
@@ -14,11 +14,11 @@
 #define PACKAGE "ceph-common"
 #define PREFIX  "rbd:"
 #define MARK    "ferry.machine"
-#define OWNER   "ferry.owner" // the machine that has used it last
+#define OWNER   "ferry.owner" // the machine that last used the image
 
 enum { NAME_SIZE = 256 };
 
-// Letters that need no quotes anywhere. A name can't be an option either.
+// Allows only characters that never need quoting, and no name that looks like an option.
 static bool pool_rbd_is_name(const char *name, const char *others)
 {
     for (const char *at = name; *at; at++)
@@ -34,7 +34,7 @@ static int pool_rbd_find(const char *where, char path[PATH_MAX], struct error *e
         (at && (strchr(at + 1, '@') || !at[1])) ||
         (slash &&
          (slash == where || !slash[1] || strchr(slash + 1, '/') || (at && slash < at + 2))))
-        return error_set(err, EINVAL, "'%s' is not a pool of Ceph: give [USER@]POOL[/NAMESPACE]",
+        return error_set(err, EINVAL, "'%s' is not a Ceph pool: give [USER@]POOL[/NAMESPACE]",
                          where);
     snprintf(path, PATH_MAX, PREFIX "%s", where);
     return 0;
@@ -42,7 +42,7 @@ static int pool_rbd_find(const char *where, char path[PATH_MAX], struct error *e
 
 // ---- Ceph's program ----
 
-// The words of one call: `rbd --id USER` and up to five others.
+// The arguments of one call: `rbd --id USER` and up to five others.
 struct call {
     char user[NAME_SIZE];
     const char *words[12];
@@ -89,7 +89,7 @@ static json_t *pool_rbd_ask(const struct pool *pool, const char *const *words, c
     json_t *answer = json_loads(text, 0, NULL);
     free(text);
     if (!answer)
-        error_set(err, EPROTO, "rbd prints nothing that ferry understands");
+        error_set(err, EPROTO, "can't parse the output of rbd");
     return answer;
 }
 
@@ -110,7 +110,7 @@ static int set_mark(const struct pool *pool, const char *volume, const struct uu
     return pool_rbd_run(pool, set, volume, mark, NULL, err);
 }
 
-// Another host may make the same volume at once. Then one of them finds that it exists.
+// Another host may make the same volume at the same time. Then one of them finds that it exists.
 static int pool_rbd_create(const struct pool *pool, const char *volume, uint64_t size,
                            const struct uuid *machine, struct error *err)
 {
@@ -213,7 +213,9 @@ static int pool_rbd_space(const struct pool *pool, struct pool_space *out, struc
         out->size = out->free + (uint64_t)json_integer_value(json_object_get(stats, "stored"));
     }
     json_decref(answer);
-    return r || out->size ? r : error_set(err, ENOENT, "Ceph says nothing of its pool '%s'", place);
+    return r || out->size
+               ? r
+               : error_set(err, ENOENT, "Ceph reports no information about the pool '%s'", place);
 }
 
 const struct pool_type pool_type_rbd = {

@@ -40,8 +40,8 @@ int pool_parse(const char *text, struct pool *pool, struct error *err)
     }
     pool->type = colon ? find_type(text, (size_t)(colon - text)) : NULL;
     return pool->type ? pool->type->find(colon + 1, pool->path, err)
-                      : error_set(err, EINVAL, "'%s' is no place for a pool: give %s", text,
-                                  pool_type_list(list, sizeof(list)));
+                      : error_set(err, EINVAL, "'%s' is not a valid location for a pool: give %s",
+                                  text, pool_type_list(list, sizeof(list)));
 }
 
 json_t *pool_to_json(const struct pool *pool, const char *name)
@@ -60,8 +60,8 @@ int pool_from_json(const json_t *object, struct pool *pool, struct error *err)
     pool->type = type ? find_type(type, strlen(type)) : &pool_type_dir;
     pool->is_shared = json_is_true(json_object_get(object, "shared"));
     if (!pool->type)
-        return error_set(err, ENOTSUP, "this version of ferry knows no pools of the type '%s'",
-                         type);
+        return error_set(err, ENOTSUP,
+                         "this version of ferry doesn't support pools of the type '%s'", type);
     return path && (size_t)snprintf(pool->path, sizeof(pool->path), "%s", path) < sizeof(pool->path)
                ? 0
                : error_set(err, EINVAL, "a pool needs a path");
@@ -128,8 +128,8 @@ size_t pool_name_length(const char *path)
 {
     const char *colon = strchr(path, ':');
     char name[NAME_LIMIT + 1];
-    // The address of a server has no pool. rbd:POOL/IMAGE is an image of Ceph, and any host may
-    // have it.
+    // The address of a server has no pool. rbd:POOL/IMAGE is a Ceph image, and any host may have
+    // it.
     if (!colon || colon - path > NAME_LIMIT || strncmp(colon, "://", 3) == 0 ||
         strncmp(path, "rbd:", 4) == 0)
         return 0;

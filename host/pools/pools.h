@@ -1,8 +1,8 @@
 // Storage pools: where the hosts of a cluster keep the disks of machines.
 //
 // A host has the pools that `ferryd --host-pool NAME=TYPE:WHERE[,local]` names. A disk
-// "POOL:VOLUME" has the path PATH/VOLUME on the host, where PATH is what the type makes of WHERE: a
-// directory, "/dev/GROUP", or the beginning of a server's address.
+// "POOL:VOLUME" has the path PATH/VOLUME on the host, where PATH is derived by the type from WHERE:
+// a directory, "/dev/GROUP", or the beginning of a server's address.
 //
 // To add a type of storage, write one file with a struct pool_type, and name it in the table of
 // pools.c. Storage can hang. So everything except find() runs only in short-lived processes that
@@ -26,7 +26,7 @@ struct pool {
     char path[PATH_MAX];
     bool is_shared;   // other hosts have the same volumes
     const char *host; // this host's name in the cluster, for join(); else NULL
-    // Where create() writes what it is doing, a line for each step of something long. May be NULL.
+    // create() writes a line here for each step of a long operation. May be NULL.
     FILE *progress;
 };
 
@@ -34,7 +34,7 @@ struct pool_space {
     uint64_t size, free; // bytes
 };
 
-// Which of the volumes that ferry has made for a deleted machine are removed.
+// Selects which of the volumes that ferry has made for a deleted machine are removed.
 struct pool_removal {
     struct uuid machine;
     const char *keys; // of the volumes (pool_volume_key()), separated by spaces; "": all volumes
@@ -62,20 +62,20 @@ struct pool_type {
     const char *syntax; // for messages, as "lvm:GROUP"
     // Checks WHERE, and writes the path of the pool. Doesn't touch the storage.
     int (*find)(const char *where, char path[PATH_MAX], struct error *err);
-    // Makes the volume, filled with zeros, and marks it as the machine's (NULL: it has no mark). If
-    // there is one of that name already, only enlarges it if it is smaller. Another host may do the
-    // same at once.
+    // Makes the volume, filled with zeros, and tags it with its machine (NULL: no tag). If there is
+    // one of that name already, only enlarges it if it is smaller. Another host may do the same
+    // concurrently.
     int (*create)(const struct pool *pool, const char *volume, uint64_t size,
                   const struct uuid *machine, struct error *err);
-    // Removes volumes that create() has made for a machine. An error doesn't keep the others from
-    // being removed.
+    // Removes volumes that create() has made for a machine. An error doesn't keep the other volumes
+    // from being removed.
     int (*remove)(const struct pool *pool, const struct pool_removal *removal, struct error *err);
     // Visits the marked volumes for which pool_visitor_wants() is true.
     int (*list)(const struct pool *pool, const struct pool_visitor *visitor, struct error *err);
     int (*space)(const struct pool *pool, struct pool_space *space, struct error *err);
-    // Optional. Makes this host a member of what guards the pool's disks. Runs again and again.
+    // Optional. Joins the lock service that protects the pool's disks. Called repeatedly.
     int (*join)(const struct pool *pool, struct error *err);
-    // Optional. Makes an existing volume usable on this host, with its present size. Runs before
+    // Optional. Makes an existing volume usable on this host, with its current size. Runs before
     // each start of a cluster's machine. Does nothing for paths of other types.
     int (*activate)(const char *path, struct error *err);
 };
@@ -85,8 +85,7 @@ extern const struct pool_type pool_type_dir, pool_type_lvm, pool_type_nbd, pool_
 // Parses TYPE:WHERE, or the path of a directory. `is_shared` stays as it is.
 int pool_parse(const char *text, struct pool *pool, struct error *err);
 
-// Returns the length of the pool's name in "POOL:FILE", or 0 for a plain path and for an image of
-// Ceph.
+// Returns the length of the pool's name in "POOL:FILE", or 0 for a plain path and for a Ceph image.
 size_t pool_name_length(const char *path);
 
 // A pool in JSON, as the facts of a host have it (cluster/records/facts.h): {name, path, shared},
@@ -96,9 +95,9 @@ int pool_from_json(const json_t *object, struct pool *pool, struct error *err);
 
 // Makes the volume at `path` usable on this host, whatever its type.
 int pool_activate(const char *path, struct error *err);
-// Makes the directory of a file in a pool, for a machine from an image, and marks it as that
-// machine's: POOL_DIRECTORY_MARK and its UUID are the name of a file in it. So the deletion of the
-// machine removes no other directory. Does nothing if it exists.
+// Creates the directory of a file in a pool, for a machine from an image. A marker file in it,
+// named POOL_DIRECTORY_MARK plus the machine's UUID, records the owner, so that deleting the
+// machine removes no other directory. Does nothing if the directory exists.
 int pool_make_directory_of(const char *path, const struct uuid *machine, struct error *err);
 // Whether the file is the seed in a directory that was made for this machine.
 bool pool_is_seed(const char *path, const struct uuid *uuid);
@@ -108,9 +107,9 @@ bool pool_is_seed(const char *path, const struct uuid *uuid);
 // it is empty then. Returns 0 or -errno with a message.
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,
                           struct error *err);
-// Whether a mark says that ferry has made the file for this machine.
+// Whether a marker file says that ferry has made the file for this machine.
 bool pool_was_made_for(const char *path, const struct uuid *machine);
-// Deletes a file in a directory pool with its marks, if `facts` allow that
+// Deletes a file in a directory pool with its marker files, if `facts` allow that
 // (host/disks/disk_files.h).
 int pool_delete_volume(const char *path, const struct uuid *machine, const struct disk_facts *facts,
                        struct error *err);
@@ -122,6 +121,6 @@ const char *pool_volume_key(const char *path);
 bool pool_removal_includes(const struct pool_removal *removal, const char *path);
 // Whether the name is a generated one, and the visitor wants that volume.
 bool pool_visitor_wants(const struct pool_visitor *visitor, const char *name);
-// Runs a program of the storage for at most a minute. *output returns what it has printed, which
-// the caller frees; NULL if that isn't needed. Returns 0, or -errno with a message.
+// Runs a storage tool for at most a minute. *output receives its output, which the caller frees;
+// NULL if that isn't needed. Returns 0, or -errno with a message.
 int pool_run(const char *const *arguments, const char *package, char **output, struct error *err);

@@ -31,11 +31,11 @@ static int name_volume(struct disk_config *disk, const char *name, uint64_t size
     if (r)
         return error_set_errno(err, -r, "random bytes");
     if (disk->size || disk->base)
-        return error_set(err, EINVAL,
-                         "disk '%s' is a new volume of that size, so it has no other size and no "
-                         "base",
-                         disk->path);
-    // The machine's name may be that of a tenant before it, TENANT/NAME.
+        return error_set(
+            err, EINVAL,
+            "disk '%s' is a new volume of that size, so it can't have another size or a base",
+            disk->path);
+    // The machine's name may have a tenant prefix: TENANT/NAME.
     const char *last = strrchr(name, '/');
     if (asprintf(&path, "%.*s:%s-%08x", (int)pool, disk->path, last ? last + 1 : name,
                  (unsigned)number) < 0)
@@ -102,8 +102,8 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
     return r;
 }
 
-// The epochs of other storage than files are in the hands of a disk guard. A migration's
-// copy stays marked as such, because the machine's disk is on another host.
+// For storage other than files, a lock helper keeps the epoch. A copy left by a migration keeps its
+// flag, because the machine's disk is on another host.
 int volumes_give_up(const char *path, const struct uuid *machine, struct error *err)
 {
     struct stat st;
@@ -159,7 +159,7 @@ int volumes_remove(const json_t *pools, const struct pool_removal *removal, stru
         int r = pool_from_json(object, &pool, err);
         if (!r)
             r = pool.type->remove(&pool, removal, err);
-        result = r ? r : result; // the other pools all the same
+        result = r ? r : result; // continue with the other pools
     }
     return result;
 }

@@ -17,18 +17,18 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
 // Makes volumes, as the cluster lists them in a description. Those that exist are only enlarged.
 int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
                  struct error *err);
-// Removes those whose names ferry has chosen for this machine, from a list of pools.
+// Removes the volumes whose names ferry has chosen for this machine, from a list of pools.
 int volumes_remove(const json_t *pools, const struct pool_removal *removal, struct error *err);
 // Prints a line for each pool of a host's facts, as soon as it is known:
 // {"name", "size", "free"} or {"name", "error"}.
 void volumes_print_space(const json_t *facts);
 // Whether a deleted machine's disk can be removed: no process uses it, and no other machine has
-// used it since. Then forgets the epoch that this host has of it.
+// used it since. If so, removes this host's record of the disk's epoch.
 int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err);
-// Removes the epoch file of a deleted machine's disk, so that other machines can have the disk. A
-// disk that has another machine by now stays as it is.
+// Removes the epoch file of a deleted machine's disk, so that other machines can use the disk. A
+// disk that now belongs to another machine is left unchanged.
 int volumes_give_up(const char *path, const struct uuid *machine, struct error *err);
-// Deletes those copies, each a {"path", "number"}, that are leftovers of migrations
+// Deletes those copies, each a {"path", "number"}, that are stale copies from migrations
 // (disk_evidence_is_leftover()). The caller knows that another host is the holder.
 int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation *expected,
                              struct error *err);

@@ -12,7 +12,7 @@
 #include "host/machines/machine_spawn.h"
 #include "vmm/boot/boot_files.h"
 
-// The machine has the lowest priority, and may need more time than the first one.
+// The helper machine has the lowest priority, so it may need more time than the user's machine did.
 enum { LIMIT_FACTOR = 4, LIMIT_MORE_MS = 60000, NICE = 19 };
 #define HELPER_MEMORY (UINT64_C(1) << 30)
 
@@ -75,7 +75,7 @@ static void boot_reader_read_files(const struct image *image, uint64_t start_ns)
     pid_t child = fork();
     if (child == 0)
         _exit(run_helper(&reader, image));
-    // If the machine didn't run, the next new machine is another occasion.
+    // If the helper machine didn't run, the next new machine triggers another attempt.
     if (child > 0 && await_helper(child, start_ns))
         image_boot_reader_keep(&reader, image, measure_output(reader.output), &err);
     image_boot_reader_close(&reader);
@@ -86,7 +86,7 @@ void boot_reader_start(const struct image *image, uint64_t start_ns)
     char path[PATH_MAX];
     if (image_boot_files_path(image, path, NULL) != 0 || access(path, F_OK) == 0)
         return;
-    // The command's output and its terminal must be free when it ends.
+    // Detach, so that the command's output and terminal are released when the command ends.
     if (program_fork_detached() != 0)
         return;
     close_range(STDERR_FILENO + 1, ~0U, 0);

@@ -50,11 +50,10 @@ int boot_source_recognise(const char *text, enum boot_source *source, struct err
         return 0;
     }
     if (fd < 0 && errno == ENOENT && strstr(text, "://"))
-        return error_set(
-            err, EINVAL,
-            "'%s' is an address: download the file first (curl -LO ADDRESS), and start "
-            "it with `ferry run FILE`",
-            text);
+        return error_set(err, EINVAL,
+                         "'%s' is a URL: download the file first (curl -LO ADDRESS), and start it "
+                         "with `ferry run FILE`",
+                         text);
     if (fd < 0 && errno == ENOENT)
         return error_set(err, ENOENT,
                          "there is no file '%s'. Images have names such as debian:12 (`ferry image "

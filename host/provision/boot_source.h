@@ -1,4 +1,5 @@
-// The first argument of `ferry run`: what to run. Its content decides, not its name.
+// The first argument of `ferry run`: what to run. The type is detected from the file's content, not
+// from its name.
 #pragma once
 
 #include "base/error.h"
@@ -9,7 +10,7 @@ enum boot_source {
     BOOT_SOURCE_CDROM,  // an ISO 9660 image
     BOOT_SOURCE_FORMAT, // a disk in a format of another hypervisor, a compressed file, or an OVA
                         // archive
-    BOOT_SOURCE_IMAGE,  // no file: the name of an image, such as "debian:12"
+    BOOT_SOURCE_IMAGE,  // not a file: the name of an image, such as "debian:12"
 };
 
 // Recognises `text`. Text with a slash is always a file. Returns 0, or -errno with a message if the

@@ -107,7 +107,7 @@ static int check_catalogue(const char *what, struct error *err)
         return r;
     r = catalogue_find(&catalogue, what, &image, err);
     catalogue_free(&catalogue);
-    return r == -ENOENT ? error_prefix(err, "'%s' is no file here", what) : r;
+    return r == -ENOENT ? error_prefix(err, "'%s' is not a local file", what) : r;
 }
 
 // The rest of the description comes from the image.
@@ -130,7 +130,7 @@ static int check_description(struct machine_config *config, bool is_file, struct
     return r ? r : machine_config_check(&whole, err);
 }
 
-// A download can take long. So this reports before it what would fail after it.
+// A download can take a long time, so report predictable errors before it starts.
 static int check_before_download(const struct new_machine *machine, struct machine_config *config,
                                  bool is_file, struct error *err)
 {
@@ -143,7 +143,7 @@ static int check_before_download(const struct new_machine *machine, struct machi
     return r ? r : machine_files_check_host(config, err);
 }
 
-// Finds the image in the store, or brings it there.
+// Finds the image in the store, or downloads or imports it.
 static int new_machine_get_image(struct new_machine *machine, struct machine_config *config,
                                  const char *what, bool is_file, struct error *err)
 {
@@ -161,7 +161,7 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     if (r)
         return r;
     err->code = 0;
-    // An imported file goes with a machine that fails to start. A download stays.
+    // An imported image is removed if the machine fails to start. A downloaded image is kept.
     machine->store.added = is_file ? json_array() : NULL;
     return is_file
                ? image_store_import(&machine->store, what, NULL, &machine->transfer,
@@ -187,9 +187,9 @@ static int new_machine_add_installer(struct new_machine *machine, struct machine
                                      const char *path, struct error *err)
 {
     machine->from_iso = true;
-    config->screen |= !machine->options.no_screen; // most installers need one
-    // It comes after the other disks. So an installer starts while they are empty, and the
-    // installed system afterwards.
+    config->screen |= !machine->options.no_screen; // most installers need a screen
+    // The ISO image comes after the other disks in the boot order. So the installer boots while the
+    // disks are empty, and the installed system boots afterwards.
     return machine_option_add_disk_path(config, path, ",ro", false, err);
 }
 
@@ -278,7 +278,8 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
     switch (source) {
     case BOOT_SOURCE_KERNEL:
         if (config->kernel)
-            return error_set(err, EINVAL, "'%s' and --kernel are two kernels", what);
+            return error_set(err, EINVAL,
+                             "'%s' is a kernel, and --kernel names another: use only one", what);
         return machine_option_set_text(&config->kernel, what, err);
     case BOOT_SOURCE_DISK:
         return machine_option_add_disk_path(config, what, "", true, err);
@@ -372,7 +373,7 @@ static int add_further_disks(const struct new_machine *machine, struct machine_c
         const char *reference = json_string_value(digest);
         int r = image_store_find(&machine->store, reference ? reference : "", &image, err);
         if (r)
-            return error_prefix(err, "a further disk of the imported machine");
+            return error_prefix(err, "an additional disk of the imported machine");
         r = add_own_disk(machine, config, &image, file, image.size, err);
         image_release(&image);
         if (r)
@@ -394,7 +395,7 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
         return 0;
     const json_t *further = json_object_get(machine->imported, "disks");
     if (config->disk_count + json_array_size(further) >= MACHINE_DISKS_LIMIT)
-        return error_set(err, EINVAL, "a machine has at most %d disks", MACHINE_DISKS_LIMIT);
+        return error_set(err, EINVAL, "a machine can have at most %d disks", MACHINE_DISKS_LIMIT);
     uint64_t size = 0;
     int chosen = new_machine_choose_size(&machine->image, machine->options.disk_size, &size, err);
     if (chosen)
@@ -422,7 +423,7 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     }
     if (r)
         return r;
-    machine_config_choose_macs(config); // the guest's settings name them
+    machine_config_choose_macs(config); // the seed needs the MAC addresses
     const bool has_seed = new_machine_needs_seed(machine);
     r = has_seed ? login_create(config, machine->directory, &machine->options.login, err) : 0;
     return r || !machine->imported ? r

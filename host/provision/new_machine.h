@@ -1,5 +1,5 @@
-// What `ferry run WHAT` makes of an image, a disk or an ISO file: the disks of the new machine, and
-// what else such machines need.
+// Builds the new machine for `ferry run WHAT` from an image, a disk or an ISO file: its disks, and
+// the other devices and files that it needs.
 #pragma once
 
 #include <stdbool.h>
@@ -12,8 +12,8 @@
 #include "vmm/config/machine_config.h"
 #include "vmm/helpers/port_forward.h"
 
-// The sizes unless an option or a description says otherwise. The disk of a machine from an image
-// takes space only for what the guest writes.
+// The default sizes. The disk of a machine from an image takes space only for what the guest
+// writes.
 #define NEW_MACHINE_MEMORY       (UINT64_C(512) << 20)
 #define NEW_MACHINE_IMAGE_MEMORY (UINT64_C(1) << 30)
 #define NEW_MACHINE_DISK_SIZE    (UINT64_C(10) << 30)
@@ -29,18 +29,17 @@ struct new_machine_options {
     unsigned port_count;
     uint64_t disk_size; // of a machine from an image; 0: 10 GiB, or more if the image needs it
     int agent;          // enum agent_choice
-    bool no_screen;     // also not for an ISO image
+    bool no_screen;     // not even for an ISO image
     struct login_options login;
 };
 
 // `type` is the struct with the command's values, `config` its member of struct machine_config, and
 // `options` that of struct new_machine_options.
 #define OPTIONS_NEW_MACHINE(type, config, options)                                                 \
-    MEMBER_CALL_OPTION("publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish,  \
-                       type, options,                                                              \
-                       "connections to this port of the host reach the guest, through --net "      \
-                       "user; can be repeated",                                                    \
-                       .letter = 'p'),                                                             \
+    MEMBER_CALL_OPTION(                                                                            \
+        "publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish, type, options,  \
+        "forward this port of the host to the guest, through --net user; can be repeated",         \
+        .letter = 'p'),                                                                            \
         SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                  \
                     "size of the disk of a machine from an image (10G)"),                          \
         FLAG_OPTION("screen", type, config.screen,                                                 \
@@ -48,13 +47,14 @@ struct new_machine_options {
                     "and `type`"),                                                                 \
         OPTIONS_LOGIN(type, options.login),                                                        \
         CHOICE_OPTION("firmware", "uefi|bios", firmware_names, type, config.firmware,              \
-                      "what starts a machine without a kernel (by its disks: uefi if one can "     \
-                      "boot that way)"),                                                           \
+                      "the firmware for a machine without --kernel (detected: uefi if a disk can " \
+                      "boot with UEFI)"),                                                          \
         MEMBER_CALL_OPTION("firmware-vars", "FILE", new_machine_option_vars, type, config,         \
                            "keep the UEFI variables in this file, which is created if it is "      \
                            "missing (lost when the machine ends)"),                                \
-        MEMBER_CALL_OPTION("boot", "DISK[,DISK]...", new_machine_option_boot, type, config,        \
-                           "disks that firmware tries first, as disk1,disk0 (in their order)"),    \
+        MEMBER_CALL_OPTION(                                                                        \
+            "boot", "DISK[,DISK]...", new_machine_option_boot, type, config,                       \
+            "disks that firmware tries first, such as disk1,disk0 (in their order)"),              \
         CHOICE_OPTION("agent", "auto|on|off", new_machine_agent_names, type, options.agent,        \
                       "a port for the QEMU guest agent, for `ferry exec` and others (auto: on if " \
                       "the machine starts from a disk)")
@@ -65,7 +65,7 @@ int new_machine_option_boot(void *config, const char *text, struct error *err);
 // Adds the published ports to the description. Returns 0 or -errno with a message.
 int new_machine_publish(const struct new_machine_options *options, struct machine_config *config,
                         struct error *err);
-// Decides about the port of the guest agent, when the description is complete.
+// Decides whether the machine gets a guest agent port, once the description is complete.
 void new_machine_set_agent(const struct new_machine_options *options,
                            struct machine_config *config);
 
@@ -77,7 +77,7 @@ struct new_machine_choices {
 struct new_machine {
     const char *runtime_dir; // the command's option; may be NULL
     struct new_machine_options options;
-    struct image_pull_options transfer; // of the image: how its progress is shown
+    struct image_pull_options transfer; // how the image's progress is shown
     struct new_machine_choices chosen;
     // Set by new_machine_prepare().
     bool from_iso;
@@ -86,20 +86,20 @@ struct new_machine {
     struct image_store store;
     struct image image;        // held until new_machine_end()
     json_t *imported;          // the record of an imported machine, or NULL
-    char boot_files[PATH_MAX]; // with which it starts without firmware; "" for none
+    char boot_files[PATH_MAX]; // for a boot without firmware; "" for none
     char directory[PATH_MAX];
-    bool created;    // `directory` is this command's work
+    bool created;    // this command has created `directory`
     int record;      // locked, so that `ferry rm` leaves the directory alone; the machine's process
                      // inherits it. 0 for none.
-    bool chose_name; // another name would do as well
+    bool chose_name; // ferry chose the name, and may choose another
 };
 
 // Call these before and after options change a new `config`, which is invalid in between. They fill
 // in machine->chosen. The second function returns 0 or -ENOMEM.
 void new_machine_begin_options(struct machine_config *config);
 int new_machine_end_options(struct new_machine *machine, struct machine_config *config);
-// Adds what `what` names to the description. Downloads or imports the image if the store does not
-// have it. Returns 0 or -errno with a message.
+// Adds the image or file `what` to the description. Downloads or imports the image if the store
+// does not have it. Returns 0 or -errno with a message.
 int new_machine_prepare(struct new_machine *machine, struct machine_config *config,
                         const char *what, struct error *err);
 // Returns -EINVAL with a message if a machine without an image has options that only images use.
@@ -109,12 +109,12 @@ int new_machine_check_options(const struct new_machine *machine, struct error *e
 int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t *size,
                             struct error *err);
 // For a machine from an image, which has its name now: creates its data directory, describes its
-// disk, and lets users log in. Fails if there is already a machine with this name. Does nothing for
+// disk, and sets up the login. Fails if there is already a machine with this name. Does nothing for
 // other machines.
 int new_machine_create(struct new_machine *machine, struct machine_config *config,
                        struct error *err);
 // Chooses an unused name for a machine from an image: "debian", or else "debian-2".
 void new_machine_choose_name(struct new_machine *machine, struct machine_config *config);
-// Ends the use of the struct. If the machine did not start, removes what was created for it.
+// Frees the struct. If the machine did not start, removes what was created for it.
 void new_machine_end(struct new_machine *machine, const struct machine_config *config,
                      bool started);

@@ -1,7 +1,7 @@
 // Writes a disk as its guest sees it to one file that other programs can read.
 //
-// The end of the file's name chooses the format: .qcow2, .vmdk, .vdi or .vhdx, which need qemu-img,
-// or else raw. The file appears when it is complete, and never replaces another one.
+// The file's extension chooses the format: .qcow2, .vmdk, .vdi or .vhdx, which need qemu-img, or
+// else raw. The file appears when it is complete, and never replaces another one.
 //
 // Functions return 0 or -errno with a message.
 #pragma once
@@ -26,7 +26,7 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
 // The same for a disk to which nobody writes.
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,
                            struct error *err);
-// Makes `file` of the new raw image that `write_raw` creates at the path `raw`.
+// Creates `file` from the new raw image that `write_raw` creates at the path `raw`.
 typedef int disk_export_writer(void *opaque, const char *raw, struct error *err);
 int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
                         struct error *err);

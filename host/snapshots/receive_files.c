@@ -18,12 +18,12 @@
 // The label of a file that the machine no longer has. No file can have such a path.
 #define DETACHED "/dev/null/detached-"
 
-// Machines pause on a full file system. So this part of it stays free, up to RESERVE_BYTES.
+// Machines pause on a full file system. So 1/RESERVE_DIVISOR of it stays free, up to RESERVE_BYTES.
 enum { RESERVE_DIVISOR = 50, RESERVE_BYTES = 1 << 30 };
 
 // ---- the record ----
 
-// Returns the disk of the arriving machine that an offered one is, or NULL.
+// Returns the incoming machine's disk that matches an offered disk, or NULL.
 static const struct disk_config *receive_find_disk(const struct machine_config *config,
                                                    const json_t *offered,
                                                    const struct disk_identity *identity)
@@ -64,8 +64,8 @@ static int receive_describe_disk(const struct receive_files *f, const json_t *of
     return snapshot_describe_disk(then, &disk, number, &f->link->err);
 }
 
-// The description is the arriving machine's, with those settings of the snapshot that name nothing
-// on a host.
+// Uses the incoming machine's description, plus those settings of the snapshot that don't refer to
+// host resources.
 static int receive_describe(const struct receive_files *f, struct machine_config *then,
                             json_t *record)
 {
@@ -79,7 +79,7 @@ static int receive_describe(const struct receive_files *f, struct machine_config
         r = guest_hardware_put_settings(&hardware, description, err);
     if (!r)
         r = machine_config_from_json(then, description, err);
-    // A cluster compares the cards with the present ones, before it uses the snapshot's memory.
+    // A cluster compares the cards with the current ones, before it uses the snapshot's memory.
     while (!r && then->net_count > hardware.card_count + hardware.has_net_none)
         machine_config_remove_net(then, then->net_count - 1);
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
@@ -102,7 +102,7 @@ static int receive_check_description(const struct receive_files *f, const json_t
             if (again.disks[i].number == again.disks[k].number ||
                 (!again.disks[i].read_only &&
                  strcmp(again.disks[i].path, again.disks[k].path) == 0))
-                r = transfer_refuse(f->link, "one disk twice");
+                r = transfer_refuse(f->link, "the same disk twice");
     return r;
 }
 
@@ -126,7 +126,7 @@ static json_t *receive_begin_record(const struct receive_files *f)
 struct arriving_file {
     const struct receive_files *files;
     int dir, fd;
-    int map_fd; // -1: the file is whole
+    int map_fd; // -1 for a whole copy
     struct block_map map;
     uint64_t size;
 };
@@ -173,20 +173,20 @@ static int receive_explain(const struct arriving_file *file, int result)
 {
     struct error *err = &file->files->link->err;
     if (result == -EDQUOT)
-        return error_set(
-            err, EDQUOT,
-            "it exceeds a quota, or the size that this host takes (ferry receive --new-disks)");
+        return error_set(err, EDQUOT,
+                         "the snapshot exceeds a quota, or the size that this host takes (ferry "
+                         "receive --new-disks)");
     return result ? error_set_errno(err, -result, "writing its files") : 0;
 }
 
-// A layer can't lie on the parent's file if that is an overlay, or has another label.
+// A layer can't be based on the parent's file if that file is an overlay, or has another label.
 static int receive_create_from_parent(struct arriving_file *file, const struct disk_config *disk,
                                       unsigned number, const char *name)
 {
     struct transfer_link *link = file->files->link;
     struct block_reader below = {0};
     if (!disk)
-        return transfer_refuse(link, "the difference of a file that is no disk");
+        return transfer_refuse(link, "incremental data for a file that is not a disk");
     const struct disk_config *before =
         transfer_open_parent_disk(file->files->parent, disk->number, &below, &link->err);
     if (!before)
@@ -194,14 +194,14 @@ static int receive_create_from_parent(struct arriving_file *file, const struct d
     bool is_layer = !below.layers[0].is_base && below.count < SNAPSHOT_LAYERS_LIMIT &&
                     strcmp(before->path, disk->path) == 0;
     int r = below.size != file->size
-                ? transfer_refuse(link, "the difference to a disk of another size")
+                ? transfer_refuse(link, "incremental data for a disk of a different size")
                 : receive_explain(file, is_layer ? receive_create_layer(file, number)
                                                  : receive_create_whole(file, name, &below));
     block_reader_close(&below);
     return r;
 }
 
-// Ranges ascend, so that a file's messages come to an end.
+// Ranges must be in ascending order, which bounds the number of messages per file.
 static int receive_ranges(struct arriving_file *file)
 {
     struct transfer_link *link = file->files->link;
@@ -243,7 +243,7 @@ static int receive_file(const struct receive_files *f, int dir, const char *path
     uint64_t changed_ns = byte_reader_u64(in);
     bool has_parent = byte_reader_u8(in);
     if (in->failed || file.size > INT64_MAX / 2 || changed_ns > INT64_MAX)
-        return transfer_refuse(f->link, "an impossible file");
+        return transfer_refuse(f->link, "an invalid file header");
     if (path) {
         snapshot_layers_name(number, "", name);
         json_array_append_new(entries,
@@ -265,7 +265,8 @@ static int receive_file(const struct receive_files *f, int dir, const char *path
 
 // ---- all files ----
 
-// Compares the source's checksums with those of what this host has written. The memory is last.
+// Compares the source's checksums with those of the data that this host has written. The memory is
+// last.
 static int receive_check_sums(const struct receive_files *f, const json_t *record,
                               const json_t *sums)
 {
@@ -274,7 +275,7 @@ static int receive_check_sums(const struct receive_files *f, const json_t *recor
         if (!json_equal(json_array_get(sums, i),
                         json_object_get(entry ? entry : json_object_get(record, "state"), "sums")))
             return error_set(&f->link->err, EBADMSG,
-                             "the copy has another checksum than the original");
+                             "the copy's checksum doesn't match the original's");
     }
     return 0;
 }

@@ -46,7 +46,7 @@ static int clone_use_image(const struct clone *c, const char *base, struct error
     return r;
 }
 
-// Whether a file is in the first machine's directory, and so is removed with that machine.
+// Whether a file is in the original machine's directory, and so is removed with that machine.
 static bool clone_is_of_first(const struct clone *c, const char *path)
 {
     char directory[PATH_MAX];
@@ -77,7 +77,7 @@ static int clone_copy_disk(struct clone *c, const struct disk_config *then,
     return r ? r : machine_option_set_text(&disk->path, to, err);
 }
 
-// Read-only disks are taken as far as the first machine still has them.
+// Read-only disks are only included if the original machine still has them.
 static int clone_take_disk(struct clone *c, const struct disk_config *then, struct error *err)
 {
     const struct disk_config *from =
@@ -96,7 +96,7 @@ static int clone_take_disk(struct clone *c, const struct disk_config *then, stru
                : clone_copy_disk(c, then, disk, err);
 }
 
-// The host's files and networks are those of the first machine's present description.
+// The host's files and networks are those of the original machine's current description.
 static int clone_describe(struct clone *c, struct error *err)
 {
     const struct machine_config *then = &c->source.then;
@@ -117,7 +117,7 @@ static int clone_describe(struct clone *c, struct error *err)
     return r ? r : machine_option_set_text(&config->append, then->append, err);
 }
 
-// Copies an image that came with the first machine from another host.
+// Copies an image that came with the original machine from another host.
 static int clone_take_image(struct clone *c, char **path, const char *file, struct error *err)
 {
     char from[PATH_MAX], to[PATH_MAX];
@@ -153,7 +153,7 @@ static int clone_renew_identity(struct clone *c, struct error *err)
         machine_config_forget_addresses(&config->nets[i]);
     machine_config_choose_macs(config);
     return uuid_generate_random(&config->uuid)
-               ? error_set(err, EIO, "this host gives no random bytes for a UUID")
+               ? error_set(err, EIO, "can't get random bytes for a UUID")
                : 0;
 }
 
@@ -167,7 +167,7 @@ static int clone_renew_login(struct clone *c, struct error *err)
                                                                                           : NULL};
     if (r || (!c->had_seed && !options.user))
         return r;
-    machine_config_clear_oem_strings(&c->config); // with the first machine's keys
+    machine_config_clear_oem_strings(&c->config); // with the original machine's keys
     r = login_create(&c->config, c->directory, &options, err);
     login_keys_free(&options.keys);
     return r;

@@ -1,9 +1,9 @@
 // Makes a second machine from a named snapshot (host/snapshots/snapshots.h).
 //
-// It has copies of the disks, a new UUID, new MAC addresses, and, if ferry made the login of the
-// first one, a new seed: cloud-init then makes a new host name, machine ID and host keys. It boots
-// from its disks. The snapshot's memory isn't used, because a guest that continues would keep the
-// addresses and keys of the first machine.
+// The clone has copies of the disks, a new UUID, new MAC addresses, and, if ferry set up the
+// original's login, a new seed: cloud-init then makes a new host name, machine ID and host keys.
+// The clone boots from its disks. The snapshot's memory isn't used, because a guest that continues
+// would keep the addresses and keys of the original machine.
 #pragma once
 
 #include "base/error.h"

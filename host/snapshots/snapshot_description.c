@@ -66,8 +66,8 @@ static const struct disk_config *describe_find_read_only(const struct snapshot_s
     return source->has_own_paths || describe_was_attached(&source->home, then) ? then : NULL;
 }
 
-// The file of a disk that the machine has given up may have other uses by now. So the snapshot's
-// contents become a new disk.
+// The file of a disk that was detached may have other uses by now. So the snapshot's contents
+// become a new disk.
 static int describe_new_disk(const struct snapshot_source *source, struct disk_config *disk,
                              json_t *notes, struct error *err)
 {
@@ -217,14 +217,14 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
     struct net_config *net = &config->nets[config->net_count - 1];
     // The guest has negotiated the card's offloads and queues.
     if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
-        return error_set(err, ENODEV, "net%u has another kind or number of queues now",
+        return error_set(err, ENODEV, "net%u has a different kind or number of queues now",
                          seen->number);
     net->slot = seen->slot;
     memcpy(net->mac, seen->mac, sizeof(net->mac));
     return 0;
 }
 
-// Takes the settings that name nothing on the host from `seen`.
+// Takes the settings that don't refer to host resources from `seen`.
 static int describe_seen_settings(json_t *description, const struct snapshot_source *source,
                                   const struct guest_hardware *seen, struct error *err)
 {
@@ -233,7 +233,7 @@ static int describe_seen_settings(json_t *description, const struct snapshot_sou
         return error_set(err, EBADMSG,
                          "the saved state has other CPUs or memory than the snapshot's record");
     if (seen->firmware != source->present.firmware)
-        return error_set(err, EINVAL, "the machine has other firmware now");
+        return error_set(err, EINVAL, "the machine has different firmware now");
     if (seen->vsock_cid && !source->present.vsock.socket)
         return error_set(err, ENODEV, "the machine's description lacks the vsock device");
     if (seen->vsock_cid)
@@ -283,7 +283,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
         return error_set(err, ENOMEM, "out of memory");
     if (memory && describe_with_memory(plan, source, description, notes, &why))
         return error_set(err, why.code,
-                         "the guest can't continue: %s. Nothing was changed. Repair that, or "
+                         "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
                          "restore with --disks-only",
                          why.message);
     int r = memory ? 0 : machine_config_from_json(&plan->config, description, err);

@@ -1,4 +1,5 @@
-// The descriptions that go into a snapshot of a single host's machine, and come out of it.
+// Builds the description that a snapshot of a single host's machine stores, and the description
+// after a restore.
 //
 // A machine's process may be hostile. So its answers and the memory that it has saved only say
 // what hardware the guest sees. Files and networks of the host come from the host's own records.
@@ -15,15 +16,15 @@ struct restore_plan {
 };
 
 // Plans the restore of a snapshot, and changes nothing. With `memory`, it also checks all that the
-// machine needs to continue. Adds a sentence to the array `notes` for each disk that comes or goes.
-// The caller frees plan->config, also after a failure.
+// machine needs to continue. Adds a sentence to the array `notes` for each disk that is added or
+// removed. The caller frees plan->config, even after a failure.
 int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
                                bool memory, json_t *notes, struct error *err);
 // Appends a copy of `disk` with this number and without a fixed PCI slot.
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err);
-// Snapshots of ferry 0.2.0 know a read-only disk only by its time, which a migration changes.
-// Returns what snapshot_seal_read_only_disk() returns, if the disk is still as the guest has seen
-// it.
+// Snapshots of ferry 0.2.0 identify a read-only disk only by its modification time, which a
+// migration changes. Returns what snapshot_seal_read_only_disk() returns, if the disk is still as
+// the guest has seen it.
 json_t *snapshot_describe_read_only(const struct snapshot_source *source,
                                     const struct disk_config *then);

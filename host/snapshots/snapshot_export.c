@@ -24,7 +24,7 @@
 
 struct snapshot_archive {
     struct snapshot_source source;
-    char folder[PATH_MAX];    // beside the file, with what goes into it
+    char folder[PATH_MAX];    // a temporary directory for the archive's members
     char path[PATH_MAX + 32]; // the result of export_path()
     struct snapshot_ovf ovf;
     json_t *settings;
@@ -271,7 +271,7 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
         return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
     int r = snapshot_source_open(&e.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
     if (!r) // a tar archive begins with the name of its first member
-        r = whole_file_check_kind(file, DESCRIPTION, "exported snapshot", err);
+        r = whole_file_check_kind(file, DESCRIPTION, "snapshot archive", err);
     bool has_folder = !r && mkdtemp(e.folder);
     if (!r)
         r = has_folder ? export_fill_folder(&e, runtime_dir, err) : export_fail(file, err);

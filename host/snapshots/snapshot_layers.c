@@ -103,7 +103,8 @@ int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number
     layers->numbers[reader->count] = number;
     int r = block_reader_add(reader, fd, map, name, err);
     if (!r && reader->layers[reader->count - 1].size != reader->size)
-        r = error_set(err, EBADMSG, "its file '%u' hasn't the size of the layer above it", number);
+        r = error_set(err, EBADMSG, "its file '%u' differs in size from the layer above it",
+                      number);
     return r;
 }
 
@@ -167,7 +168,7 @@ static int layers_write(int fd, const uint8_t *buffer, uint64_t offset, uint64_t
 struct layers_copy {
     struct block_reader *from;
     int to;                         // -1: the data is only read
-    const struct block_map *except; // its marked clusters are left out; NULL: none
+    const struct block_map *except; // blocks set in this map are skipped; may be NULL
     struct snapshot_sums *sums;     // gets the data, too; may be NULL
     uint64_t done;                  // the offset up to which `to` is written
 };
@@ -201,7 +202,7 @@ static int layers_copy_range(struct layers_copy *copy, uint64_t offset, uint64_t
     return r;
 }
 
-// Copies the clusters that `only` marks, or all if it is NULL.
+// Copies the blocks that are set in `only`, or all blocks if it is NULL.
 static int layers_copy(struct layers_copy copy, const struct block_map *only)
 {
     const uint64_t size = copy.from->size;
@@ -230,7 +231,7 @@ int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error
 
 // ---- a new layer ----
 
-// Gives the layer the clusters of a piece that differ.
+// Writes the differing blocks of a piece to the layer.
 static int layers_store_differences(struct block_layer *layer, const uint8_t *now,
                                     const uint8_t *before, uint64_t offset, uint64_t length)
 {
@@ -300,8 +301,9 @@ int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, un
 
 // ---- merging ----
 
-// Copies into the first layer what it lacks of the second one. That has no marks yet, so it doesn't
-// count. If the space runs out, it is freed: a running machine may need it.
+// Copies the blocks that the top layer lacks from the layer below. Their bits aren't set in the map
+// yet, so readers ignore them. If space runs out, the copied blocks are freed: a running machine
+// may need the space.
 static int layers_fill(struct snapshot_layers *layers)
 {
     struct block_layer *top = layers->reader.layers, *below = top + 1;
@@ -323,7 +325,7 @@ static int layers_fill(struct snapshot_layers *layers)
     return r;
 }
 
-// Marks are only added, and their data is durable. So any part of them may reach the disk.
+// Bits are only added, and their data is already durable, so a partial write of the map is safe.
 static int layers_add_marks(struct snapshot_layers *layers, int dir)
 {
     struct block_layer *top = layers->reader.layers, *below = top + 1;
@@ -346,7 +348,7 @@ static int layers_sink(struct snapshot_layers *layers)
     return r || fsync(below->fd) == 0 ? r : -errno;
 }
 
-// The file `name` in `from` has everything, and replaces the layer.
+// The file `name` in `from` has the full contents, and replaces the layer.
 static int layers_make_whole(int from, const char *name, int dir, unsigned number)
 {
     char whole[SNAPSHOT_FILE_NAME_SIZE];
@@ -361,7 +363,8 @@ int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir
 {
     const struct block_layer *top = layers->reader.layers, *below = top + 1;
     char name[SNAPSHOT_FILE_NAME_SIZE];
-    // Otherwise the oldest snapshot could only go if there were space for a second whole disk.
+    // Otherwise the oldest snapshot could only be removed if there were space for a second whole
+    // disk.
     bool sinks = below->is_whole && is_last;
     if (!below->is_whole && below->map.cluster_shift != top->map.cluster_shift)
         return -EBADMSG;

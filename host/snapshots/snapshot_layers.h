@@ -1,8 +1,8 @@
-// The contents of a file in a snapshot: a whole copy, or a layer over what the snapshot before it
-// has (docs/internals/disks.md).
+// The contents of a file in a snapshot: a whole copy, or a layer over the parent snapshot's
+// contents (docs/internals/disks.md).
 //
-//   N                  a whole copy. If it exists, the other two mean nothing
-//   N.layer, N.map     the clusters that the map marks, each at its offset. A hole there is zero
+//   N                  a whole copy. If it exists, the other two are ignored
+//   N.layer, N.map     the blocks that are set in the map, each at its offset. A hole there is zero
 //   N.sums             the checksums of the contents (snapshot_sums.h)
 //
 // N is the file's number in its snapshot. A layer has the size of what is below it.
@@ -14,14 +14,14 @@
 #include "base/error.h"
 #include "host/snapshots/snapshot_sums.h"
 
-// Each open layer takes a descriptor. After so many, the next snapshot is a whole copy.
+// Each open layer takes a descriptor. After this many layers, the next snapshot is a whole copy.
 enum { SNAPSHOT_LAYERS_LIMIT = 256, SNAPSHOT_FILE_NAME_SIZE = 32 };
 
-// Begins as {0}.
+// Initialise with {0}.
 struct snapshot_layers {
     struct block_reader reader;
     unsigned numbers[SNAPSHOT_LAYERS_LIMIT]; // N of each layer
-    struct snapshot_sums sums;               // that the contents must have
+    struct snapshot_sums sums;               // the expected checksums of the contents
     bool has_sums;                           // snapshots of ferry 0.2 have none
 };
 
@@ -41,16 +41,17 @@ void snapshot_layers_close(struct snapshot_layers *layers);
 // Writes the contents to the empty file `to`, and checks them. With -1, it only checks them. Fails
 // with a message; -EBADMSG if a checksum is wrong.
 int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error *err);
-// Makes the files of a layer without clusters in `dir`, for a disk of `size` bytes.
+// Creates the files of an empty layer in `dir`, for a disk of `size` bytes.
 int snapshot_layers_create(int dir, unsigned number, uint64_t size);
-// Gives that layer each cluster of `disk` that differs from `below`. It isn't synced. Returns
-// -EBADMSG if `below` is damaged.
+// Writes to the layer each block of `disk` that differs from `below`. The layer isn't synced.
+// Returns -EBADMSG if `below` is damaged.
 int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number);
 // Calls block_overlay_write_warning() for a complete layer, unless the layer uses its first block.
 int snapshot_layers_add_warning(const struct block_layer *layer);
-// Makes the first layer, of the snapshot in `dir`, independent of the second one, of the snapshot
-// in `below_dir`. Both are open for writing. Its contents stay the same at every moment, also after
-// a power failure. `is_last`: nothing else needs the second one, which may be used up.
+// Makes the top layer (of the snapshot in `dir`) independent of the layer below it (of the snapshot
+// in `below_dir`). Both must be open for writing. The top snapshot's contents stay the same at
+// every moment, even after a power failure. `is_last`: nothing else needs the lower layer, so it
+// may be overwritten.
 int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir, bool is_last);
 // Removes a layer that a whole copy has replaced.
 void snapshot_layers_remove(int dir, unsigned number);

@@ -21,8 +21,9 @@ static bool plan_can_share(const struct snapshot_copy *copy, int from)
     return probe >= 0 && ioctl(probe, FICLONERANGE, &start) == 0;
 }
 
-// Lets the machine mark what it writes to `disk`, and notes since which point it does. Returns 1, 0
-// if the machine has another file than this process finds at its path, or -errno with a message.
+// Makes the machine track its writes to `disk`, and notes the point at which the tracking began.
+// Returns 1, 0 if the machine has a different file open from the one that this process finds at its
+// path, or -errno with a message.
 static int plan_ask_for_marks(struct control_client *client, json_t *file, int disk,
                               struct error *err)
 {
@@ -41,7 +42,7 @@ static int plan_ask_for_marks(struct control_client *client, json_t *file, int d
            json_object_set_new(file, "since", json_string(since)) == 0;
 }
 
-// Whether the machine's marks are all changes since the parent.
+// Whether the machine's dirty bits cover all changes since the parent.
 static bool plan_marks_suffice(const struct snapshot_copy *copy, const json_t *file)
 {
     int i = snapshot_find_file(copy->parent_record, snapshot_path_of(file), NULL);
@@ -49,8 +50,9 @@ static bool plan_marks_suffice(const struct snapshot_copy *copy, const json_t *f
     return json_equal(json_object_get(file, "since"), json_object_get(before, "point"));
 }
 
-// Begins a layer over the parent, with the changes that the machine has no marks for. Returns 1, 0
-// if the disk needs a whole copy, or -errno with a message. `client` is NULL if it doesn't run.
+// Begins a layer over the parent, with the changes that the machine has no dirty bits for. Returns
+// 1, 0 if the disk needs a whole copy, or -errno with a message. `client` is NULL if the machine
+// doesn't run.
 static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *client,
                             unsigned number, int disk, struct error *err)
 {

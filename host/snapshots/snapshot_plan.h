@@ -1,4 +1,4 @@
-// Decides which files of a new snapshot become layers over its parent, and begins these
+// Decides which files of a new snapshot become layers over its parent, and creates those layers
 // (docs/internals/disks.md).
 #pragma once
 
@@ -6,8 +6,8 @@
 
 // Chooses a layer for at most `layers` disks, and checks that there is space for the whole copies.
 // Without a `client`, the machine doesn't run, and the layers are complete. Otherwise the machine
-// must add what it has marked since the point "since" of the file's entry. Returns 0 or -errno with
-// a message.
+// must add the blocks that it has dirtied since the point "since" of the file's entry. Returns 0 or
+// -errno with a message.
 int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int layers,
                   struct error *err);
 // Whether this entry of copy->files has become a layer.

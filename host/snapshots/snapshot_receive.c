@@ -25,7 +25,7 @@ struct snapshot_receiver {
     int snapshots, layers; // the two locks (snapshot_tree.h)
     json_t *offered;       // the ID of each name
     char present[NAME_LIMIT + 1];
-    // What a failed migration takes back:
+    // The changes to undo if the migration fails:
     json_t *renames; // {"from", "to"}; a new snapshot comes from SNAPSHOT_PARTIAL
     json_t *old_notes;
     char old_present[NAME_LIMIT + 1];
@@ -34,7 +34,7 @@ struct snapshot_receiver {
 
 // ---- names ----
 
-// Returns the records that can be read, by their names, also those of removed snapshots.
+// Returns the records that can be read, by their names, including those of removed snapshots.
 static json_t *receive_read_records(int snapshots)
 {
     json_t *records = json_object();
@@ -55,7 +55,8 @@ static const char *receive_name_of(json_t *records, const json_t *id)
     return NULL;
 }
 
-// Tells the children of renamed snapshots the new names. This also completes an interrupted rename.
+// Updates the parent's name in the children of renamed snapshots. This also completes an
+// interrupted rename.
 static int receive_relink(int snapshots)
 {
     json_auto_t *records = receive_read_records(snapshots);
@@ -156,9 +157,10 @@ static int receive_open(struct snapshot_receiver *s)
         return r;
     s->has_opened = true;
     snapshot_tree_present(s->snapshots, s->old_present);
-    // That lock is the directory in which "snapshots" may be new.
+    // The lock's descriptor is the parent directory of "snapshots", which may have just been
+    // created.
     return fsync(s->layers) != 0
-               ? error_set_errno(&s->link.err, errno, "making the directory for snapshots")
+               ? error_set_errno(&s->link.err, errno, "creating the directory for snapshots")
                : 0;
 }
 
@@ -213,7 +215,7 @@ static int receive_new(struct snapshot_receiver *s, const json_t *offer)
                                         .allowance = &s->allowance};
     int r = image_remove_tree(s->snapshots, SNAPSHOT_PARTIAL);
     if (r || mkdirat(s->snapshots, SNAPSHOT_PARTIAL, 0700) != 0)
-        return error_set_errno(&s->link.err, r ? -r : errno, "making its directory");
+        return error_set_errno(&s->link.err, r ? -r : errno, "creating its directory");
     r = *parent_name ? snapshot_source_open(&parent, s->home, parent_name, &s->link.err) : 0;
     return r ? r : receive_files_run(&files, SNAPSHOT_PARTIAL);
 }
@@ -230,8 +232,8 @@ static int receive_offer(struct snapshot_receiver *s)
         json_object_get(s->offered, name) || (here && json_object_get(s->offered, here)) ||
         (*parent && !json_object_get(s->offered, parent)) ||
         json_object_size(s->offered) == OFFERS_LIMIT)
-        return transfer_refuse(&s->link, "an impossible snapshot");
-    // The source may give up its copy, so the one of this host must be intact.
+        return transfer_refuse(&s->link, "an invalid snapshot");
+    // The source may give up its copy, so this host's copy must be intact.
     if (here && snapshot_verify(s->home, here, &s->link.err) < 0)
         return error_prefix(&s->link.err,
                             "remove the target's damaged copy of the snapshot '%s' (ferry snapshot "
@@ -247,7 +249,8 @@ static int receive_offer(struct snapshot_receiver *s)
 }
 
 // A snapshot that has left with the machine and doesn't come back was probably removed elsewhere.
-// The source's word isn't enough to delete it. It gets another name, and no longer migrates.
+// The source isn't trusted enough for this host to delete the snapshot. It is renamed instead, and
+// no longer migrates.
 static int receive_list_end(struct snapshot_receiver *s)
 {
     json_auto_t *records = receive_read_records(s->snapshots), *stale = json_array();
@@ -288,7 +291,8 @@ static int receive_all(struct snapshot_receiver *s, int kind)
     return r ? r : transfer_expect(&s->link, SNAPSHOT_END);
 }
 
-// A machine that comes without snapshots finds those of this host, which may be the last copies.
+// If a machine arrives without snapshots, this host's snapshots may be the last copies, so they no
+// longer count as sent.
 static void receive_forget_sent(const struct snapshot_home *home)
 {
     struct error ignored = {0};

@@ -51,16 +51,16 @@ static bool snapshots_is_plain_file(const struct disk_config *disk)
 }
 
 // Writes the path of the copy that will replace `place`. In a cluster each attempt has a number of
-// its own: a lost host may go on writing to its copy, which must never become the disk.
+// its own: a lost host may keep writing to its copy, which must never become the disk.
 static bool snapshots_name_copy(const json_t *record, const char *place, char out[PATH_MAX])
 {
     unsigned attempt = (unsigned)json_integer_value(json_object_get(record, "attempt"));
     return place && snprintf(out, PATH_MAX, "%s" NEW "%.0u", place, attempt) < PATH_MAX;
 }
 
-// Finds the file that a copy replaces. Returns NULL if there is none. The hosts of a cluster have a
-// pool at different paths, and its records prove nothing. So there only the machine's description
-// names files.
+// Finds the file that a copy replaces. Returns NULL if there is none. In a cluster, hosts mount a
+// pool at different paths, and the records in a pool can't be trusted. So there, paths come only
+// from the machine's description.
 static const char *snapshots_place_of(const struct snapshot_home *home, const json_t *record,
                                       const json_t *file, char out[PATH_MAX])
 {
@@ -209,8 +209,8 @@ static bool snapshots_keeps_links(const struct snapshot_home *home, const json_t
            !snapshots_is_on_shared_storage(home, path);
 }
 
-// A cluster's machine may have started on a host that didn't see the marker, or didn't know it.
-// Returns 1 if so, 0 if not, or -errno with a message.
+// A cluster's machine may have started on a host that didn't see the marker, or didn't understand
+// it. Returns 1 if so, 0 if not, or -errno with a message.
 static int snapshots_is_outdated(const struct snapshot_home *home, const json_t *marker,
                                  struct error *err)
 {
@@ -256,7 +256,7 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
         remove_copies(home, record);
     else if (r || (r = snapshots_put_in_place(home, record, err)))
         return r;
-    // If the marker came back after a power failure, it would count for the next restore's copies.
+    // If the marker came back after a power failure, it would apply to the next restore's copies.
     r = path_remove(marker);
     if (!r)
         r = sync_directory_of(marker);
@@ -327,8 +327,8 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
         // Whoever can write to the pool could choose the file that a link leads to.
         if (!snapshots_is_plain_file(now))
             return error_set(err, EINVAL,
-                             "disk%u can't be restored, because it is a symbolic link or no file: "
-                             "put the file itself at '%s'",
+                             "disk%u can't be restored, because it is a symbolic link or not a "
+                             "regular file: put the file itself at '%s'",
                              now->number, now->path);
         if (snapshots_is_on_shared_storage(&source->home, now->path) && stat(now->path, &st) == 0 &&
             st.st_nlink > 1 && !restore_is_made_by_ferry(&source->home, now->path))
@@ -376,7 +376,7 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
     if (!target || (access(path, W_OK) != 0 && errno != ENOENT))
         return error_set_errno(err, errno, "'%s' can't be replaced", path);
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
-        return error_set(err, EINVAL, "'%s' is no regular file, so it can't be replaced", path);
+        return error_set(err, EINVAL, "'%s' is not a regular file, so it can't be replaced", path);
     int r =
         home->config ? 0 : saved_machine_check_file(home->runtime_dir, home->machine, path, err);
     if (r)
@@ -388,7 +388,7 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
         return error_set(err, EINVAL, "the path '%s' is too long, or isn't UTF-8", target);
     if (home->config)
         snapshot_remove_copies_of(path);
-    disk_files_delete_staged(copy); // of a restore that was killed
+    disk_files_delete_staged(copy); // left by a restore that was killed
     return home->config ? 0 : restore_write_record(restore, STAGING, err);
 }
 
@@ -423,7 +423,7 @@ static int restore_check_space(const struct snapshot_restore *restore, struct er
     return r;
 }
 
-// Writes a map which says that its image has everything.
+// Writes a map which says that its image contains all blocks.
 static int restore_write_whole_map(const char *path, struct error *err)
 {
     const struct block_map_header header = {.kind = BLOCK_MAP_COPY,
@@ -537,7 +537,8 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
     return r;
 }
 
-// Copying takes long. A disk that was removed from the machine meanwhile must not be replaced.
+// Copying takes a long time. A disk that was removed from the machine meanwhile must not be
+// replaced.
 static int restore_check_unchanged(const struct snapshot_restore *restore, struct error *err)
 {
     auto_config struct machine_config config;
@@ -548,7 +549,7 @@ static int restore_check_unchanged(const struct snapshot_restore *restore, struc
     return r || json_equal(now, restore->before)
                ? r
                : error_set(err, EBUSY,
-                           "another command has changed '%s' during the restore: try it again",
+                           "another command has changed '%s' during the restore: try again",
                            restore->home.machine);
 }
 
@@ -621,9 +622,9 @@ static void restore_release_claims(struct snapshot_restore *restore)
 
 // ---- undoing it ----
 
-// What a machine had before its restore.
+// A machine's files and state before its restore.
 struct restore_former {
-    char snapshot[NAME_LIMIT + 1]; // that its disks came from
+    char snapshot[NAME_LIMIT + 1]; // the snapshot that its disks came from
     size_t count;
     // For each file of the marker: its contents, -ENOENT if it is new, or another -errno.
     int fds[2 * MACHINE_DISKS_LIMIT + 1];
@@ -663,7 +664,8 @@ static int restore_stage_former(const struct snapshot_restore *restore,
     return r ? r : restore_copy_access(path, copy, err);
 }
 
-// This is a second restore, so after a crash the machine has all files of one of the two states.
+// The undo is itself a restore, so after a crash the machine has either all old files or all new
+// files.
 static int restore_undo(struct snapshot_restore *restore, const struct restore_former *former,
                         struct error *err)
 {

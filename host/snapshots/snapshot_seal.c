@@ -67,7 +67,7 @@ static int seal_file(int snapshots, int dir, json_t *record, unsigned number, st
     return r ? error_set_errno(err, -r, "the copy of '%s'", path) : 0;
 }
 
-// Reads a whole file, and takes over `fd`, which may be -errno.
+// Reads a whole file, and takes ownership of `fd`, which may be -errno.
 static int seal_read_whole(struct snapshot_layers *file, int fd)
 {
     int r = fd < 0 ? fd : block_reader_add(&file->reader, fd, -1, "", NULL);

@@ -7,16 +7,17 @@
 #include "base/error.h"
 
 // Syncs the files in `directory` of `snapshots`, and writes their checksums. Adds the sizes and the
-// CRCs to `record`, and saves it. The caller keeps merges away, and then gives the directory its
-// name. Returns 0 or -errno with a message.
+// CRCs to `record`, and saves it. The caller holds the lock that blocks merges, and then gives the
+// directory its name. Returns 0 or -errno with a message.
 int snapshot_seal(int snapshots, const char *directory, json_t *record, struct error *err);
 
-// A guest's memory only fits the read-only disks that the guest has seen. These aren't copied, and
-// a migration changes their times. So this function adds their checksums to `record`, except for
-// very large ones. It reads only disks that have changed since `parent`, which may be NULL.
+// A guest's memory is only consistent with the read-only disks that the guest has seen. Those disks
+// aren't copied, and a migration changes their timestamps. So this function adds their checksums to
+// `record`, except for very large ones. It reads only disks that have changed since `parent`, which
+// may be NULL.
 void snapshot_seal_read_only_disks(json_t *record, const json_t *parent);
-// Returns one such entry as a new object {"file", "sums"}, or NULL. `before` is the parent's, or
-// NULL.
+// Returns the entry for one read-only disk as a new object {"file", "sums"}, or NULL. `before` is
+// the parent's, or NULL.
 json_t *snapshot_seal_read_only_disk(const char *path, json_t *before);
 // Whether the file `fd` has the recorded contents of the read-only disk with this number.
 bool snapshot_seal_fits_read_only_disk(const json_t *record, unsigned number, int fd);

@@ -45,7 +45,7 @@ static int send_range(struct sender *s, uint64_t offset, size_t at, size_t end)
     return r;
 }
 
-// Sends what differs in a piece, in the units in which the target's layer marks changes.
+// Sends the parts of a piece that differ, at the granularity of the target's layer map.
 static int send_piece(struct sender *s, uint64_t offset, size_t length, size_t unit)
 {
     int r = 0;
@@ -178,7 +178,7 @@ static int send_offer(struct sender *s, const struct snapshot_source *source, co
                                    "variables", snapshot_source_has_variables(source), "running",
                                    json_object_get(source->record, "running"), "settings", then);
     json_object_del(then, "disks");
-    json_object_del(then, "oem_strings"); // long, and of no use there
+    json_object_del(then, "oem_strings"); // long, and of no use to the target
     json_object_update_missing(offer, (json_t *)(uintptr_t)entry);
     auto_free char *text = json_dumps(offer, JSON_COMPACT);
     return text ? transfer_send(&s->link, SNAPSHOT_OFFER, text, strlen(text))
@@ -193,7 +193,7 @@ static int send_advise_removal(struct sender *s, const char *name)
                         s->home->config ? "MACHINE" : s->home->machine, name);
 }
 
-// `entry` is of snapshot_list().
+// `entry` comes from snapshot_list().
 static int send_snapshot(struct sender *s, const json_t *entry, const char *parent)
 {
     const char *name = json_field_text(entry, "name");
@@ -206,14 +206,14 @@ static int send_snapshot(struct sender *s, const json_t *entry, const char *pare
         r = answer == SNAPSHOT_WANTED ? send_files(s, &source, parent)
                                       : transfer_refuse(&s->link, "an unexpected answer");
     if (!r && json_array_append(json_object_get(s->notes, "sent"), transfer_id_of(entry)) != 0)
-        r = error_set(&s->link.err, EBADMSG, "its record has no time of creation");
+        r = error_set(&s->link.err, EBADMSG, "its record has no creation time");
     if (r == -EBADMSG || r == -EINVAL || r == -ENOENT || r == -ESTALE || r == -EIO)
         return send_advise_removal(s, name);
     return r ? error_prefix(&s->link.err, "sending the snapshot '%s'", name) : 0;
 }
 
-// Sends a snapshot after its ancestors: a clock may have been set back between them. `depth` ends
-// a circle of damaged records.
+// Sends a snapshot after its ancestors: a clock may have been set back between them. `depth` stops
+// a cycle in damaged records.
 static int send_with_ancestors(struct sender *s, const json_t *list, const json_t *entry,
                                size_t depth)
 {
@@ -268,7 +268,8 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home)
         transfer_expect(&s->link, SNAPSHOT_END))
         transfer_report(&s->link);
     else if (s->notes && transfer_receive(&s->link) == SNAPSHOT_HELPER_MIGRATED)
-        snapshot_tree_write(s->snapshots, TRANSFER_NOTES, s->notes); // else they count as not sent
+        // On failure they count as not sent.
+        snapshot_tree_write(s->snapshots, TRANSFER_NOTES, s->notes);
     json_decref(s->notes);
     snapshot_tree_unlock(s->snapshots);
 }

@@ -52,7 +52,7 @@ bool snapshot_is_same_disk(const struct snapshot_home *home, const struct disk_c
 {
     if (disk_identity_is_set(&then->identity) && disk_identity_is_set(&now->identity))
         return disk_identity_same_disk(&then->identity, &now->identity);
-    // The hosts of a cluster have a pool at different paths.
+    // The hosts of a cluster may mount a pool at different paths.
     return home->config ? then->number == now->number &&
                               strcmp(basename(then->path), basename(now->path)) == 0
                         : strcmp(then->path, now->path) == 0;
@@ -132,7 +132,7 @@ int snapshot_source_check_state(const struct snapshot_source *source, struct err
 struct source_overlay {
     char map_path[PATH_MAX];
     int map, base_fd;
-    const char *base; // NULL: the disk is no overlay
+    const char *base; // NULL: the disk is not an overlay
 };
 
 static void source_overlay_close(struct source_overlay *overlay)
@@ -144,7 +144,7 @@ static void source_overlay_close(struct source_overlay *overlay)
 }
 #define auto_overlay __attribute__((cleanup(source_overlay_close)))
 
-// The base may have moved since the snapshot. The map's header tells the right one.
+// The base may have moved since the snapshot. The map's header identifies the right file.
 static int source_find_base(const struct snapshot_source *source, const struct disk_config *then,
                             struct block_map_header *header, struct source_overlay *overlay,
                             struct error *err)
@@ -153,7 +153,7 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     const char *const bases[] = {now ? now->base : NULL, source->home.config ? NULL : then->base};
     const struct block_file_config config = {.read_only = true};
     struct error why = {0};
-    error_set(&why, ESTALE, "it is an overlay, and the machine no longer has its base");
+    error_set(&why, ESTALE, "the disk is an overlay, and the machine no longer has its base");
     for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++)
         if ((overlay->base = bases[i]))
             overlay->base_fd = block_overlay_open_base(then->path, bases[i], header, &config, &why);

@@ -1,7 +1,7 @@
 // A snapshot that is open for reading. Restores, copies, exports and checks all read through it.
 //
 // A path in a snapshot's record is a label, and never names a file to write to. Disks are found by
-// their UUID in the machine's present description.
+// their UUID in the machine's current description.
 //
 // Functions with `err` return 0, or -errno with a message: -EBADMSG if data is damaged.
 #pragma once
@@ -12,25 +12,25 @@
 struct snapshot_source {
     struct snapshot_home home;
     const char *name;
-    int snapshots; // the directory of all
-    int lock;      // keeps merges away
+    int snapshots; // the directory of all snapshots
+    int lock;      // blocks merges
     json_t *record;
     struct machine_config then, present; // the machine's descriptions
     bool has_memory;
     bool has_own_paths; // this host has checked the files and networks of `then`
 };
 
-// Call snapshot_source_close() also after a failure.
+// Call snapshot_source_close() even after a failure.
 int snapshot_source_open(struct snapshot_source *source, const struct snapshot_home *home,
                          const char *name, struct error *err);
 void snapshot_source_close(struct snapshot_source *source);
 #define auto_source __attribute__((cleanup(snapshot_source_close)))
 
-// Whether a disk of a record is this disk of the machine. If one of them has no UUID, as in ferry
-// 0.2, their paths decide.
+// Whether a disk in a snapshot's record and a disk of the machine are the same disk. If one of them
+// has no UUID, as in ferry 0.2, their paths decide.
 bool snapshot_is_same_disk(const struct snapshot_home *home, const struct disk_config *then,
                            const struct disk_config *now);
-// Returns the disk of source->present that is this disk of source->then, or NULL.
+// Returns the disk of source->present that corresponds to this disk of source->then, or NULL.
 const struct disk_config *snapshot_source_find_disk(const struct snapshot_source *source,
                                                     const struct disk_config *then);
 // Whether ferry has made this disk of source->present as the machine's seed.
@@ -39,18 +39,19 @@ bool snapshot_source_is_seed(const struct snapshot_source *source, const struct 
 // all of its data with the checksums.
 int snapshot_source_open_disk(const struct snapshot_source *source, const struct disk_config *then,
                               bool check, struct block_reader *reader, struct error *err);
-// Opens the file with the memory and the devices. The caller closes it also after a failure.
+// Opens the file with the memory and the devices. The caller closes it even after a failure.
 int snapshot_source_open_state(const struct snapshot_source *source, struct snapshot_layers *state,
                                struct error *err);
-// Compares that file with its checksums.
+// Compares the state file with its checksums.
 int snapshot_source_check_state(const struct snapshot_source *source, struct error *err);
 
-// Writes the copy of the file `path` to the new file `to`, durably, and with the time that it had.
-// If `to` is NULL, the copy is only checked.
+// Writes the copy of the file `path` to the new file `to`, durably, and with its original
+// modification time. If `to` is NULL, the copy is only checked.
 int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,
                               const char *to, struct error *err);
 // The same for a writable disk. If it is an overlay, its map is written to `map_to`, and *base
-// returns the path of its base, which is checked, and belongs to `source`. Otherwise *base is NULL.
+// receives the path of its base, which is checked, and belongs to `source`. Otherwise *base is
+// NULL.
 int snapshot_source_copy_disk(const struct snapshot_source *source, const struct disk_config *then,
                               const char *to, const char *map_to, const char **base,
                               struct error *err);

@@ -94,8 +94,9 @@ int snapshot_sums_apply_layer(struct snapshot_sums *sums, struct block_reader *l
     return r ? r : sums_combine(sums, &added);
 }
 
-// Finds where the byte at `offset` is on the device. Returns how many bytes follow there, or 0 if
-// the byte isn't known to be shared. Other flags, as for compression, make the address ambiguous.
+// Finds where the byte at `offset` is on the device. Returns how many bytes are contiguous from
+// there, or 0 if the byte isn't known to be shared. Other flags, as for compression, make the
+// address ambiguous.
 static uint64_t sums_find_shared(int fd, uint64_t offset, uint64_t length, uint64_t *address)
 {
     union {

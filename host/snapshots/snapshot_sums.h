@@ -10,7 +10,7 @@
 
 #include "devices/block/block_reader.h"
 
-// Begins as {0}.
+// Initialise with {0}.
 struct snapshot_sums {
     struct snapshot_sum {
         uint64_t piece, value;
@@ -25,7 +25,7 @@ void snapshot_sums_free(struct snapshot_sums *sums);
 block_reader_visitor snapshot_sums_add;
 // Reads all data of a file.
 int snapshot_sums_compute(struct snapshot_sums *sums, struct block_reader *file);
-// Turns the checksums of what lies below a layer into those with the layer.
+// Updates the checksums of the contents below a layer so that they include the layer.
 int snapshot_sums_apply_layer(struct snapshot_sums *sums, struct block_reader *layers);
 // Turns the checksums of the whole copy `parent` into those of the whole copy `file`. Reads only
 // the pieces that they don't share by reflinks. Both have the same size.
@@ -34,7 +34,7 @@ int snapshot_sums_apply_copy(struct snapshot_sums *sums, int parent, struct bloc
 int snapshot_sums_compare(struct snapshot_sums *found, const struct snapshot_sums *expected,
                           struct error *err);
 
-// Returns the CRC-32C of the checksums as their file has them. The snapshot's record keeps it.
+// Returns the CRC-32C of the checksums in their file format. The snapshot's record keeps it.
 uint32_t snapshot_sums_crc(const struct snapshot_sums *sums);
 // Writes and syncs a new file in the directory `dir`.
 int snapshot_sums_save(const struct snapshot_sums *sums, int dir, const char *name);

@@ -72,7 +72,7 @@ const struct disk_config *transfer_open_parent_disk(const struct snapshot_source
         if (disk->number == number && !disk->read_only)
             return snapshot_source_open_disk(parent, disk, false, reader, err) ? NULL : disk;
     }
-    error_set(err, ENOENT, "the snapshot before it has no such disk");
+    error_set(err, ENOENT, "the parent snapshot has no such disk");
     return NULL;
 }
 
@@ -104,7 +104,8 @@ void transfer_note_removal(int snapshots, const char *name)
         snapshot_tree_write(snapshots, TRANSFER_NOTES, notes);
 }
 
-// A removal is noted first, so one that was interrupted may not have happened.
+// A removal is recorded before it happens, so a listed snapshot may still exist after an
+// interruption.
 json_t *snapshot_transfer_list_removed(const struct snapshot_home *home)
 {
     json_t *removed = json_array(), *value;

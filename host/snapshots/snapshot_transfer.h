@@ -1,6 +1,6 @@
-// Copies the snapshots of a migrating machine (docs/internals/migration.md). Each side is a process
-// of its own, with a socket to the machine's process (migrate/snapshot_relay.h), to which it also
-// reports errors.
+// Copies the snapshots of a migrating machine (docs/internals/migration.md). Each side is a
+// separate process, with a socket to the machine's process (migrate/snapshot_relay.h), to which it
+// also reports errors.
 //
 // The source sends what the guest saw, and never a path or a file's format. The target writes the
 // layers, the checksums and the record itself. No message makes it delete or overwrite anything
@@ -10,7 +10,7 @@
 #include "base/sandbox/helper_process.h"
 #include "host/snapshots/snapshots.h"
 
-// What the helpers of both sides need to find and change a machine's files.
+// The permissions that the helpers of both sides need to find and change a machine's files.
 #define SNAPSHOT_HELPER_RIGHTS                                                                     \
     .variables = "FERRY_DATA_DIR FERRY_IMAGE_DIR XDG_DATA_HOME XDG_RUNTIME_DIR HOME",              \
     .calls = CALLS_FILES, .capabilities = HELPER_FILE_ACCESS | UINT64_C(1) << CAP_FOWNER
@@ -34,8 +34,9 @@ void snapshot_receive_serve(int socket, const struct snapshot_home *home,
                             const struct machine_config *config, uint64_t limit,
                             const json_t *removed);
 
-// Whether the migration with which the machine has left this host has copied all snapshots here.
+// Whether all of the machine's snapshots on this host were sent when it migrated away.
 bool snapshot_transfer_has_sent_all(const struct snapshot_home *home);
-// Checks that under the lock of the snapshots. The caller closes *lock unless it is negative.
-// Returns 0, or -errno with a message: -EPERM if a snapshot has stayed behind.
+// Like snapshot_transfer_has_sent_all(), but locks the snapshots first. The caller closes *lock
+// unless it is negative. Returns 0, or -errno with a message: -EPERM if a snapshot has stayed
+// behind.
 int snapshot_transfer_lock_sent(const struct snapshot_home *home, int *lock, struct error *err);

@@ -119,10 +119,10 @@ static const char *tree_name_at(const json_t *names, size_t index)
 
 // ---- what users see ----
 
-// What came after a removed snapshot comes after the one before it.
+// The children of a removed snapshot are shown as children of its parent.
 static void tree_skip_removed(int snapshots, char name[NAME_LIMIT + 1])
 {
-    enum { STEPS_LIMIT = 100000 }; // damaged records may form a circle
+    enum { STEPS_LIMIT = 100000 }; // damaged records may form a cycle
     for (int i = 0; *name && snapshot_tree_is_removed(snapshots, name); i++) {
         json_auto_t *record = i < STEPS_LIMIT ? snapshot_tree_read(snapshots, name, NULL) : NULL;
         snprintf(name, NAME_LIMIT + 1, "%s", tree_parent_of(record));
@@ -197,7 +197,7 @@ static json_t *tree_describe_all(int snapshots, const json_t *names)
     return list;
 }
 
-// It takes no lock. A merge that ends meanwhile may leave a parent in the list that is gone.
+// Takes no lock. If a merge ends meanwhile, the list may name a parent that no longer exists.
 json_t *snapshot_tree_list(int snapshots)
 {
     for (;;) {
@@ -224,7 +224,7 @@ static json_t *tree_add_layer(int snapshots, const char *name, const json_t *chi
     // A user may have deleted the parent's directory, and used its name again.
     if (child && !json_equal(json_object_get(child, "parent_created_ns"),
                              json_object_get(record, "created_ns"))) {
-        error_set(err, ESTALE, "it isn't the one that the later snapshots were made from");
+        error_set(err, ESTALE, "it isn't the snapshot that the later snapshots were made from");
         return NULL;
     }
     int number = snapshot_find_file(record, path, err);
@@ -257,7 +257,7 @@ int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,
 {
     const uint64_t size = layers->reader.size;
     if (json_object_get(entry, "size") && json_field_number(entry, "size") != size)
-        return error_set(err, EBADMSG, "it is damaged: a file hasn't the recorded size");
+        return error_set(err, EBADMSG, "it is damaged: a file doesn't have the recorded size");
     layers->has_sums = json_object_get(entry, "sums") || faccessat(dir, name, F_OK, 0) == 0;
     int r = layers->has_sums ? snapshot_sums_load(&layers->sums, dir, name, size,
                                                   (uint32_t)json_field_number(entry, "sums"))
@@ -313,7 +313,7 @@ unsigned snapshot_tree_count_removed(int snapshots)
 }
 
 // Adds the names of a snapshot's children to `children`. A record that can't be read may be that of
-// a child, unless users have given it up.
+// a child, unless that snapshot is removed.
 static int tree_find_children(int snapshots, const char *name, json_t *children, struct error *err)
 {
     json_auto_t *names = tree_names(snapshots, snapshot_name_is_valid);
@@ -335,11 +335,11 @@ static int tree_find_children(int snapshots, const char *name, json_t *children,
 }
 
 struct tree_merge {
-    int snapshots, dir; // of all, and of the removed one
+    int snapshots, dir; // the directories of all snapshots and of the removed one
     const json_t *record;
     const char *child;
     int child_dir;
-    bool is_last; // of the children
+    bool is_last; // this is the last child
 };
 
 static int tree_merge_file(const struct tree_merge *m, unsigned number, const char *path,
@@ -354,12 +354,12 @@ static int tree_merge_file(const struct tree_merge *m, unsigned number, const ch
     r = tree_open_layers(m->snapshots, m->child, path ? path : "", O_RDWR, &layers, err);
     if (!r && layers.reader.count > 1 &&
         (r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last)))
-        error_set_errno(err, -r, "giving its data to '%s'", m->child);
+        error_set_errno(err, -r, "merging its data into '%s'", m->child);
     snapshot_layers_close(&layers);
     return r;
 }
 
-// Afterwards the child's parent is that of the removed snapshot.
+// Afterwards the child's parent is the removed snapshot's parent.
 static int tree_merge_child(struct tree_merge *m, struct error *err)
 {
     json_auto_t *record = snapshot_tree_read(m->snapshots, m->child, err);
@@ -385,7 +385,7 @@ static bool tree_is_data(const char *file)
     return name_is_valid(file) && strcmp(file, RECORD) != 0 && strcmp(file, REMOVED) != 0;
 }
 
-// The data goes first: on a full file system, there is no space to write anything before.
+// Delete the data first: on a full file system, there is no space to write anything until then.
 static int tree_delete(const struct tree_merge *m, const char *name)
 {
     char present[NAME_LIMIT + 1];
@@ -398,7 +398,7 @@ static int tree_delete(const struct tree_merge *m, const char *name)
                 : 0;
     if (!r)
         r = image_remove_tree(m->snapshots, MERGED);
-    // It loses its name for good before it loses the file that says that it is removed.
+    // Rename the snapshot durably before deleting its "removed" file, so that it can't reappear.
     if (!r && (renameat(m->snapshots, name, m->snapshots, MERGED) != 0 || fsync(m->snapshots) != 0))
         r = -errno;
     return r ? r : image_remove_tree(m->snapshots, MERGED);
@@ -413,7 +413,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     struct tree_merge m = {.snapshots = snapshots, .dir = dir, .record = record};
     if (dir < 0)
         return error_set_errno(err, -dir, "its directory");
-    // What follows changes its files, so the removal must be durable.
+    // The merge changes the snapshot's files, so the removal must be durable.
     int r = snapshot_tree_remove(snapshots, name);
     if (r)
         return error_set_errno(err, -r, "its directory");
@@ -423,7 +423,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     if (r || (count && only_leaf))
         return r;
     if (count && !record)
-        return error_set(err, EBADMSG, "its record can't be read, and '%s' comes after it",
+        return error_set(err, EBADMSG, "its record can't be read, and '%s' depends on it",
                          tree_name_at(children, 0));
     for (size_t i = 0; i < count && !r; i++) {
         m.child = tree_name_at(children, i);
@@ -431,11 +431,11 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
         r = tree_merge_child(&m, err);
     }
     if (!r && (r = tree_delete(&m, name)))
-        error_set_errno(err, -r, "deleting it");
+        error_set_errno(err, -r, "deleting the snapshot");
     return r ? r : 1;
 }
 
-// Returns whether a snapshot is gone.
+// Returns whether a snapshot was deleted.
 static bool tree_merge_round(int snapshots, bool only_leaves, struct error *err)
 {
     json_auto_t *names = tree_names(snapshots, snapshot_name_is_valid);
@@ -462,7 +462,8 @@ int snapshot_tree_merge(int snapshots, struct error *err)
     if (lock < 0)
         return lock;
     image_remove_tree(snapshots, MERGED);
-    // Leaves go first: they free space, and nothing is copied into what is removed, too.
+    // Merge leaves first: that frees space, and avoids copying data into snapshots that are also
+    // removed.
     do
         why = (struct error){0};
     while (tree_merge_round(snapshots, true, &why) || tree_merge_round(snapshots, false, &why));

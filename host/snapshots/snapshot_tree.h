@@ -1,9 +1,9 @@
-// The snapshots of one machine as a tree: each names its parent, whose files its layers lie on.
-// `snapshots` is their directory (snapshots.h).
+// The snapshots of one machine as a tree: each names its parent, on whose files its layers are
+// based. `snapshots` is their directory (snapshots.h).
 //
-// A snapshot is removed in two steps. The file "removed" takes it from users at once. A merge then
-// gives its children what they need of it, and deletes it. Any later merge completes one that was
-// interrupted.
+// A snapshot is removed in two steps. The file "removed" hides it from users at once. A merge then
+// copies the data that its children need into them, and deletes the snapshot. Any later merge
+// completes one that was interrupted.
 //
 // Locks, in this order: a command that changes the tree locks `snapshots`, and never waits for it.
 // snapshot_tree_lock() locks the directory above: shared to read layers, exclusive to merge them.
@@ -28,9 +28,9 @@ void snapshot_tree_unlock(int fd);
 int snapshot_tree_open_directory(int snapshots, const char *name);
 // Reads a record, by its path in `dir`. Returns NULL with a message if that fails.
 json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err);
-// The same for that of a snapshot, which may be removed.
+// Reads the record of a snapshot, even of a removed one.
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err);
-// Writes a record to the directory `dir`, in one step. Returns 0 or -errno.
+// Writes a record to the directory `dir`, atomically. Returns 0 or -errno.
 int snapshot_tree_write(int dir, const char *file, const json_t *record);
 // Whether the snapshot is removed, and not merged yet.
 bool snapshot_tree_is_removed(int snapshots, const char *name);
@@ -40,13 +40,14 @@ int snapshot_tree_set_present(int snapshots, const char *name);
 // As snapshot_list().
 json_t *snapshot_tree_list(int snapshots);
 
-// Opens all layers of a snapshot's copy of `path`. The caller has the lock, and closes them also
-// after a failure. Returns 0 or -errno with a message.
+// Opens all layers of a snapshot's copy of `path`. The caller has the lock, and closes the layers
+// even after a failure. Returns 0 or -errno with a message.
 int snapshot_tree_open(int snapshots, const char *name, const char *path,
                        struct snapshot_layers *layers, struct error *err);
-// The parts of that. The first one completes `layers`, which has the file of the snapshot whose
-// record is `top`, and opens the parent's file with `flags`. The second one loads the checksums
-// from the file `name`, and checks them and the size against the file's `entry` in the record.
+// The two steps of snapshot_tree_open(). The first function completes `layers`, which has the file
+// of the snapshot whose record is `top`, and opens the parent's file with `flags`. The second
+// function loads the checksums from the file `name`, and checks them and the size against the
+// file's `entry` in the record.
 int snapshot_tree_add_parents(int snapshots, json_t *top, const char *path, int flags,
                               struct snapshot_layers *layers, struct error *err);
 int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,
@@ -56,6 +57,6 @@ int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,
 int snapshot_tree_remove(int snapshots, const char *name);
 // How many snapshots wait for their merge.
 unsigned snapshot_tree_count_removed(int snapshots);
-// The second step, for all. It takes the lock if there is work. Returns 0, or -errno with the
-// message of the last one that couldn't be merged.
+// The second step of a removal: merges all removed snapshots. Takes the lock if there is work.
+// Returns 0, or -errno with the message of the last snapshot that couldn't be merged.
 int snapshot_tree_merge(int snapshots, struct error *err);

@@ -122,7 +122,8 @@ int snapshots_lock(const struct snapshot_home *home, struct error *err)
     if (fd < 0 || flock(fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
         return fd;
     close(fd);
-    return error_set(err, EBUSY, "another command is working on snapshots of '%s': wait for it",
+    return error_set(err, EBUSY,
+                     "another command is working on snapshots of '%s': wait for it to finish",
                      home->machine);
 }
 
@@ -141,11 +142,11 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
     if (fd < 0 || fstat(fd, &st) != 0)
         return error_set_errno(err, fd < 0 ? -fd : errno, "%s '%s'", what, path);
     if (!S_ISREG(st.st_mode))
-        return error_set(err, EINVAL,
-                         "%s '%s' is no file, so ferry can't copy it. Let its storage make a "
-                         "snapshot while the machine is paused, and save the memory to a file "
-                         "(ferry snapshot %s ./FILE)",
-                         what, path, copy->home.machine);
+        return error_set(
+            err, EINVAL,
+            "%s '%s' is not a file, so ferry can't copy it. Let its storage make a snapshot while "
+            "the machine is paused, and save the memory to a file (ferry snapshot %s ./FILE)",
+            what, path, copy->home.machine);
     json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
     return 0;
 }
@@ -209,7 +210,7 @@ static int open_partial(struct snapshot_copy *copy, struct error *err)
     return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
 }
 
-// Completes merges, which frees space and names. Then the parent stays as it is.
+// Completes merges, which frees space and names. After that, the parent can't change.
 static int snapshots_find_parent(struct snapshot_copy *copy, struct error *err)
 {
     struct error why = {0};
@@ -268,7 +269,7 @@ static void snapshots_pass_file(const struct snapshot_copy *copy, const char *na
     if (*count == DESCRIPTORS_IN_MESSAGE)
         error_set(err, E2BIG, "the machine has too many disks for a snapshot");
     else if ((fds[*count] = snapshots_open_copy(copy, name)) < 0)
-        error_set_errno(err, errno, "making a file in '%s'", copy->partial);
+        error_set_errno(err, errno, "creating a file in '%s'", copy->partial);
     else
         json_object_set_new(object, key, json_pack("{s:i}", "fd", (int)(*count)++));
 }
@@ -298,14 +299,15 @@ static json_t *snapshots_request(struct snapshot_copy *copy, int *fds, unsigned 
     return params;
 }
 
-// Sends the request. Returns this side of its gate (migrate/snapshot.h), or -errno with a message.
+// Sends the request. Returns this side of its gate (migrate/snapshot/snapshot.h), or -errno with a
+// message.
 static int snapshots_ask(struct snapshot_copy *copy, struct control_client *client,
                          struct error *err)
 {
     int fds[DESCRIPTORS_IN_MESSAGE];
     unsigned count = 1;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, fds) != 0)
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     int gate = fds[1];
     json_auto_t *params = snapshots_request(copy, fds, &count, err);
     json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
@@ -404,7 +406,7 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
 {
     for (unsigned i = 0; i < json_array_size(copy->files); i++) {
         json_t *file = json_array_get(copy->files, i);
-        json_object_del(file, "layer"); // a merge changes that: only the files say it
+        json_object_del(file, "layer"); // a merge changes this, so only the files record it
         json_object_del(file, "since");
     }
     json_auto_t *record =
@@ -503,7 +505,8 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
     int r = snapshot_file_path(home, name, "snapshot.json", path, err);
     json_t *record = r ? NULL : snapshots_read_record(home, path, err);
     json_t *description = json_object_get(record, "description");
-    // Without one, the snapshot is of an older version. The machine has probably not changed.
+    // A record without a description is from an older version. The machine has probably not
+    // changed.
     if (record)
         r = description ? machine_config_from_json(config, description, err)
                         : saved_machine_read(home->runtime_dir, home->machine, config, err);
@@ -597,7 +600,7 @@ json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err)
 {
     auto_close int snapshots = snapshots_open(home, false, NULL);
     if (snapshots == -ENOENT)
-        return snapshot_list(home, err); // which is empty, if the machine exists
+        return snapshot_list(home, err); // an empty list, if the machine exists
     auto_free char **all = snapshots < 0 ? NULL : directory_names(snapshots, ".");
     json_t *names = all ? json_array() : NULL;
     if (!names)
@@ -616,7 +619,7 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
     int snapshots = snapshots_lock(home, err);
     if (snapshots < 0)
         return snapshots;
-    int r = image_remove_tree(snapshots, SNAPSHOT_PARTIAL); // of an interrupted command
+    int r = image_remove_tree(snapshots, SNAPSHOT_PARTIAL); // left by an interrupted command
     // On a host that the machine has left, the user only removes a copy.
     if (!r && !home->config &&
         migration_record_is_here(saved_migration_read(home->runtime_dir, home->machine)))
@@ -649,7 +652,7 @@ int snapshot_merge(const struct snapshot_home *home, struct error *err)
                      why.message,
                      why.code == ENOSPC || why.code == EDQUOT
                          ? "free some space"
-                         : "repair that, or remove the snapshot that it names",
+                         : "fix the problem, or remove the snapshot named in this message",
                      home->machine);
 }
 

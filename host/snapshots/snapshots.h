@@ -1,16 +1,17 @@
 // Named snapshots of a machine, with its disks.
 //
-//   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   what it has
+//   DIR/NAME/snapshots/SNAPSHOT/snapshot.json   the snapshot's record
 //                              /state           memory and devices (migrate/snapshot/snapshot.h);
 //                                               missing if only the disks were saved
 //                              /0, 1, ...       the files that the machine writes to, or layers
 //                                               with their changes (snapshot_layers.h)
 //                              /*.sums          their checksums (snapshot_sums.h)
-//                              /removed         it only waits for its merge (snapshot_tree.h)
-//   DIR/NAME/snapshots/.partial                 one that is being made
-//   DIR/NAME/snapshots/.merged                  one that is being deleted
+//                              /removed         removed, and waiting for its merge
+//                                               (snapshot_tree.h)
+//   DIR/NAME/snapshots/.partial                 a snapshot that is being made
+//   DIR/NAME/snapshots/.merged                  a snapshot that is being deleted
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
-//   DIR/NAME/snapshots/.transfer                which ones have migrated (transfer_internal.h)
+//   DIR/NAME/snapshots/.transfer                which have migrated (transfer_internal.h)
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
 //   DIR/NAME/restoring.partial                  files that a restore has begun to copy
 //
@@ -31,20 +32,21 @@
 struct snapshot_home {
     const char *machine;
     const char *runtime_dir; // as for saved_machine_path()
-    // Only of a cluster's machine (cluster/worker/cluster_snapshots.h): what takes the place of
-    // DIR/NAME, and its description. The paths may be confined (base/files/confined_path.h).
+    // Only for a cluster's machine (cluster/worker/cluster_snapshots.h): the directory that
+    // replaces DIR/NAME, and the machine's description. The paths may be confined
+    // (base/files/confined_path.h).
     const char *directory;
     const struct machine_config *config;
     // Only for the restore of a single host's machine.
     bool is_running, without_memory;
 };
-// Those of a machine of this host.
+// The snapshot_home for a machine of this host.
 #define SNAPSHOTS_OF(dir, name)                                                                    \
     (&(const struct snapshot_home){.runtime_dir = (dir), .machine = (name)})
 
 // Whether the disk is an overlay, whose map belongs to it.
 bool snapshot_has_map(const struct disk_config *disk);
-// Whether `text` can name a snapshot. It has no '.' and no '/': those are files.
+// Whether `text` can name a snapshot. A name with '.' or '/' means a file instead.
 bool snapshot_name_is_valid(const char *text);
 // Whether the machine has the snapshot.
 bool snapshot_is_saved(const struct snapshot_home *home, const char *name);
@@ -56,9 +58,9 @@ struct snapshot_copy {
     struct snapshot_home home;
     const char *name;
     char directory[PATH_MAX], partial[PATH_MAX]; // for messages
-    int snapshots;                               // the directory of all, locked
-    int layers;                                  // the lock that keeps merges away
-    int fd;                                      // of the incomplete snapshot
+    int snapshots;                               // the directory of all snapshots, locked
+    int layers;                                  // the lock that blocks merges
+    int fd;                                      // the incomplete snapshot's directory
     char parent[NAME_LIMIT + 1];
     json_t *parent_record; // NULL: it has no parent
     json_t *files;         // "path", and later "size" and "changed_ns"
@@ -71,7 +73,8 @@ struct snapshot_copy {
 int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *home,
                         const struct machine_config *config, const char *name, struct error *err);
 // Lets a machine copy its files while it runs, and its memory and devices if `memory` is set. Calls
-// `prepare` when most is copied, just before the snapshot's moment. Its failure is the snapshot's.
+// `prepare` when most data is copied, just before the point in time of the snapshot. If `prepare`
+// fails, the snapshot fails.
 int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
                           int (*prepare)(void *opaque, struct error *err), void *opaque,
                           struct error *err);
@@ -89,10 +92,10 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
 const char *snapshot_path_of(const json_t *file);
 // Returns the number of a snapshot's copy of `path`, or -ENOENT with a message.
 int snapshot_find_file(const json_t *record, const char *path, struct error *err);
-// Reads all data of a snapshot, and checks the bases of its overlays. Returns 1 if the data has its
-// checksums, 0 if the snapshot is too old to have any, or -errno with a message.
+// Reads all data of a snapshot, and checks the bases of its overlays. Returns 1 if the data matches
+// its checksums, 0 if the snapshot is too old to have any, or -errno with a message.
 int snapshot_verify(const struct snapshot_home *home, const char *name, struct error *err);
-// Copies a file with its holes, or shares its blocks. It is on the disk when this returns 0;
+// Copies a file with its holes, or shares its blocks. The copy is durable when this returns 0;
 // otherwise -errno with a message.
 int snapshot_copy_file(const char *from, const char *to, struct error *err);
 // The same for an open file.
@@ -100,17 +103,17 @@ int snapshot_copy_open_file(int from, const char *to, struct error *err);
 
 struct snapshot_restore {
     struct snapshot_home home;
-    int snapshots;    // the directory of all, locked
+    int snapshots;    // the directory of all snapshots, locked
     json_t *record;   // the marker: the "files" to replace, and the machine's next "description"
-    json_t *before;   // the description that was current when that was planned
-    json_t *notes;    // sentences for the user, about disks that come or go
+    json_t *before;   // the description that was current when the restore was planned
+    json_t *notes;    // messages for the user about added and removed disks
     int *claims;      // the machine's files, locked; 0 or below: none
-    bool was_running; // at the snapshot
-    bool has_memory;  // from which the machine continues
+    bool was_running; // when the snapshot was taken
+    bool has_memory;  // the machine continues from saved memory
     bool is_committed;
 };
 
-// Makes the checks of snapshot_restore_begin(), and writes nothing. Returns 0 or -errno with a
+// Runs the checks of snapshot_restore_begin(), and writes nothing. Returns 0 or -errno with a
 // message.
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err);
 // Checks all that the restored machine needs, and copies the files of the snapshot beside those of
@@ -118,48 +121,48 @@ int snapshot_restore_check(const struct snapshot_home *home, const char *name, s
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err);
 // Whether a cluster's machine has used the disks of this snapshot under a later epoch: 1, 0, or
-// -errno with a message if that can't be found out. A restore there notes its "epoch" in its
-// record.
+// -errno with a message if that can't be determined. A restore in a cluster notes its "epoch" in
+// its record.
 int snapshot_has_run_since(const struct snapshot_home *home, const json_t *record, uint64_t epoch,
                            struct error *err);
 // Locks the files that will be replaced. Returns 0 or -errno with a message.
 int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
-// Puts the copies in their place, and first claims them if the caller hasn't. The caller holds the
+// Moves the copies into place, and first claims them if the caller hasn't. The caller holds the
 // machine's record (saved_migration_open()), and the machine doesn't run. If this is interrupted,
-// the machine has either all its present files or, after its next start, all those of the snapshot.
+// the machine has either all its current files or, after its next start, all those of the snapshot.
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
 // The same for a single host's machine, which launch() then starts. If that fails, the machine gets
 // its earlier files and description back. The message says whether that has worked.
 int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
                                        int (*launch)(void *opaque, struct error *err), void *opaque,
                                        struct error *err);
-// Unlocks the files, and removes the copies if they weren't used. Call it also after a failure.
+// Unlocks the files, and removes the copies if they weren't used. Call it even after a failure.
 void snapshot_restore_end(struct snapshot_restore *restore);
-// Removes the copies that restores in a cluster have left beside a file, because they were killed.
+// Removes the copies that killed restores in a cluster have left beside a file.
 void snapshot_remove_copies_of(const char *path);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 // The same for a caller that doesn't hold the machine's record, and hasn't read its description
 // yet. This also deletes the copies of a restore that was interrupted before its commit.
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
-// Snapshots of ferry 0.2 know their disks only by path. This gives a UUID to those disks that the
-// machine no longer has. Call it before a disk is added, which may have the same path. Returns 0 or
-// -errno with a message.
+// Snapshots of ferry 0.2 identify their disks only by path. This gives a UUID to those disks that
+// the machine no longer has. Call it before a disk is added, which may have the same path. Returns
+// 0 or -errno with a message.
 int snapshot_identify_removed_disks(const struct snapshot_home *home, struct error *err);
 
 // Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
 // oldest first, or NULL with a message.
 json_t *snapshot_list(const struct snapshot_home *home, struct error *err);
-// Returns an array of only their names, or NULL with a message. It also has the snapshots whose
-// record is damaged or lost.
+// Returns an array of only the snapshots' names, or NULL with a message. The array includes the
+// snapshots whose record is damaged or lost.
 json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err);
 // Removes a snapshot at once. Its files stay until they are merged. Returns 0 or -errno with a
 // message.
 int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err);
 // How many removed snapshots aren't merged yet.
 unsigned snapshot_count_unmerged(const struct snapshot_home *home);
-// Gives what they have to the snapshots after them, and deletes them. The machine may run. Returns
-// 0 or -errno with a message.
+// Merges removed snapshots into their children, and deletes them. The machine may be running.
+// Returns 0 or -errno with a message.
 int snapshot_merge(const struct snapshot_home *home, struct error *err);
-// Both steps.
+// Calls snapshot_discard() and snapshot_merge().
 int snapshot_remove(const struct snapshot_home *home, const char *name, struct error *err);

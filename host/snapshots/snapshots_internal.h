@@ -1,4 +1,4 @@
-// What snapshots.c offers to the other files of this folder. Functions with `err` fail with a
+// Functions of snapshots.c for the other files of this folder. Functions with `err` fail with a
 // message.
 #pragma once
 
@@ -17,9 +17,10 @@ int snapshots_refuse_unknown(const char *machine, const char *name, struct error
 int snapshots_open(const struct snapshot_home *home, bool create, struct error *err);
 // Only one command works on the snapshots of a machine at a time.
 int snapshots_lock(const struct snapshot_home *home, struct error *err);
-// Reads the machine's present description into an initialised `config`.
+// Reads the machine's current description into an initialised `config`.
 int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
                                struct error *err);
-// Writes the contents to a new file, durably, which gets the time `changed_ns` unless that is 0.
+// Writes the contents to a new file durably, and sets its modification time to `changed_ns` unless
+// that is 0.
 int snapshots_write_file(struct snapshot_layers *from, const char *to, uint64_t changed_ns,
                          struct error *err);

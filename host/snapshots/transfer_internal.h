@@ -1,4 +1,4 @@
-// What the two sides of snapshot_transfer.h share. Functions return 0, or -errno with a message in
+// Shared by the two sides of snapshot_transfer.h. Functions return 0, or -errno with a message in
 // the link's `err`.
 #pragma once
 
@@ -9,7 +9,7 @@
 struct transfer_link {
     int socket;
     struct error err;
-    uint8_t message[SNAPSHOT_MESSAGE_LIMIT]; // the last one that was received
+    uint8_t message[SNAPSHOT_MESSAGE_LIMIT]; // the last message received
     struct byte_reader contents;             // of that message
 };
 
@@ -25,10 +25,10 @@ void transfer_report(struct transfer_link *link);
 // Like snapshots_lock(), but waits a while for another command. Returns the descriptor.
 int transfer_lock(struct transfer_link *link, const struct snapshot_home *home);
 
-// Returns what identifies a snapshot on all hosts, from its record or its entry of a list.
+// Returns the ID that identifies a snapshot on all hosts, from its record or its entry of a list.
 json_t *transfer_id_of(const json_t *snapshot);
-// Opens the parent's writable disk with this number, to which a difference refers. Returns the
-// disk's description, or NULL with a message.
+// Opens the parent's writable disk with this number, on which incremental data is based. Returns
+// the disk's description, or NULL with a message.
 const struct disk_config *transfer_open_parent_disk(const struct snapshot_source *parent,
                                                     unsigned number, struct block_reader *reader,
                                                     struct error *err);
@@ -38,7 +38,7 @@ const struct disk_config *transfer_open_parent_disk(const struct snapshot_source
 // which may be missing: the latest ones that the user has removed from the machine, on any host.
 // "arrived", which may be missing, too: those that the machine has brought to this host.
 #define TRANSFER_NOTES ".transfer"
-// Returns a new object that has the first two lists.
+// Returns a new object that has the lists "sent" and "stale".
 json_t *transfer_read_notes(int snapshots);
 bool transfer_is_noted(const json_t *notes, const char *list, const json_t *snapshot);
 // Adds a snapshot to "removed", if snapshots of the machine have ever migrated. After a failure,

@@ -14,7 +14,7 @@ enum {
     APPLIANCE_PATH_SIZE = 1024,
     APPLIANCE_SETTINGS_SIZE = 12 << 10,
     APPLIANCE_LIST_SIZE = 16 << 10,
-    APPLIANCE_TEXT_LIMIT = 16 << 20, // bytes of a description
+    APPLIANCE_TEXT_LIMIT = 16 << 20, // maximum size of a description, in bytes
 };
 
 // The files of a machine that aren't disks.

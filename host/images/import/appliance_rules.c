@@ -16,7 +16,7 @@ enum { LINE_SIZE = 400, MIB = 1 << 20, LEAST_MEMORY = 16 * MIB };
 
 static void appliance_list_add(char *list, char *line)
 {
-    static const char more[] = "more is lost than this list can hold\n";
+    static const char more[] = "further notes are omitted\n";
     const size_t length = strlen(line), used = strlen(list);
     printable_make(line, length, false);
     for (const char *at = list, *end; (end = strchr(at, '\n')); at = end + 1)

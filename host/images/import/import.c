@@ -172,7 +172,7 @@ static int import_archive(const struct import_files *outer, int fd, unsigned dep
     struct import_files files;
     struct image_work work;
     int r = depth < NESTING_LIMIT ? image_work_open_new(outer->store, &work, err)
-                                  : error_set(err, EINVAL, "too many archives are in each other");
+                                  : error_set(err, EINVAL, "the archives are nested too deeply");
     if (r)
         return r;
     r = import_begin_members(outer, &work, &files, err);

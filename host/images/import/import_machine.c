@@ -66,7 +66,7 @@ static int import_empty_disk(const struct import_files *files, uint64_t size,
                          (unsigned long long)size >> 20, (unsigned long long)files->limit >> 20);
     auto_close int fd = openat(files->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
     return fd < 0 || ftruncate(fd, (off_t)size) != 0
-               ? error_set_errno(err, errno, "making a file in '%s'", files->store->path)
+               ? error_set_errno(err, errno, "creating a file in '%s'", files->store->path)
                : import_store_file(files, fd, target, err);
 }
 

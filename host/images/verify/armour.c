@@ -73,7 +73,8 @@ long armour_decode(const char *text, size_t length, uint8_t *out)
         if (n < 0)
             return n;
         used += n;
-        // Behind what was decoded: no text counts twice, and so the result fits.
+        // Continue after the decoded block. No text is decoded twice, so the result fits the
+        // buffer.
         block = find_line(at, end, "-----BEGIN PGP ");
     }
     return used;

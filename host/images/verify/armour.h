@@ -4,7 +4,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-// Decodes all armoured blocks of a text, one after the other, to `out`, which has `length` bytes.
-// Copies a text without such blocks, which is taken for a binary key. Returns the length of the
+// Decodes all armoured blocks of a text, one after the other, to `out`, which has `length` bytes. A
+// text without such blocks is assumed to be a binary key, and is copied. Returns the length of the
 // result, or -EINVAL if a block is damaged or does not end.
 long armour_decode(const char *text, size_t length, uint8_t *out);

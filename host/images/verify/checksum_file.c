@@ -7,7 +7,7 @@
 
 enum { LINE_SIZE = 1024 };
 
-// Reads exactly `length` characters as digits. Their number says which checksum it is.
+// Reads exactly `length` characters as digits. The length determines the algorithm.
 static bool checksum_read_digits(const char *text, size_t length, struct checksum *checksum)
 {
     if (length != 64 && length != 128)

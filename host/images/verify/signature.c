@@ -58,7 +58,7 @@ static int write_keys(int box, const struct published_image *image, struct error
 {
     bool any = false;
     int ring = openat(box, "keys", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    int r = ring < 0 ? error_set_errno(err, errno, "making a key ring") : 0;
+    int r = ring < 0 ? error_set_errno(err, errno, "creating a key ring") : 0;
     for (int i = 0; i < KEYS_LIMIT && image->keys[i] && !r; i++) {
         r = add_key(ring, image->keys[i], err);
         any = any || !r;
@@ -88,7 +88,7 @@ static int signature_read_status(const void *bytes, size_t length, void *opaque)
 }
 
 // Reads gpgv's status lines (doc/DETAILS of GnuPG). Its exit status is no use if there are several
-// signatures and the keys for only some of them.
+// signatures and only some of their keys are known.
 static int signature_judge(const struct published_image *image, const struct status *status,
                            struct error *err)
 {
@@ -96,15 +96,15 @@ static int signature_judge(const struct published_image *image, const struct sta
     const char *key = strstr(status->text, unknown);
     if (strstr(status->text, "[GNUPG:] BADSIG "))
         return error_set(err, EBADMSG,
-                         "the signature of the checksums of '%s' is wrong: they were changed after "
-                         "they were signed",
+                         "the signature of the checksums of '%s' is wrong: the checksums were "
+                         "changed after they were signed",
                          image->name);
     if (strstr(status->text, good))
         return 0;
     if (strstr(status->text, "[GNUPG:] EXPKEYSIG ") || strstr(status->text, "[GNUPG:] REVKEYSIG "))
         return error_set(err, EBADMSG,
                          "the checksums of '%s' are signed with a key that has expired or was "
-                         "revoked: name the new one in the catalogue",
+                         "revoked: name the new key in the catalogue",
                          image->name);
     if (key)
         return error_set(err, ENOKEY,
@@ -136,7 +136,7 @@ static int run_gpgv(int box, const struct published_image *image, bool detached,
                          image->name);
     if (r < 0)
         return r == -EMSGSIZE
-                   ? error_set(err, EBADMSG, "the signature of '%s' is no signature", image->name)
+                   ? error_set(err, EBADMSG, "the signature of '%s' is malformed", image->name)
                    : r;
     return signature_judge(image, &status, err);
 }
