@@ -87,7 +87,7 @@ static void *write_output(void *opaque)
         pthread_mutex_unlock(&f->lock);
         int r = file_stream_write(STDOUT_FILENO, f->output, length);
         if (r)
-            log_warning("the foreground's output can't be written (%s): it is dropped from here on",
+            log_warning("can't write the console output (%s): further output is dropped",
                         strerror(-r));
         pthread_mutex_lock(&f->lock);
         f->output_length = 0;
@@ -111,9 +111,9 @@ static void foreground_say(const char *text)
 static void menu_open(struct foreground *f)
 {
     f->in_menu = true;
-    foreground_say(
-        "\r\n[ferry] p power button, s pause or resume, r reset, k kill, Ctrl-] sends it, "
-        "any other key goes back: ");
+    foreground_say("\r\n"
+                   "[ferry] p power button, s pause or resume, r reset, k kill, Ctrl-] sends "
+                   "Ctrl-], any other key goes back: ");
 }
 
 static void menu_choose(struct foreground *f, uint8_t key)

@@ -1,4 +1,4 @@
-// The foreground of a run: standard input and output are the guest's console.
+// Runs a machine in the foreground: standard input and output are the guest's console.
 //
 // They can be a terminal, a pipe or a file, and other processes share them. So they are neither
 // made non-blocking nor polled: one thread reads and one writes. On a terminal, Ctrl-] opens a

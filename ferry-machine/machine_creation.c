@@ -1,4 +1,4 @@
-// From the description to a machine.
+// Creates a machine from its description.
 #include "ferry-machine/machine_creation.h"
 
 #include <fcntl.h>
@@ -95,7 +95,7 @@ int machine_creation_console(struct process *p, struct error *err)
     return r;
 }
 
-// Gives the disks their identities, and keeps deletions away from the copies that arrive.
+// Gives the disks their identities, and protects incoming copies from deletion.
 static int machine_creation_identify_disks(struct process *p, struct error *err)
 {
     const struct start_request *request = p->request;
@@ -133,7 +133,7 @@ static int open_epochs(struct process *p, struct error *err)
 }
 
 // A managed machine waits for its disks inside the sandbox, where it can't find out which process
-// holds them. So log the holders before.
+// holds them. So log the holders before entering the sandbox.
 static void log_holders(const struct process *p)
 {
     char holder[80];
@@ -166,7 +166,7 @@ static void choose_user(struct process *p, struct sandbox_places *places)
     if (geteuid() != 0 || p->request->sandbox_off)
         return;
     if (places->cgroups > 0)
-        log_info("sandbox: no user of its own: its control groups are root's");
+        log_info("sandbox: no user of its own: its control groups belong to root");
     else if (sandbox_user_take(p->place.path, &places->user, &lock, &why) < 0 ||
              runtime_machine_give(&p->place, places->user, &why) < 0)
         log_warning("sandbox: no user of its own: %s", why.message);
@@ -188,7 +188,7 @@ static int enter_sandbox(struct process *p, struct error *err)
     if (p->request->lease)
         log_holders(p);
     choose_user(p, &places);
-    struct error why = {0}; // a machine starts on a full file system, too
+    struct error why = {0}; // a machine must start even on a full file system
     if (run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)
         log_warning("commands will use the machine's saved description: %s", why.message);
     // The runtime directory also contains other machines. From now on this process needs only the
@@ -200,7 +200,7 @@ static int enter_sandbox(struct process *p, struct error *err)
     return 0;
 }
 
-// Opens what a machine from another host may use of this one.
+// Opens the local files and networks that an incoming machine is allowed to use.
 static int open_granted(struct process *p, struct error *err)
 {
     return arrival_open_files(&p->arrival, p->config, p->place.path, p->request->own_images,
@@ -232,7 +232,7 @@ static int machine_creation_keep_variables(const struct process *p, struct error
     return r ? error_set_errno(err, -r, "the UEFI variables '%s'", path) : 0;
 }
 
-// Snapshots may take what the new disks leave of the receiver's limit.
+// Snapshots may use the part of the receiver's size limit that the new disks don't need.
 static uint64_t machine_creation_snapshot_limit(const struct process *p)
 {
     const struct arrival *arrival = &p->request->arrival;
@@ -327,7 +327,8 @@ static int create_restored(struct process *p, struct error *err)
     return snapshot_load(snapshot, p->machine, p->request->load_whole, p->request->keep_clock, err);
 }
 
-// Makes volumes of storage pools usable on this host. Another one may have made or enlarged them.
+// Makes volumes of storage pools usable on this host. Another host may have created or enlarged
+// them.
 static int activate_disks(const struct process *p, struct error *err)
 {
     int r = 0;
@@ -354,8 +355,8 @@ int machine_creation_machine(struct process *p, struct error *err)
         return taken;
     if (p->request->snapshot)
         return create_restored(p, err);
-    // At a later start, a missing image means that its storage is missing. A new one would be
-    // empty, and the map of the old one would be lost.
+    // At a later start, a missing image means that its storage is missing. A new image would be
+    // empty, and the map of the old image would be lost.
     unsigned create = p->request->lease   ? p->request->lease->new_disks
                       : p->request->again ? 0
                                           : UINT32_MAX;
@@ -370,8 +371,8 @@ int machine_creation_machine(struct process *p, struct error *err)
         return r;
     }
     firmware_choose(p->config);
-    // A managed machine may have to wait for its disks, so they aren't locked yet. Its ports
-    // must be free now, because nothing would report that it waits for one.
+    // A managed machine may have to wait for its disks, so they aren't locked yet. Its ports must
+    // be free now, because nothing would report that the machine is waiting for a port.
     r = p->request->lease
             ? machine_files_open_unlocked(&p->files, p->config, p->place.path, true, err)
             : machine_files_open(&p->files, p->config, p->place.path, err);

@@ -1,4 +1,4 @@
-// What machine_process.c and machine_creation.c share.
+// The process state that machine_process.c and machine_creation.c share.
 #pragma once
 
 #include <time.h>
@@ -31,14 +31,14 @@ struct process {
     uv_async_t ended;
     int log_fd;
     struct machine_saving saving;
-    struct arrival arrival; // that of the request, once the new disks are created
+    struct arrival arrival; // a copy from the request, once the new disks are created
     int keeper;             // -1 for none (host/machines/keeper.h)
     int control_fd;         // the machine's socket, until `control` listens at it
-    int machine_lock;       // of a machine of a cluster (vmm/machine_lock.h), or -1
-    // Of a machine of a cluster: its control socket, or -1. Its host's agent reaches it by this
-    // descriptor if the socket's path is gone (cluster/agent/process_search.h).
+    int machine_lock;       // for a cluster's machine (vmm/machine_lock.h), or -1
+    // The control socket of a cluster's machine, or -1. The host's agent reaches the machine
+    // through this descriptor if the socket's path is gone (cluster/agent/process_search.h).
     int way_in;
-    uint16_t ssh_port; // that this host has chosen for a machine of a cluster, or 0
+    uint16_t ssh_port; // chosen by this host for a cluster's machine, or 0
     struct machine_files files;
     struct execution_trace *trace; // NULL without a trace
     struct machine_listener listener;
@@ -55,9 +55,9 @@ struct process {
     time_t started;
 };
 
-// The steps of a start, in their order: a place in the runtime directory, the console, the control
-// socket, and the machine with its files. The place comes first, because it decides which process
-// may be this machine. Disks are locked after it.
+// The steps of a start, in order: claim a name in the runtime directory, then create the console,
+// the control socket, and the machine with its files. The claim comes first, because it decides
+// which process may run this machine. Disks are locked after the claim.
 int machine_creation_claim(struct process *p, struct error *err);
 int machine_creation_console(struct process *p, struct error *err);
 int machine_creation_control_socket(struct process *p, struct error *err);

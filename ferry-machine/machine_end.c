@@ -93,6 +93,6 @@ void machine_end_report(const struct machine_end *end)
     else if (reason == MACHINE_STOP_LEASE_LOST)
         fprintf(stderr, "ferry: run: '%s' lost its lease\n", end->config->name);
     else if (reason == MACHINE_STOP_FAILED)
-        fprintf(stderr, "ferry: run: '%s' could not go on: `ferry logs --vmm %s` says why\n",
+        fprintf(stderr, "ferry: run: '%s' could not continue: `ferry logs --vmm %s` says why\n",
                 end->config->name, end->config->name);
 }

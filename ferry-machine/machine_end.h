@@ -1,4 +1,4 @@
-// What a machine's process tells about the machine's end.
+// Reports how a machine has ended: the exit status, log messages and exit.json.
 #pragma once
 
 #include <stdbool.h>
@@ -10,7 +10,7 @@
 
 struct machine_end {
     const struct machine_config *config;
-    struct machine *machine; // has stopped
+    struct machine *machine; // already stopped
     struct migrate_control *migrate;
     const struct runtime_machine *place;
     time_t started;

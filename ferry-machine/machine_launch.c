@@ -17,7 +17,7 @@
 
 // ---- in a new process ----
 
-// The new process is a copy of the one that waits for this report.
+// The child sends this report to its parent. Both run the same program, so the layout matches.
 struct start_report {
     int status;
     char name[NAME_LIMIT + 1];
@@ -42,12 +42,12 @@ static void on_detached_start(void *opaque, const char *name)
     // From here on no path is opened by name. Leave the current directory, so that its file system
     // can be unmounted.
     if (chdir("/") != 0)
-        log_debug("staying in the directory of the start");
+        log_debug("chdir() failed: keeping the current working directory");
     start_report_send(opaque, STATUS_OK, name, &none);
 }
 
-// Runs in the child and becomes the machine. Of the caller's descriptors it keeps only the report's
-// pipe, the snapshot and the record of migrations.
+// Runs in the child and becomes the machine. The only descriptors that it keeps from the caller are
+// the report's pipe, the snapshot and the record of migrations.
 static int run_detached(struct machine_config *config, struct start_request *request, int report_fd)
 {
     // The report's pipe gets the first descriptor, the others the next ones. ASIDE_FD keeps them
@@ -97,7 +97,7 @@ static int await_report(int fd, pid_t child, const struct start_request *request
         int how = 0;
         waitpid(child, &how, 0);
         if (WIFSIGNALED(how))
-            error_set(err, EIO, "the machine's process died of signal %d", WTERMSIG(how));
+            error_set(err, EIO, "the machine's process was killed by signal %d", WTERMSIG(how));
         else
             error_set(err, EIO, "the machine's process ended without a message");
         return failure;
@@ -121,7 +121,7 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     if (request->command)
         return machine_process_run(config, request, err);
     if (pipe2(ends, O_CLOEXEC) != 0) {
-        error_set_errno(err, errno, "making a pipe");
+        error_set_errno(err, errno, "creating a pipe");
         return failure;
     }
     fflush(NULL);
@@ -160,14 +160,15 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     if (!r && !request->force)
         r = saved_migration_check(request->runtime_dir, name, err);
     if (!r && request->offline && config.temporary)
-        r = error_set(err, EINVAL, "'%s' is removed at its end (--rm), so it can't migrate offline",
-                      name);
+        r = error_set(err, EINVAL,
+                      "'%s' is removed when it ends (--rm), so it can't migrate offline", name);
     int status = r ? STATUS_FAILED : machine_launch(&config, request, err);
     machine_config_free(&config);
     return status;
 }
 
-// Reads what the user who has logged in by SSH requests, and holds the stream to it.
+// Reads the description that the SSH user has sent, and checks that the migration stream matches
+// it.
 static int machine_launch_read_request(const json_t *requested, struct machine_offer *offer,
                                        struct machine_config *record, struct error *err)
 {
@@ -178,8 +179,8 @@ static int machine_launch_read_request(const json_t *requested, struct machine_o
     return machine_offer_confirm(offer, record, err);
 }
 
-// A name that only the other side has chosen must not be that of another machine. Users would take
-// the newcomer for that machine.
+// A name that the source alone has chosen must not belong to another machine. Users would mistake
+// the incoming machine for the existing one.
 static int machine_launch_check_name(const struct start_request *request, const char *name,
                                      bool is_known, const char *command, struct error *err)
 {
@@ -187,7 +188,7 @@ static int machine_launch_check_name(const struct start_request *request, const 
         return 0;
     if (!name_is_free(name) && !request->force)
         return error_set(err, EPERM,
-                         "'%s' is a name for a machine of a cluster: give `ferry %s` another NAME",
+                         "'%s' is reserved for machines of a cluster: give `ferry %s` another NAME",
                          name, command);
     if (saved_machine_has_directory(request->runtime_dir, name))
         return error_set(err, EEXIST,
@@ -197,8 +198,8 @@ static int machine_launch_check_name(const struct start_request *request, const 
     return 0;
 }
 
-// A cluster names the disks to copy by their positions in its record. With other positions, a
-// wrong disk would be replaced, or the only copy of a disk would stay behind as an old one.
+// A cluster names the disks to copy by their positions in its record. If the positions differ, a
+// wrong disk would be replaced, or the only copy of a disk would stay behind as an old copy.
 static int machine_launch_check_copies(const struct start_request *request,
                                        const struct machine_config *config, struct error *err)
 {
@@ -210,8 +211,8 @@ static int machine_launch_check_copies(const struct start_request *request,
                         : disk->read_only;
         if (request->lease->new_disks & 1u << i && !fits)
             return error_set(err, EPERM,
-                             "disk%u can't be copied, because the machine has other disks than its "
-                             "record: if its guest has ejected one, use `ferry vm restart`",
+                             "disk%u can't be copied, because the machine's disks don't match its "
+                             "record: if its guest has ejected a disk, use `ferry vm restart`",
                              disk->number);
     }
     return 0;
@@ -246,7 +247,7 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
                                           : is_known          ? &known
                                                               : NULL;
     grants_take_settings(record, config);
-    // A description of this host is complete: the source can add nothing to it.
+    // A description from this host is complete: the source can add nothing to it.
     if (!r && request->incoming && !request->own_images)
         r = arrival_choose_files(&request->arrival, request->grants,
                                  migration_target_description(request->incoming),
@@ -256,9 +257,9 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     return r ? r : start_request_manage(config, request->lease, err);
 }
 
-// The cluster alone decides where its machines run, and the snapshot doesn't say whether this one
-// still does. In a cluster, a machine's process has its UUID as name. With --force, the copy
-// becomes a machine of its own.
+// The cluster alone decides where its machines run, and the snapshot doesn't say whether this
+// machine is still running. In a cluster, a machine's process has its UUID as its name. With
+// --force, the copy becomes an independent machine.
 static int check_snapshot_cluster(struct machine_config *config,
                                   const struct start_request *request, struct error *err)
 {
@@ -269,10 +270,8 @@ static int check_snapshot_cluster(struct machine_config *config,
     if (!request->force)
         return error_set(err, EPERM,
                          "the snapshot is of a machine of a cluster, which may still run there. "
-                         "--force makes a second machine of it");
-    return uuid_generate_random(&config->uuid)
-               ? error_set(err, EIO, "this host gives no random bytes")
-               : 0;
+                         "--force creates a second machine from the snapshot");
+    return uuid_generate_random(&config->uuid) ? error_set(err, EIO, "can't get random bytes") : 0;
 }
 
 int machine_launch_snapshot(const char *path, struct start_request *request, struct error *err)
@@ -282,8 +281,9 @@ int machine_launch_snapshot(const char *path, struct start_request *request, str
         return STATUS_FAILED;
     struct machine_config *config = snapshot_config(request->snapshot);
     int status = STATUS_FAILED;
-    // For a named snapshot, the restore has saved a description that fits the memory. The one in
-    // the file was written by the machine's process, which must not choose files of the host.
+    // For a named snapshot, the restore has saved a description that matches the memory. The
+    // description in the file was written by the machine's process, which must not choose files of
+    // the host.
     if (request->again)
         status = machine_launch_saved(request->name, request, err);
     else if (check_snapshot_cluster(config, request, err) == 0 &&

@@ -1,24 +1,24 @@
 // Carries out a start request in ferry-machine (machine_program.h).
 //
 // With request->command, this process becomes the machine, and the functions return its exit
-// status. Otherwise a new process does, in a session of its own. Then they return when the machine
-// runs, after request->started(), or when its start has failed. If ferry itself fails, `err` has
-// the message.
+// status. Otherwise a new process becomes the machine, in a session of its own. In that case the
+// functions return when the machine runs, after request->started(), or when its start has failed.
+// If ferry itself fails, `err` has the message.
 #pragma once
 
 #include "host/machines/start_request.h"
 
-// Starts a machine from a complete description. Changes `started` and `opaque` of the request, also
-// in the functions below.
+// Starts a machine from a complete description. This function and the ones below overwrite
+// request->started and request->opaque.
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err);
 // Starts a saved machine again, unless it may run on another host.
 int machine_launch_saved(const char *name, struct start_request *request, struct error *err);
 // Starts a machine from the snapshot in the file `path`, with request->name and request->grants.
-// With request->again, it is the snapshot of a saved machine, which needs neither.
+// With request->again, the snapshot belongs to a saved machine, which needs neither field.
 int machine_launch_snapshot(const char *path, struct start_request *request, struct error *err);
 
-// Adds the host's part to the description of request->incoming or request->snapshot (vmm/grants.h).
-// `origin` is "the snapshot" or "the source". Returns 0 or -errno with a message that names the
-// options which `command` lacks.
+// Adds this host's files and networks to the description of request->incoming or request->snapshot
+// (vmm/grants.h). `origin` is "the snapshot" or "the source". Returns 0 or -errno with a message
+// that names the options which `command` lacks.
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err);

@@ -1,4 +1,4 @@
-// ferry-machine: the program that is a machine (machine_program.h).
+// ferry-machine: the program that runs one machine (machine_program.h).
 #include <stdio.h>
 #include <string.h>
 #include <sys/prctl.h>

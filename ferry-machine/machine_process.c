@@ -66,7 +66,8 @@ static void on_ended(uv_async_t *ended)
 static void on_machine_event(void *opaque, enum machine_event event)
 {
     struct process *p = opaque;
-    // Before any client learns of it: from then on, a user may change the old copies of the disks.
+    // Record the migration before any client learns of it, because a user may then change the old
+    // copies of the disks.
     if (event == MACHINE_EVENT_STOPPED &&
         machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED) {
         json_auto_t *status = migrate_control_status(p->migrate);
@@ -108,8 +109,8 @@ static void record_migration(const struct process *p)
         machine_saving_try_record(&p->saving, SAVED_AT_HOME);
 }
 
-// Ends a machine that was only started to migrate. If it isn't certain where it is, a user decides.
-// In a cluster the agent ends it, once it knows the outcome.
+// Ends a machine that was only started to migrate. If it isn't certain which host has the machine,
+// a user decides. In a cluster the agent ends the process, once it knows the outcome.
 static void end_offline(const struct process *p)
 {
     if (p->request->offline && !p->request->lease && machine_state(p->machine) == MACHINE_PAUSED &&
@@ -217,11 +218,11 @@ static void on_signal(uv_signal_t *handle, int number)
         // No terminal has closed. The sender probably expects a daemon that reopens its log.
         log_info("SIGHUP is ignored: it kills only machines that have a terminal");
     } else if (p->ending) {
-        uv_stop(&p->loop); // a client doesn't read its last events, and the user doesn't want to
-                           // wait for it
+        // A client isn't reading its last events, and the user doesn't want to wait.
+        uv_stop(&p->loop);
     } else if (gently && !p->button_pressed && machine_power_button(p->machine, &err) == 0) {
         p->button_pressed = true;
-        notify(p, "pressed the guest's power button; the same signal again kills it");
+        notify(p, "pressed the guest's power button; the same signal again kills the machine");
     } else {
         log_info("killed by SIG%s", sigabbrev_np(number));
         machine_kill(p->machine);
@@ -233,7 +234,7 @@ static void on_log_timer(uv_timer_t *timer)
     struct process *p = timer->data;
     struct stat st;
     if (fstat(p->log_fd, &st) == 0 && st.st_size > LOG_LIMIT && ftruncate(p->log_fd, 0) == 0)
-        log_warning("the log had reached %d bytes: what was before is gone", LOG_LIMIT);
+        log_warning("the log had reached %d bytes: older entries were discarded", LOG_LIMIT);
 }
 
 // If the loop is awake anyway, a check that is due soon needs no wake-up of its own. A machine of a
@@ -275,7 +276,7 @@ static int start_handles(struct process *p, struct error *err)
 
 // ---- what the end means ----
 
-// What the end means for the machine's keeper, and for its next start.
+// Classifies the machine's end for the supervisor and for the next start.
 static enum keeper_report process_describe_end(const struct process *p, int status)
 {
     enum machine_stop_reason reason = machine_stop_reason(p->machine);
@@ -363,7 +364,7 @@ static int start_foreground(struct process *p, struct error *err)
     return foreground_start(&p->foreground, &p->loop, p->hub, &actions, err);
 }
 
-// What new, restored and incoming machines have in common.
+// The setup that new, restored and incoming machines have in common.
 static int process_prepare(struct process *p, struct error *err)
 {
     int r = machine_creation_claim(p, err);
@@ -438,7 +439,7 @@ static void close_handle(uv_handle_t *handle, void *opaque)
         uv_close(handle, NULL);
 }
 
-// Cleans up in reverse order. What process_start() didn't reach is NULL.
+// Cleans up in reverse order. Members that process_start() didn't get to are NULL.
 static void process_clean_up(struct process *p, enum keeper_report end)
 {
     bool is_temporary = p->config->temporary && end != KEEPER_ELSEWHERE;
@@ -469,7 +470,7 @@ static void process_clean_up(struct process *p, enum keeper_report end)
     }
     if (p->saving.migration_fd >= 0)
         close(p->saving.migration_fd);
-    else if (p->request->record) // the command needs this lock to remove what it has made
+    else if (p->request->record) // the command needs this lock to remove the files it created
         close(p->request->record);
     keeper_tell(p->keeper, end);
     if (end == KEEPER_NOT_STARTED || is_temporary)
@@ -482,7 +483,7 @@ static void process_clean_up(struct process *p, enum keeper_report end)
         p->dir.fd >= 0 &&
         (request->incoming || !saved_machine_has_files(request->runtime_dir, p->config->name)))
         saved_machine_remove(request->runtime_dir, p->config->name, NULL);
-    // First this lock, because the next start begins when the directory is free.
+    // Release this lock first, because the next start begins when the directory is free.
     if (p->machine_lock >= 0)
         close(p->machine_lock);
     if (p->way_in >= 0)
@@ -511,7 +512,7 @@ static void limit_thread_stacks(void)
     pthread_attr_init(&attributes);
     if (pthread_attr_setstacksize(&attributes, STACK_SIZE) ||
         pthread_setattr_default_np(&attributes))
-        log_debug("threads keep their large stacks");
+        log_debug("can't reduce the stack size of threads");
     pthread_attr_destroy(&attributes);
 }
 
@@ -543,7 +544,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
     r = process_start(&p, err);
     int status = start_failure_status(config);
     if (!r) {
-        malloc_trim(0); // free what only the start needed, such as images and texts
+        malloc_trim(0); // free memory that only the start needed, such as images and strings
         uv_run(&p.loop, UV_RUN_DEFAULT);
     }
     if (!r && p.incoming_err.code) {
@@ -563,8 +564,8 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         foreground_stop(p.foreground); // the report needs the terminal in its normal mode
         p.foreground = NULL;
         machine_end_report(&what);
-        // Write the file before the sockets close, because clients read it when they see them
-        // close.
+        // Write the file before the sockets close, because clients read it as soon as their
+        // connection closes.
         machine_end_write(&what, status);
     }
     process_clean_up(&p, end);

@@ -1,4 +1,4 @@
-// The process that is a machine, from its description to its end.
+// The life cycle of a machine's process, from creating the machine to cleaning up.
 #pragma once
 
 #include "host/machines/start_request.h"

@@ -15,7 +15,7 @@
 #include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
 
-// A start request as it was read. Its texts belong to the document.
+// A parsed start request. Its strings belong to the JSON document.
 struct machine_order {
     json_t *document, *answer;
     struct start_request request;
@@ -34,14 +34,14 @@ static const char *text_of(const json_t *object, const char *key)
     return json_string_value(json_object_get(object, key));
 }
 
-// Copies a text that may be missing. Returns whether it fits.
+// Copies an optional string. Returns whether it fits.
 static bool machine_program_copy_text(const json_t *object, const char *key, char *out, size_t size)
 {
     const char *text = text_of(object, key);
     return snprintf(out, size, "%s", text ? text : "") < (int)size;
 }
 
-// Returns the number of texts. Those beyond the limit allow nothing.
+// Returns the number of strings. Entries beyond the limit are ignored, and so grant nothing.
 static unsigned machine_program_read_allowed(const json_t *object, const char *key,
                                              const char *texts[GRANTS_ALLOWED_LIMIT])
 {
@@ -87,16 +87,16 @@ static int machine_program_read_description(struct machine_order *order, struct 
     const json_t *description = json_object_get(order->document, "description");
     const json_t *granted = json_object_get(order->document, "grants");
     struct grants *grants = &order->grants;
-    // This one decides the exit status of the errors below.
+    // Read debug_exit first, because it decides the exit status of the errors below.
     grants->devices.debug_exit = machine_program_flag(description, "debug_exit");
     int r = description ? machine_config_from_json(&grants->devices, description, err) : 0;
-    json_object_del(order->document, "description"); // the machine's process needs it no longer
+    json_object_del(order->document, "description"); // no longer needed
     grants->config = granted ? text_of(granted, "config") : "the start request";
     grants->directory_count =
         machine_program_read_allowed(granted, "directories", grants->directories);
     grants->net_count = machine_program_read_allowed(granted, "nets", grants->nets);
     order->request.grants = grants;
-    // In a cluster, a machine's process has its UUID as name.
+    // In a cluster, a machine's process has its UUID as its name.
     const char *name = text_of(order->document, "name");
     order->request.name = granted || (name && !description) ? name : grants->devices.name;
     return r;
@@ -117,7 +117,7 @@ static void machine_program_read_expectation(struct machine_order *order)
         snprintf(expected->holder, sizeof(expected->holder), "%s", holder);
     if (!json_object_get(order->document, "receive"))
         return;
-    // When disks arrive, their source is using them under the epoch before this one.
+    // During an incoming migration, the source still uses the disks under the previous epoch.
     expected->is_in_use = true;
     expected->is_restored = expected->record.is_forced = false;
     expected->holder[0] = 0;
@@ -276,7 +276,7 @@ int machine_program_run(int fd)
     struct error err = {0};
     json_auto_t *document = machine_program_read(fd, &err), *answer = json_object();
     struct machine_order order = {.document = document, .answer = answer};
-    // Not STATUS_FAILED: with debug_exit, that would be the guest's.
+    // Not STATUS_FAILED: with debug_exit, that status would seem to come from the guest.
     int status = document ? machine_program_start(&order, &err) : STATUS_USAGE;
     if (!order.request.command)
         machine_program_answer(answer, status, &err);

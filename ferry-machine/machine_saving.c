@@ -65,8 +65,8 @@ static int keep_image(const struct machine_saving *saving, unsigned which, const
 }
 
 // The source has named the images by their paths on its own host, where this host may have other
-// files. So a machine that comes back uses the paths that it had here, and another one keeps the
-// images that came with it.
+// files. So a machine that comes back uses the paths that it had here, and any other machine keeps
+// the images that came with it.
 static int take_images(const struct machine_saving *saving, const struct machine_config *old,
                        struct error *err)
 {
@@ -93,8 +93,8 @@ static int machine_saving_write_incoming(const struct machine_saving *saving, st
                            : saved_machine_write(request->runtime_dir, &next, err);
 }
 
-// For a machine that was here before. If it comes back with its disks, its old copy stays as it is
-// until the machine runs.
+// Saves a machine that was here before. If it comes back with its disks, its old copy stays as it
+// is until the machine runs.
 static int save_return(struct machine_saving *saving, const struct machine_config *old,
                        struct error *err)
 {
@@ -111,13 +111,13 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     saving->is_next = !r && (arrival->new_disks || !has_same_disks);
     if (saving->is_next)
         return machine_saving_write_incoming(saving, err);
-    // A user who has logged in brings what was changed on the other host.
+    // A migration over SSH carries along the changes that were made on the other host.
     bool is_same =
         !json_is_object(saving->request->requested) && !arrival->login && !saving->request->offline;
     return r || is_same ? r : machine_saving_write_incoming(saving, err);
 }
 
-// Gives a UUID to each disk that has none. Returns one bit for each of these, or -errno.
+// Gives a UUID to each disk that has none. Returns one bit for each such disk, or -errno.
 static int machine_saving_identify(struct machine_config *config, struct error *err)
 {
     int identified = 0;
@@ -132,7 +132,8 @@ static int machine_saving_identify(struct machine_config *config, struct error *
     return identified;
 }
 
-// The disks of ferry 0.2.0 get their UUIDs now. On a full file system, the machine starts without.
+// The disks of ferry 0.2.0 get their UUIDs now. On a full file system, the machine starts without
+// UUIDs.
 static int machine_saving_take_disks(const struct machine_saving *saving, struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir;
@@ -185,8 +186,9 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
     return 0;
 }
 
-// A machine in the background has its description on its new host, so that `ferry start` works.
-// Until it runs here, the record says that it is elsewhere, so that nothing starts it twice.
+// Saves the description of an incoming background machine, so that `ferry start` works on this
+// host. Until the machine runs here, its migration record says that it is elsewhere, so that it
+// can't be started twice.
 static int save_arrival(struct machine_saving *saving, struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir;
@@ -205,7 +207,8 @@ static int save_arrival(struct machine_saving *saving, struct error *err)
     return r ? r : machine_saving_write_incoming(saving, err);
 }
 
-// The source chooses the name, but must not replace or change another machine with it.
+// The source chooses the name, but must not be able to replace or change another machine by that
+// choice.
 static int machine_saving_receive(struct machine_saving *saving, struct error *err)
 {
     const struct start_request *request = saving->request;
@@ -221,7 +224,7 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
     if (saved_machine_has_directory(runtime_dir, name))
         return error_set(err, EEXIST,
                          "there is already a machine named '%s': remove it (ferry rm %s), or "
-                         "receive this one under another name (ferry receive NAME)",
+                         "receive the incoming machine under another name (ferry receive NAME)",
                          name, name);
     if (request->arrival.new_disks || request->arrival.login || request->offline ||
         request->next_start)
@@ -293,6 +296,7 @@ void machine_saving_record_departure(const struct machine_saving *saving, struct
     }
     if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, departure, &err) != 0)
         log_error("%s", err.message);
-    // The record's own time is evidence, too. A journal also commits the disks' times with it.
+    // The record's timestamp is evidence, too. On a journaling file system, this fsync() also
+    // commits the disks' timestamps.
     fsync(saving->migration_fd);
 }

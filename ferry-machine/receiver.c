@@ -18,13 +18,13 @@ static int receiver_make_token(char token[MIGRATE_TOKEN_SIZE], struct error *err
     uint8_t bytes[16];
     int r = random_bytes(bytes, sizeof(bytes));
     if (r < 0)
-        return error_set_errno(err, -r, "making a token");
+        return error_set_errno(err, -r, "generating a token");
     hex_format(bytes, sizeof(bytes), token);
     return 0;
 }
 
 // Starts a process that reads and uses the private key, because this process becomes a machine,
-// which must not have it.
+// which must not have the key.
 static int receiver_start_key(struct receiver *receiver, struct error *err)
 {
     const struct tls_files files = {tls_source(receiver->tls_certificate),
@@ -42,7 +42,7 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
                *ca = receiver->tls_ca, *peer = receiver->tls_peer;
     bool tls = receiver->params.listen.tls;
     if (peer && !tls_subject_text_is_valid(peer))
-        return error_set(err, EINVAL, "--tls-peer is sha256:DIGEST or id:ID, not '%s'", peer);
+        return error_set(err, EINVAL, "--tls-peer must be sha256:DIGEST or id:ID, not '%s'", peer);
     if (peer && !tls)
         return error_set(err, EINVAL, "--tls-peer is for tls://, not for '%s'", receiver->listen);
     if (!tls)
@@ -51,10 +51,10 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
                                receiver->listen)
                    : 0;
     if (!certificate || !key || !ca)
-        return error_set(err, EINVAL,
-                         "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides show a "
-                         "certificate",
-                         receiver->listen);
+        return error_set(
+            err, EINVAL,
+            "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides must present a certificate",
+            receiver->listen);
     receiver->params.tls_peer = peer;
     return receiver_start_key(receiver, err);
 }
@@ -79,7 +79,7 @@ static struct arrival plan_pool_arrival(const struct start_request *request, uin
     return arrival;
 }
 
-// A description of this host names all files. Without a token or certificates, anyone could fill
+// A description from this host names all files. Without a token or certificates, anyone could fill
 // this host's disks.
 static struct arrival receiver_plan_arrival(const struct receiver *receiver)
 {
@@ -101,7 +101,8 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     const struct machine_lease_params *lease = receiver->request.lease;
     const char *token = receiver->token;
     if (!receiver->listen)
-        return error_set(err, EINVAL, "say where to wait: --listen tcp://ADDRESS:PORT");
+        return error_set(err, EINVAL,
+                         "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
     params->discard_images = receiver->request.grants->config != NULL;
     receiver->request.arrival = receiver_plan_arrival(receiver);
     // If no source connects before the machine's first deadline, the receiver ends: the machine
@@ -123,7 +124,7 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
     if (!params->token[0] && !params->tls && !receiver->insecure)
         return error_set(err, EINVAL,
-                         "others could send a machine to '%s': listen at tls://, or add --token "
+                         "anyone could send a machine to '%s': listen at tls://, or add --token "
                          "auto or --insecure",
                          receiver->listen);
     return 0;
@@ -169,7 +170,7 @@ int receiver_take(struct receiver *receiver, const struct channel *control,
     struct migration_target_params *params = &receiver->params;
     struct migration_target *target;
     setsid();
-    // The parent still uses its process for the private key, so start one for this child.
+    // The parent still uses its signer process, so start a separate signer for this child.
     if (params->tls)
         tls_credentials_end_signing(params->tls);
     if ((params->tls && receiver_start_key(receiver, err) < 0) ||

@@ -1,9 +1,9 @@
-// Waits for a machine that another host sends, and becomes it.
+// Waits for an incoming migration, and then runs the machine in this process.
 #pragma once
 
 #include "host/machines/receive_request.h"
 
-// Listens. Returns STATUS_OK, or another exit status with a message.
+// Starts listening. Returns STATUS_OK, or another exit status with a message.
 int receiver_open(struct receiver *receiver, struct error *err);
 // Waits for a source, and becomes its machine. Returns the exit status.
 int receiver_run(struct receiver *receiver, struct error *err);

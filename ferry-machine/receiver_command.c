@@ -28,8 +28,8 @@ static void receive_print_place(const struct migration_target_params *params)
 // certificates anyone can start a migration.
 enum { INCOMING_LIMIT = 16 };
 
-// The processes whose machines haven't arrived yet hold the other ends of these pipes. Waits until
-// there are fewer than INCOMING_LIMIT.
+// Waits until fewer than INCOMING_LIMIT migrations are in progress. Each receiving process holds
+// the other end of one of these pipes until its machine has arrived.
 static void await_place(int incoming[INCOMING_LIMIT], unsigned *count)
 {
     struct pollfd ends[INCOMING_LIMIT];

@@ -12,7 +12,7 @@ struct receiver_arguments {
     uint64_t limit;
     bool is_managed;
     char removed_in_cluster[REMOVED_SNAPSHOTS_SIZE];
-    bool no_links[MACHINE_DISKS_LIMIT]; // which a description doesn't have
+    bool no_links[MACHINE_DISKS_LIMIT]; // not part of the JSON description
     char runtime_dir[PATH_MAX];         // empty for the default
     char document[];                    // {"description", "removed"}
 };

@@ -30,7 +30,8 @@ static void ssh_receiver_wipe(void *memory)
     free(memory);
 }
 
-// The request is the first line. It has a key, of which the parser frees a copy.
+// The request is the first line. It contains a private key, and the JSON parser frees its own copy
+// of that key.
 static json_t *ssh_receiver_read_request(struct error *err)
 {
     char *line = malloc(REQUEST_LIMIT);
@@ -55,7 +56,7 @@ static json_t *ssh_receiver_read_request(struct error *err)
     return request;
 }
 
-// What `receiver` names, as if the user had given these options.
+// Storage for the option values that `receiver` points to, as if the user had given them.
 struct ssh_receiver_options {
     char place[96], paths[3][32];
     int fds[3];
@@ -63,7 +64,7 @@ struct ssh_receiver_options {
     bool direct; // other hosts may reach the address
 };
 
-// Makes a file of a text in the request.
+// Stores a string from the request in a file.
 static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index,
                                   const json_t *request, const char *name, struct error *err)
 {
@@ -77,8 +78,8 @@ static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index
     return 0;
 }
 
-// The address of this host by which the source has reached it: sshd puts it into SSH_CONNECTION as
-// the third word. Returns false if there is none. Then only ssh leads here.
+// Finds the address at which the source has reached this host: sshd puts it into SSH_CONNECTION as
+// the third word. Returns false if there is none. In that case the source must connect through ssh.
 static bool ssh_receiver_find_address(char *place, size_t size)
 {
     struct channel_address address;
@@ -171,7 +172,7 @@ int receive_by_ssh(struct receiver *receiver, struct error *err)
     if (status != STATUS_OK)
         return status;
     if (pipe2(waits, O_CLOEXEC) != 0) {
-        error_set_errno(err, errno, "making a pipe");
+        error_set_errno(err, errno, "creating a pipe");
         return STATUS_FAILED;
     }
     pid_t child = program_fork_detached();
