@@ -67,9 +67,9 @@ const struct subcommand command_api = {
     .name = "api",
     .arguments = "[METHOD [PARAMETER=VALUE]...]",
     .summary = "calls a method of the cluster's API, or lists the methods",
-    .details = "docs/reference/methods.md describes them. Objects and lists of objects are written "
-               "as JSON. A list of\n"
-               "strings is a parameter that is repeated. Example:\n"
+    .details = "docs/reference/methods.md describes the methods. Objects and lists of objects are "
+               "written as JSON. For a list of\n"
+               "strings, repeat the parameter. Example:\n"
                "  ferry api vm.log name=web tail=20",
     .options = options_common,
     .act = api,

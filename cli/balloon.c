@@ -28,7 +28,7 @@ static void balloon_print_status(const struct balloon_options *o, const char *na
            units_format_size(output_number_of(status, "target_bytes"), target, sizeof(target)),
            json_is_true(json_object_get(status, "driver"))
                ? ""
-               : "; the guest has no driver for it yet");
+               : "; the guest has no balloon driver yet");
     const char *key;
     json_t *value;
     json_object_foreach (json_object_get(status, "statistics"), key, value)

@@ -14,7 +14,7 @@ int command_run_on_machines(const struct subcommand *command, struct common_opti
     const struct machine_command *machines = command->machines;
     char **names = options->arguments, *first[] = {names[0], NULL};
     if (strncmp(command->arguments, "NAME...", 7) != 0)
-        names = first; // the other arguments are something else
+        names = first; // the other arguments aren't machine names
     return machines->on_link
                ? machine_link_each(command, options, names, machines->on_link, options)
                : machine_access_each(command, options, names, machines->here, machines->in_cluster,

@@ -20,17 +20,17 @@
 struct machine_command {
     machine_act_here *here;
     machine_act_in_cluster *in_cluster;
-    // Or, if both are reached by their control sockets:
+    // Or one function for both kinds of machine, if it only needs the control socket:
     int (*on_link)(struct machine_link *link, void *opaque, struct error *err);
 };
 
 struct method_command {
     const char *method;
-    // What --format json calls the state of the argument afterwards, such as "removed". NULL: the
-    // method's result is printed.
+    // The state that --format json reports for the argument afterwards, such as "removed". NULL:
+    // the method's result is printed.
     const char *done;
     void (*print)(const json_t *result); // as text; NULL: one value per line
-    // Of a result with a list: its member, and how to print it as a table.
+    // For a result with a list: the list's key, and how to print it as a table.
     const char *list;
     const struct table_column *columns;
     void (*add_row)(struct table *table, const json_t *row);

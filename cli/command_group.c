@@ -20,7 +20,7 @@ static const char *command_group_find_similar(const struct subcommand *const *co
                                               const char *name)
 {
     const char *best = NULL;
-    // A short word has many neighbours that mean something else.
+    // A short word has many near matches that mean something else.
     unsigned limit = strlen(name) > 4 ? 3 : 2;
     for (; *commands; commands++) {
         const char *command = command_group_word(*commands);

@@ -49,7 +49,8 @@ static int send_typed(struct console *c, const char *bytes, size_t length)
         if (c->raw && !was_in_menu && bytes[i] == TERMINAL_ESCAPE) {
             c->in_menu = true;
             console_say(
-                "\r\n[ferry] q leaves the console, Ctrl-] sends it, any other key goes back: ");
+                "\r\n"
+                "[ferry] q leaves the console, Ctrl-] sends Ctrl-], any other key goes back: ");
             continue;
         }
         r = file_stream_write(c->socket_fd, bytes + i, 1);
@@ -95,7 +96,7 @@ int console_on(int fd, struct error *err)
 {
     struct console c = {.socket_fd = fd};
     if (terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO)) {
-        console_say("[ferry] Ctrl-] opens a menu, which has the way out\n");
+        console_say("[ferry] Ctrl-] opens a menu for leaving the console\n");
         terminal_restore_on_end_signals();
         c.raw = terminal_make_raw(STDIN_FILENO) == 0;
     }
@@ -150,9 +151,9 @@ const struct subcommand command_console = {
     .name = "console",
     .arguments = "NAME",
     .summary = "connects this terminal to a machine's console",
-    .details =
-        "On a terminal Ctrl-] opens a menu. Otherwise standard input is sent and the console\n"
-        "printed until the machine ends.",
+    .details = "On a terminal Ctrl-] opens a menu. Otherwise standard input is sent to the guest, "
+               "and the console\n"
+               "output is printed until the machine ends.",
     .examples = "ferry console web\n",
     .options = options,
     .machines =

@@ -52,7 +52,8 @@ const struct subcommand command_cpu = {
     .name = "cpu",
     .arguments = "NAME",
     .summary = "shows or changes the CPU time settings of a machine",
-    .details = "Without an option it prints the settings. The value `none` removes one.",
+    .details =
+        "Without an option the command prints the settings. The value `none` removes a setting.",
     .examples = "ferry cpu web --cpu-weight 200\n"
                 "ferry cpu batch --cpu-cap 50%\n",
     .options = options,

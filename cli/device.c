@@ -65,7 +65,8 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
     if (r)
         return error_prefix(err, "'%s'", name);
     if (device_record_disks(o->common.runtime_dir, &o->config, err) != 0)
-        return error_prefix(err, "'%s' has got the disk, but `ferry disk ls` won't list it", name);
+        return error_prefix(err, "the disk was added to '%s', but `ferry disk ls` won't list it",
+                            name);
     if (o->common.format == OUTPUT_JSON)
         output_json_line(result);
     else
@@ -126,8 +127,9 @@ static const struct subcommand add_command = {
     .name = "device add",
     .arguments = "NAME",
     .summary = "adds a disk or a network to a running machine, and prints its id",
-    .details = "A machine of a cluster keeps it when it migrates or starts again. If it doesn't "
-               "run, it gets the device\nat its next start.",
+    .details = "A machine of a cluster keeps the device when it migrates or starts again. A "
+               "stopped machine gets the device\n"
+               "at its next start.",
     .examples = "ferry device add web --disk data.img,size=10G\n",
     .options = add_options,
     .run = device_add_run,
@@ -178,9 +180,10 @@ static int device_remove_in_cluster(const char *name, void *opaque, struct error
 }
 
 static const struct option_spec remove_options[] = {
-    TIMEOUT_OPTION("timeout", "TIME", struct device_options, timeout_ns,
-                   "how long to wait for the guest to release it (30s; in a cluster at most 60s)",
-                   .letter = 't'),
+    TIMEOUT_OPTION(
+        "timeout", "TIME", struct device_options, timeout_ns,
+        "how long to wait for the guest to release the device (30s; in a cluster at most 60s)",
+        .letter = 't'),
     FLAG_OPTION("force", struct device_options, force,
                 "don't ask the guest: data that it hasn't written yet is lost", .letter = 'f'),
     OPTIONS_COMMON,
@@ -190,8 +193,8 @@ static const struct subcommand remove_command = {
     .name = "device remove",
     .arguments = "NAME ID",
     .summary = "removes a disk or a network from a machine",
-    .details = "Asks a running guest to release the device, and waits until it has. The disk's "
-               "file stays.",
+    .details = "Asks a running guest to release the device, and waits for the release. The disk's "
+               "file is kept.",
     .options = remove_options,
     OPTION_VALUES(struct device_options, .timeout_ns = DEVICE_REMOVE_NS),
     .machines = &(const struct machine_command){.here = device_remove_here,
@@ -285,7 +288,7 @@ static int resize_device(struct machine_link *link, void *opaque, struct error *
 static const struct subcommand resize_command = {
     .name = "device resize",
     .arguments = "NAME ID [SIZE]",
-    .summary = "enlarges a disk, or checks its new size without SIZE; the guest sees the change",
+    .summary = "enlarges a disk, or without SIZE rereads its size; the guest sees the change",
     .options = options_common,
     OPTION_VALUES(struct device_options),
     .machines = &(const struct machine_command){.on_link = resize_device},
@@ -314,7 +317,8 @@ static int read_setting(const char *word, json_t *params, json_t *limits, struct
     if (strncmp(word, "link=", 5) != 0)
         return machine_limits_add_option(limits, word, err);
     json_t *link = json_string(word + 5);
-    return json_object_set_new(params, "link", link) ? error_set(err, EINVAL, "it isn't UTF-8") : 0;
+    return json_object_set_new(params, "link", link) ? error_set(err, EINVAL, "not valid UTF-8")
+                                                     : 0;
 }
 
 static void device_print_settings(const char *id, const json_t *result)

@@ -18,13 +18,13 @@
 struct events_options {
     struct common_options common;
     uint64_t since;    // a revision; UINT64_MAX: none
-    uint64_t since_ms; // a time; 0: none
+    uint64_t since_ms; // a duration; 0: none
     bool once;
     struct event_text text;
     struct daemon_repeat repeat;
 };
 
-// A revision, or how long ago.
+// Parses a revision, or a duration before now.
 static int set_since(void *values, const char *text, struct error *err)
 {
     struct events_options *o = values;
@@ -106,7 +106,7 @@ static void events_print_all(const json_t *events, struct event_text *text)
     }
 }
 
-// Prints the events after `since`, and advances it. UINT64_MAX only reads the present revision. If
+// Prints the events after `since`, and advances it. UINT64_MAX only reads the current revision. If
 // there are `more` now, the next call prints them.
 static int events_print_next(struct events_options *o, const char *name, uint64_t *since,
                              bool *more, struct error *err)
@@ -144,8 +144,8 @@ static int events_follow_in_cluster(const char *name, void *opaque, struct error
     bool more = false;
     event_text_init(&o->text);
     int r = events_print_next(o, name, &since, &more, err);
-    // After the first answer, wait while the store has no majority, and in a cluster elsewhere also
-    // while no host answers. Stop if this host's own ferryd is gone.
+    // After the first answer, wait while the store has no majority, and for a remote cluster while
+    // no host answers. Stop if this host's own ferryd is gone.
     bool elsewhere = cluster_access_is_elsewhere(&o->common);
     while ((!o->once || (more && !r)) && !ferror(stdout) &&
            (!r || ((elsewhere || r == -EREMOTEIO) && since != UINT64_MAX &&
@@ -168,11 +168,11 @@ static int events(const struct subcommand *command, void *values, struct error *
 }
 
 static const struct option_spec options[] = {
-    CALL_OPTION(
-        "since", "TIME|REVISION", set_since,
-        "also events of this last time, such as 1h, or after a revision of the store (from now on)",
-        .scope = OPTION_IN_CLUSTER),
-    FLAG_OPTION("once", struct events_options, once, "print the events so far and end",
+    CALL_OPTION("since", "TIME|REVISION", set_since,
+                "include past events from this period, such as 1h, or after this store revision "
+                "(from now on)",
+                .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION("once", struct events_options, once, "print the events so far and exit",
                 .needs = "since", .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
@@ -182,12 +182,11 @@ const struct subcommand command_events = {
     .name = "events",
     .arguments = "[NAME]",
     .summary = "prints what happens to a machine, or to a whole cluster, as it happens",
-    .details =
-        "Without NAME, it prints the events of all machines and hosts of the cluster. With "
-        "--format json these\n"
-        "include each step of a start or a migration. Each has the store's revision. --since "
-        "continues after\n"
-        "it, on any host, and no event is lost.",
+    .details = "Without NAME, the command prints the events of all machines and hosts of the "
+               "cluster. With --format json these\n"
+               "include each step of a start or a migration. Each event has a store revision. Pass "
+               "that revision to\n"
+               "--since, on any host, to continue without losing events.",
     .options = options,
     OPTION_VALUES(struct events_options, .since = UINT64_MAX),
     .machines = &(const struct machine_command){.here = events_follow_here,

@@ -16,14 +16,14 @@ enum {
     INPUT_LIMIT = 16 << 20,
     POLL_FIRST_MS = 5,
     POLL_LAST_MS = 500,
-    // Exit statuses, as of `docker run` and of shells. Others are the command's own.
+    // Exit statuses, as in `docker run` and shells. Other values are the command's own.
     STATUS_FERRY_FAILED = 125,
     STATUS_NOT_EXECUTABLE = 126,
     STATUS_NOT_FOUND = 127,
-    STATUS_SIGNAL = 128, // + its number
+    STATUS_SIGNAL = 128, // plus the signal's number
 };
 
-// While a machine of a cluster changes its host, its agent doesn't answer.
+// While a machine of a cluster migrates, its agent doesn't answer.
 #define MIGRATION_NS (10 * NSEC_PER_SEC)
 
 struct exec_options {
@@ -40,7 +40,7 @@ static void exec_on_end_signal(int number)
 
 // ---- the command's start ----
 
-// Reads standard input to its end. Returns a new JSON string with it as Base64.
+// Reads standard input to its end. Returns a new JSON string with the input as Base64.
 static int exec_read_input(json_t **input, struct error *err)
 {
     size_t length = 0;
@@ -88,7 +88,7 @@ static int exec_start_command(const struct common_options *common, char **argume
                 : error_set(err, EINVAL, "the command is not valid UTF-8");
     *pid = json_integer_value(json_object_get(result, "pid"));
     if (r == 0 && *pid <= 0)
-        r = error_set(err, EPROTO, "the guest agent's answer makes no sense");
+        r = error_set(err, EPROTO, "the guest agent's answer is invalid");
     json_decref(result);
     return r;
 }
@@ -119,7 +119,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
                                 AGENT_OUTPUT_MS, status, err);
         bool patient = common->in_cluster && clock_monotonic_ns() - answered < MIGRATION_NS;
         if (r && !patient && !is_paused(common, name))
-            return error_prefix(err, "the command has started, but how it ends is unknown");
+            return error_prefix(err, "the command has started, but its result is unknown");
         if (r == 0 && json_is_true(json_object_get(*status, "exited")))
             return 0;
         if (r == 0)
@@ -132,7 +132,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
     return 0;
 }
 
-// Ends the command in the guest when the user ends this one.
+// Ends the command in the guest when the user interrupts `ferry exec`.
 static void kill_command(const struct common_options *common, const char *name, json_int_t pid)
 {
     struct error err = {0};
@@ -140,10 +140,10 @@ static void kill_command(const struct common_options *common, const char *name, 
     snprintf(number, sizeof(number), "%lld", (long long)pid);
     json_t *command = json_pack("{s:s, s:[s, s]}", "path", "kill", "arg", "-TERM", number);
     if (agent_link_call(common, name, "guest-exec", command, AGENT_ANSWER_MS, NULL, &err) != 0)
-        fprintf(stderr, "ferry: exec: the command goes on in the guest: %s\n", err.message);
+        fprintf(stderr, "ferry: exec: the command keeps running in the guest: %s\n", err.message);
 }
 
-// Prints one output of the command.
+// Prints one output stream of the command.
 static void print_output(const json_t *status, const char *key, const char *truncated, FILE *stream)
 {
     const json_t *data = json_object_get(status, key);
@@ -183,8 +183,8 @@ static void hint_at_ssh(const char *runtime_dir, const char *name)
         fprintf(stderr, " (`ferry ssh %s` needs no agent)", name);
 }
 
-// The guest agent has one code for all its errors (GenericError). Only its sentence, which ends
-// with the guest's strerror(), tells why a command didn't start.
+// The guest agent has one code for all its errors (GenericError). Only its message, which ends with
+// the guest's strerror(), tells why a command didn't start.
 static int exec_status_of(const struct error *err)
 {
     if (err->code == EREMOTEIO && strstr(err->message, "No such file"))
@@ -246,7 +246,7 @@ static int exec(const struct subcommand *command, void *values, struct error *er
     char **arguments = o->common.arguments;
     if (machine_access_find(command, &o->common, arguments[0], err) != 0)
         return exec_fail(command, &o->common, err, arguments[0]);
-    // `ferry exec NAME -- COMMAND`: the dashes separate them for readers.
+    // `ferry exec NAME -- COMMAND`: the dashes are only for readability.
     if (strcmp(arguments[1], "--") == 0 && arguments[2]) {
         arguments[1] = arguments[0];
         arguments++;
@@ -254,7 +254,7 @@ static int exec(const struct subcommand *command, void *values, struct error *er
     return exec_run_command(command, &o->common, arguments, o->interactive);
 }
 
-// Habits from docker, virsh and QEMU.
+// Hints for options that users know from docker, virsh and QEMU.
 static const struct option_hint hints[] = {
     {"-t", "use `ferry ssh -t NAME COMMAND`"},
     {"--tty", "use `ferry ssh -t NAME COMMAND`"},
@@ -263,7 +263,8 @@ static const struct option_hint hints[] = {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("interactive", struct exec_options, interactive,
-                "pass standard input to the command: all of it, up to 16 MiB, before it starts",
+                "pass standard input to the command; all input, up to 16 MiB, is read before the "
+                "command starts",
                 .letter = 'i'),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
@@ -273,16 +274,15 @@ const struct subcommand command_exec = {
     .name = "exec",
     .arguments = "NAME [--] COMMAND [ARGUMENT]...",
     .summary = "runs a command in a guest, through its QEMU guest agent",
-    .details =
-        "The command runs as root, without a terminal and without a shell: use `sh -c '...'` for "
-        "pipes.\n"
-        "Its output is printed when it ends, up to 16 MiB each of standard output and errors. "
-        "`ferry ssh`\n"
-        "has neither limit. Ctrl-C ends the command. It goes on while a machine of a cluster "
-        "migrates.\n\n"
-        "Exit status: the command's own, or 128 + N if signal N killed it. 125: ferry or the agent "
-        "failed.\n"
-        "126: the command can't be executed. 127: it was not found.",
+    .details = "The command runs as root, without a terminal and without a shell: use `sh -c "
+               "'...'` for pipes.\n"
+               "Its output is printed when it ends, up to 16 MiB each of standard output and "
+               "errors. `ferry ssh`\n"
+               "has neither limit. Ctrl-C ends the command. The command keeps running while a "
+               "machine of a cluster migrates.\n\n"
+               "Exit status: the command's own, or 128 + N if signal N killed it. 125: ferry or "
+               "the agent failed.\n"
+               "126: the command can't be executed. 127: it was not found.",
     .examples = "ferry exec web -- uname -a\n",
     .options = options,
     .hints = hints,

@@ -16,13 +16,13 @@ struct inspect_options {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("next", struct inspect_options, next,
-                "what a running machine will be from its next start on"),
+                "show the description that a running machine will have from its next start on"),
     OPTIONS_COMMON,
     {0},
 };
 
 // Whether two members are the same. The process chooses the slots of devices, and a disk's size
-// only matters until its image has it.
+// only matters until the image has been resized.
 static bool inspect_is_same(const json_t *a, const json_t *b)
 {
     json_t *copies[] = {json_deep_copy(a), json_deep_copy(b)}, *device;
@@ -75,7 +75,8 @@ static void note_changes(const struct common_options *common, const char *name,
     machine_config_free(&config);
 }
 
-// Users give the output to --config, so it has no path, port or limit that only the process claims.
+// Users pass the output to --config, so it must contain no path, port or limit that only the
+// process claims.
 static int inspect_running(const struct common_options *common, struct control_client *client,
                            const char *name, json_t **description, struct error *err)
 {
@@ -122,7 +123,7 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
     return r;
 }
 
-// Also where the machine is, and in which state.
+// Also prints the machine's host and state.
 static int inspect_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct inspect_options *o = opaque;
@@ -143,8 +144,9 @@ const struct subcommand command_inspect = {
     .hints = hints,
     .arguments = "NAME",
     .summary = "prints a machine's description as JSON, for `ferry run --config`",
-    .details = "The description is JSON in either format. That of a machine of a cluster is in the "
-               "member \"description\":\nthe others say where it is, and in which state.",
+    .details = "The description is JSON in either format. For a machine of a cluster, it is in the "
+               "member \"description\",\n"
+               "and the other members give the machine's host and state.",
     .examples = "ferry inspect web >web.json\n"
                 "ferry inspect web --next\n",
     .options = options,

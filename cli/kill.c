@@ -13,7 +13,7 @@
 #include "host/machines/saved_machine.h"
 #include "vmm/recorded_process.h"
 
-enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take long to free memory
+enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take a long time to free memory
 
 static int kill_by_signal(int process, pid_t pid, const char *name, struct error *err)
 {
@@ -55,7 +55,8 @@ static int kill_by_socket(const struct runtime_dir *dir, const char *name, struc
     return machine_client_await_end(dir, name, END_MS) ? 0 : kill_report_delay(name, err);
 }
 
-// A hostile process can refuse, or only pretend to end. So the kernel has the last word.
+// A hostile process can refuse, or only pretend to end. So the process is killed with a signal if
+// it doesn't exit.
 int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     pid_t pid = 0;
@@ -73,7 +74,7 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
 {
     const struct common_options *common = opaque;
     int r = kill_machine(dir, name, err);
-    // It has ended, but would be started again.
+    // The machine has ended, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)
         r = 0;
     if (!r)
@@ -81,14 +82,14 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
     return r;
 }
 
-// The cluster would start the machine again, so it gets to know first that it should stop.
+// The cluster would start the machine again, so set the desired state to stopped first.
 int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err)
 {
     const struct vm_options o = {.common = *common};
     struct error ignored = {0};
     struct machine_link link;
     int r = vm_change(&o, name, "vm.stop", "stopped", err);
-    // If this fails, the machine's host still shuts it down, and kills it after a time.
+    // If this fails, the machine's host still shuts it down, and kills it after a timeout.
     if (!r && machine_link_open(&link, common, name, &ignored) == 0) {
         machine_link_call(&link, "kill", NULL, NULL, &ignored);
         machine_link_close(&link);
@@ -105,7 +106,7 @@ static int kill_in_cluster(const char *name, void *opaque, struct error *err)
     return r;
 }
 
-// Habits from other tools.
+// Hints for options that users know from other tools.
 static const struct option_hint hints[] = {
     {"-a", "use `ferry kill $(ferry ps -q)`"},
     {"--all", "use `ferry kill $(ferry ps -q)`"},

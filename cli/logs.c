@@ -18,7 +18,7 @@ struct logs_options {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("vmm", struct logs_options, vmm, "print ferry's own log about the machine instead"),
-    FLAG_OPTION("follow", struct logs_options, follow, "go on printing until the machine ends",
+    FLAG_OPTION("follow", struct logs_options, follow, "keep printing until the machine ends",
                 .letter = 'f'),
     NUMBER_OPTION("tail", "N", struct logs_options, tail,
                   "print only the last N lines, and then what --follow adds", .letter = 'n'),
@@ -48,7 +48,7 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     return r;
 }
 
-// What another host sends.
+// Prints the log that another host sends.
 static int logs_elsewhere(int fd, void *opaque, struct error *err)
 {
     struct logs_options *o = opaque;

@@ -67,7 +67,7 @@ static const struct subcommand *const commands[] = {
     NULL,
 };
 
-// Each group begins with this command.
+// The first command of each group in the help.
 static const struct {
     const struct subcommand *first;
     const char *text;
@@ -75,7 +75,7 @@ static const struct {
     {&command_run, "Most used"},
     {&command_restart, "Run and end machines"},
     {&command_set, "Change machines"},
-    {&command_why, "See what they do"},
+    {&command_why, "Observe machines"},
     {&command_snapshot, "Save and migrate"},
     {&command_net, "This host"},
     {&command_cluster, "Clusters"},

@@ -53,18 +53,19 @@ static const struct option_spec options[] = {
         "longest pause of the guest at the switch (10ms; in a cluster up to 1s if necessary)",
         .excludes = "offline"),
     SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
-                "bytes per second at most (no limit)"),
+                "maximum bytes per second (no limit)"),
     NUMBER_OPTION("streams", "N", struct migrate_options, streams, "data connections, 1 to 16 (1)",
                   .min = 1, .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
-                   "how long it may take (no limit). In a cluster only the wait ends then (60s)",
+                   "time limit for the migration (no limit). In a cluster, only limits how long "
+                   "the command waits (60s)",
                    .implies = "wait"),
     CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
                   on_timeout,
                   "after --timeout: cancel, or switch over with a pause of any length (cancel)",
                   .needs = "timeout", .scope = OPTION_HERE),
     CHOICE_OPTION("disks", "auto|shared|copy", migrate_disks_names, struct migrate_options, disks,
-                  "copy the disks that the target doesn't reach, none, or all (auto)",
+                  "which disks to copy: those that the target can't reach, none, or all (auto)",
                   .scope = OPTION_HERE),
     NUMBER_OPTION("throttle", "PERCENT", struct migrate_options, throttle,
                   "slow the guest down by up to this much if it writes faster than the link "
@@ -95,7 +96,7 @@ static const struct option_spec options[] = {
                 "the token that `ferry receive` printed", .scope = OPTION_HERE),
     TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
                 "for tls://: this host's certificate (PEM)", .scope = OPTION_HERE),
-    TEXT_OPTION("tls-key", "FILE", struct migrate_options, tls_key, "its key",
+    TEXT_OPTION("tls-key", "FILE", struct migrate_options, tls_key, "the certificate's private key",
                 .scope = OPTION_HERE),
     TEXT_OPTION("tls-ca", "FILE", struct migrate_options, tls_ca,
                 "the CA that must have signed the target's certificate", .scope = OPTION_HERE),
@@ -103,7 +104,7 @@ static const struct option_spec options[] = {
                 "the host name that the target's certificate must have (any)",
                 .scope = OPTION_HERE),
     FLAG_OPTION("offline", struct vm_options, offline,
-                "migrate a stopped machine, which is stopped on the other host, too"),
+                "migrate a stopped machine; it stays stopped on the target"),
     FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
                 "leave the machine's snapshots on its present host"),
     FLAG_OPTION("detach", struct migrate_options, detach,
@@ -112,8 +113,8 @@ static const struct option_spec options[] = {
     FLAG_OPTION("cancel", struct vm_options, cancel,
                 "cancel the running migration, unless the machine has switched already"),
     FLAG_OPTION("force", struct vm_options, force,
-                "take back a machine that waits for the decision of another "
-                "cluster. It must not run there",
+                "take back a machine that waits for the decision of another cluster. The machine "
+                "must not be running there",
                 .needs = "cancel", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("status", struct migrate_options, status,
                 "print the progress, or the result of the last migration"),
@@ -222,7 +223,7 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
             "them%s\n",
             name, name,
             o->no_snapshots ? ""
-                            : ": the target takes no new disks, or one side runs an older ferry");
+                            : ": the target accepts no new disks, or one side runs an older ferry");
 }
 
 // Where the target is, and how the machine gets there.
@@ -282,7 +283,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
     return r;
 }
 
-// After a migration: waits until the process on this host has ended, because only then the name is
+// After a migration: waits until the process on this host has ended, because only then is the name
 // free again.
 static void await_process(int pid_fd)
 {
@@ -290,8 +291,8 @@ static void await_process(int pid_fd)
     poll(&ended, 1, END_MS); // if the process is still there, the next step reports it
 }
 
-// To an address of `ferry receive`. Names are resolved here, so that the machine never waits for a
-// name server.
+// Prepares a migration to an address of `ferry receive`. Names are resolved here, so that the
+// machine never waits for a name server.
 static int migrate_find_address(const struct migrate_options *o, struct migrate_way *way,
                                 struct error *err)
 {
@@ -306,16 +307,16 @@ static int migrate_find_address(const struct migrate_options *o, struct migrate_
                                     tls_source(o->tls_ca)};
     bool whole = o->tls_certificate && o->tls_key && o->tls_ca;
     if (address.tls && !whole)
-        return error_set(err, EINVAL,
-                         "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides show a "
-                         "certificate",
-                         o->to);
+        return error_set(
+            err, EINVAL,
+            "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides must present a certificate",
+            o->to);
     if (!address.tls && (o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name))
         return error_set(err, EINVAL, "certificates are for tls://, not for '%s'", o->to);
     return 0;
 }
 
-// Only a login on the target lets this host's settings go along.
+// This host's settings are only transferred in a migration over SSH.
 static void warn_of_settings(const struct migrate_options *o, const char *name,
                              struct control_client *client)
 {
@@ -378,7 +379,7 @@ static int migrate_dry_run(const struct migrate_options *o, const char *name,
     return r;
 }
 
-// To a host where ssh starts a target.
+// Prepares a migration to a host on which ssh starts the target.
 static int migrate_find_host(const struct migrate_options *o, const char *name,
                              struct control_client *client, struct ssh_target *target,
                              struct migrate_way *way, struct error *err)
@@ -399,7 +400,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     return 0;
 }
 
-// Waits for the end of the migration, and prints it.
+// Waits for the end of the migration, and prints the result.
 static int migrate_finish(struct control_client *client, const char *name, int pid_fd,
                           const struct migrate_options *o, struct error *err)
 {
@@ -445,7 +446,8 @@ static int migrate_await_connection(struct control_client *client, struct error 
     }
 }
 
-// Starts a stopped machine whose guest doesn't run. Its process ends with the migration.
+// Starts the process of a stopped machine without running the guest. Its process ends with the
+// migration.
 static int migrate_open_stopped(const struct runtime_dir *dir, const char *name,
                                 const struct migrate_options *o, struct control_client **client,
                                 struct error *err)
@@ -518,7 +520,7 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
 {
     json_t *status = NULL;
     int r = machine_client_call(dir, name, "migrate.status", &status, err);
-    // Its socket closes a moment before its process ends.
+    // The machine's socket closes a moment before its process ends.
     bool ends = r == -EAGAIN || r == -ECONNRESET;
     if (r == -ESRCH || (ends && machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS))) {
         json_t *end = runtime_dir_read_exit(dir, name);
@@ -648,7 +650,7 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
         if (machine_access_find(command, &o->vm.common, arguments[0], &err))
             return command_fail(command, &err);
         if (!o->vm.common.in_cluster)
-            return options_usage_error(command, "say where to: ferry migrate %s HOST",
+            return options_usage_error(command, "the target is missing: ferry migrate %s HOST",
                                        arguments[0]);
     }
     return machine_access_each(command, &o->vm.common, (char *[]){arguments[0], NULL}, migrate_here,
@@ -678,8 +680,8 @@ const struct subcommand command_migrate = {
     .details =
         "HOST needs only ferry and an SSH login. With tcp:// or tls://, `ferry receive` must wait "
         "there.\n"
-        "In a cluster, HOST is the name of a host, or the best one. A name with a colon at its "
-        "end,\n"
+        "In a cluster, HOST is the name of a host; without HOST the cluster chooses the best host. "
+        "A name with a colon at its end,\n"
         "such as paris:, is another cluster that accepts machines from this one.\n\n"
         "This command shows the progress until the migration ends. Ctrl-C cancels it. If anything\n"
         "fails before the switch, the machine continues to run here.",
@@ -694,7 +696,7 @@ const struct subcommand vm_migrate_command = {
     .name = "vm migrate",
     .arguments = "NAME [HOST|CLUSTER:]",
     .summary = "migrates a machine to another host, or to another cluster",
-    .details = "Without HOST the cluster chooses the best one. A name with a colon at its end, "
+    .details = "Without HOST the cluster chooses the best host. A name with a colon at its end, "
                "such as paris:, is another cluster that accepts machines from this one. If "
                "anything fails before the switch, the machine continues where it is.",
     .options = options,

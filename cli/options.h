@@ -17,14 +17,14 @@ struct common_options {
     const char *runtime_dir; // NULL: the default
     int format;              // enum output_format
     bool wide;               // all columns, and lines that are wider than the terminal
-    // The address of a cluster elsewhere, or NULL to use the ferryd of this host; and the directory
+    // The address of a remote cluster, or NULL to use the ferryd of this host; and the directory
     // with the certificates for it.
     const char *cluster, *certificates;
     bool in_cluster;           // the machine is one of the cluster (machine_access_find())
-    char **arguments;          // what isn't an option; ends with NULL
+    char **arguments;          // the positional arguments; ends with NULL
     bool given[OPTIONS_LIMIT]; // options_parse_given()
-    // Of a command that calls a method: the values of its options, and the parameters that they
-    // make.
+    // For a command that calls a method: the values of its options, and the parameters built from
+    // them.
     union option_value values[PARAM_OPTIONS_LIMIT];
     struct json_t *params;
 };
@@ -34,10 +34,10 @@ extern const char *const output_format_names[];
 #define OPTIONS_RUNTIME_DIR                                                                        \
     TEXT_OPTION("runtime-dir", "DIR", struct common_options, runtime_dir,                          \
                 "the directory of this host's running machines (or FERRY_RUNTIME_DIR)")
-// For commands that also work with a cluster elsewhere (cli/cluster/cluster_access.h).
+// For commands that also work with a remote cluster (cli/cluster/cluster_access.h).
 #define OPTIONS_CLUSTER                                                                            \
     TEXT_OPTION("cluster", "DIR|tls://A,B|none", struct common_options, cluster,                   \
-                "a cluster elsewhere, or none: only machines of this host (or FERRY_CLUSTER)",     \
+                "a remote cluster, or none to use only this host's machines (or FERRY_CLUSTER)",   \
                 .environment = "FERRY_CLUSTER", .scope = OPTION_CHOOSES_CLUSTER),                  \
         TEXT_OPTION("certificates", "DIR", struct common_options, certificates,                    \
                     "with tls://: where cert.pem, key.pem and ca.pem are (or FERRY_CERTIFICATES)", \
@@ -46,7 +46,7 @@ extern const char *const output_format_names[];
 #define OPTIONS_COMMON OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTER
 #define OPTIONS_WIDE                                                                               \
     FLAG_OPTION("wide", struct common_options, wide,                                               \
-                "more columns, and nothing is cut to fit the terminal")
+                "show more columns, and don't truncate them to fit the terminal")
 #define OPTIONS_FORMAT                                                                             \
     CHOICE_OPTION("format", "text|json", output_format_names, struct common_options, format,       \
                   "output format (text)")

@@ -1,4 +1,4 @@
-// ferry pause, resume and reset: each calls the method of the machine that has its own name.
+// ferry pause, resume and reset: each calls the machine's method of the same name.
 #include <stdio.h>
 
 #include "cli/command.h"
@@ -36,7 +36,7 @@ const struct subcommand command_pause = {
     .summary = "pauses machines until `ferry resume`",
     .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
                "migrates. If its host\n"
-               "fails, it starts again on another one, and isn't paused there.",
+               "fails, the machine restarts on another host, and is no longer paused.",
     .examples = "ferry pause web\n",
     .options = options_common,
     OPTION_VALUES(struct state_options, .method = "pause"),

@@ -31,7 +31,7 @@ struct ps_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("all", struct ps_options, all, "also machines that have ended", .letter = 'a'),
+    FLAG_OPTION("all", struct ps_options, all, "include machines that have ended", .letter = 'a'),
     FLAG_OPTION("quiet", struct ps_options, quiet,
                 "print only names, for `ferry stop $(ferry ps -q)`; without machines of a cluster",
                 .letter = 'q', .excludes = "wide"),
@@ -171,7 +171,7 @@ static const struct table_column columns[] = {
     {0},
 };
 
-// A machine of a cluster has its UUID as name on its host. People know its name in the cluster.
+// A machine of a cluster has its UUID as its name on its host. People know its name in the cluster.
 static const char *ps_name_of(const json_t *machine)
 {
     const char *name = output_text_of(json_object_get(machine, "lease"), "name");
@@ -253,7 +253,7 @@ static void mention_cluster(struct common_options *common, const json_t *list)
         printf("\nOther hosts of the cluster run %zu more: `ferry vm ls` lists them.\n", others);
 }
 
-// A cluster starts its machines again, so `ferry stop` isn't for them.
+// A cluster restarts its machines, so leave them out of the names for `ferry stop`.
 static void ps_print_names(const json_t *list)
 {
     size_t i;
@@ -273,7 +273,7 @@ static void ps_mention_other_host(void)
     if (data_dir_is_of_another_host(top))
         fprintf(stderr,
                 "ferry: ps: the machines in '%s' belong to another host with this home directory. "
-                "If this host replaces that one, see FERRY_DATA_DIR in `man ferry`\n",
+                "If this host replaces that host, see FERRY_DATA_DIR in `man ferry`\n",
                 top);
 }
 
@@ -313,7 +313,7 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
     return r;
 }
 
-// Habits from docker, virsh and QEMU.
+// Hints for options that users know from docker, virsh and QEMU.
 static const struct option_hint hints[] = {
     {"--filter", "use `ferry ps --format json | jq`"},
     {"--json", "use --format json"},

@@ -1,4 +1,4 @@
-// ferry receive: waits for a machine that another host sends, and becomes it.
+// ferry receive: waits for a machine that another host sends, and runs it.
 #include <stdio.h>
 #include <string.h>
 
@@ -41,36 +41,37 @@ static const struct option_spec options[] = {
                 .letter = 'l'),
     TEXT_OPTION("tls-cert", "FILE", struct receive_options, receiver.tls_certificate,
                 "for tls://: this host's certificate (PEM)"),
-    TEXT_OPTION("tls-key", "FILE", struct receive_options, receiver.tls_key, "its key"),
+    TEXT_OPTION("tls-key", "FILE", struct receive_options, receiver.tls_key,
+                "the certificate's private key"),
     TEXT_OPTION("tls-ca", "FILE", struct receive_options, receiver.tls_ca,
                 "the CA that must have signed the source's certificate"),
     TEXT_OPTION("tls-peer", "sha256:DIGEST|id:ID", struct receive_options, receiver.tls_peer,
                 "for tls://: accept only this certificate, or this host of a cluster"),
-    TEXT_OPTION(
-        "token", "TEXT|auto", struct receive_options, receiver.token,
-        "a secret that the source must give; it admits one machine. auto makes one and prints it",
-        .excludes = "insecure"),
+    TEXT_OPTION("token", "TEXT|auto", struct receive_options, receiver.token,
+                "a secret that the source must give; it admits one machine. auto generates a token "
+                "and prints it",
+                .excludes = "insecure"),
     FLAG_OPTION("insecure", struct receive_options, receiver.insecure,
                 "listen without token or TLS: everyone who reaches the address can send a machine",
                 .excludes = "tls-cert"),
     CALL_OPTION(
         "new-disks", "DIR[,size=SIZE]|off", receive_set_new_disks,
-        "where to make the disks that only the source has, and how large all of a machine's may be "
-        "together (the machine's data directory, no limit; off with --insecure)",
+        "where to create the disks that are copied from the source, and their maximum total size "
+        "per machine (the machine's data directory, no limit; off with --insecure)",
         .excludes = "config"),
     FLAG_OPTION("allow-images", struct receive_options, receiver.allow_images,
-                "make new disks from this host's images and from old copies of the machine's "
-                "disks, so that less is sent. The source can then read both",
+                "build new disks from this host's images and from old copies of the machine's "
+                "disks, so that less data is sent. The source can then read both",
                 .excludes = "config"),
     FLAG_OPTION("keep", struct receive_options, receiver.keep,
                 "receive any number of machines; each runs in the background"),
     FLAG_OPTION("detach", struct receive_options, receiver.detach,
-                "run in the background: return once it listens"),
+                "run in the background: return once the receiver listens"),
     FLAG_OPTION("stdio", struct receive_options, receiver.stdio,
                 "for `ferry migrate NAME HOST`, which starts this by SSH: read certificates from "
                 "standard input, and print the address"),
     FLAG_OPTION("offline", struct receive_options, offline,
-                "for `ferry migrate --offline`: the machine doesn't run here", .needs = "stdio"),
+                "for `ferry migrate --offline`: the machine isn't started here", .needs = "stdio"),
     OPTION_LEASE(struct receive_options, lease),
     OPTIONS_GRANTS,
     OPTION_SANDBOX(struct receive_options, sandbox),
@@ -121,13 +122,13 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
     if (name && !name_is_valid(name))
         error_set(&err, EINVAL, "'%s' is not a name for a machine", name);
     else if (o.lease.epoch && receiver->keep)
-        error_set(&err, EINVAL, "--keep is for many machines, a lease is of one");
+        error_set(&err, EINVAL, "--keep receives many machines, but a lease applies to only one");
     else if (name && receiver->keep)
-        error_set(&err, EINVAL, "--keep is for many machines, each with its own name");
+        error_set(&err, EINVAL, "--keep receives many machines, so it can't be used with a NAME");
     else if (receiver->token && receiver->keep)
-        error_set(
-            &err, EINVAL,
-            "a token is good for one machine; with --keep listen at tls://, or say --insecure");
+        error_set(&err, EINVAL,
+                  "a token is valid for only one machine; with --keep listen at tls://, or use "
+                  "--insecure");
     else
         status = machine_spawn_receiver(receiver, &err);
     fprintf(stderr, "ferry: receive: %s\n", err.message);

@@ -5,7 +5,7 @@
 #include "cli/stop.h"
 #include "host/machines/saved_machine.h"
 
-// Checks what would make the start impossible, before the machine is stopped.
+// Checks that the machine can start again, before it is stopped.
 static int restart_check(const char *runtime_dir, const char *name, struct error *err)
 {
     struct machine_config config;
@@ -63,8 +63,9 @@ static const struct option_spec options[] = {
 const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",
-    .summary = "shuts machines down and starts them again, as `ferry set` has changed them",
-    .details = "If you interrupt it in between, the machine stays stopped: use `ferry start`.",
+    .summary = "restarts machines, which applies the changes from `ferry set`",
+    .details = "If you interrupt the command after the shutdown, the machine stays stopped: use "
+               "`ferry start`.",
     .examples = "ferry restart web\n",
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),

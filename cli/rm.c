@@ -25,18 +25,19 @@ struct rm_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION(
-        "all", struct rm_options, all,
-        "every machine that isn't running and has no disk of its own, except those of a cluster",
-        .letter = 'a', .scope = OPTION_HERE),
+    FLAG_OPTION("all", struct rm_options, all,
+                "remove every machine that isn't running and has no disk of its own, except those "
+                "of a cluster",
+                .letter = 'a', .scope = OPTION_HERE),
     FLAG_OPTION("yes", struct rm_options, yes,
-                "don't ask before snapshots are deleted, or disks that may be the only copy",
+                "don't ask before deleting snapshots, or disks that may be the only copy",
                 .letter = 'y'),
     FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
                 "keep the disks that ferry has made, too", .scope = OPTION_IN_CLUSTER),
-    FLAG_OPTION("all-disks", struct vm_options, all_disks,
-                "also delete its detached disks and diverged copies, if ferry has made them",
-                .scope = OPTION_IN_CLUSTER, .excludes = "keep-disks"),
+    FLAG_OPTION(
+        "all-disks", struct vm_options, all_disks,
+        "also delete the machine's detached disks and diverged copies, if ferry has made them",
+        .scope = OPTION_IN_CLUSTER, .excludes = "keep-disks"),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,
     OPTIONS_COMMON,
@@ -77,7 +78,7 @@ static void rm_print_plan(const struct inventory_machine *machine)
         json_auto_t *path = json_string(disk->path);
         if (disk->is_forgotten || disk->is_missing)
             continue;
-        // A file of the user is only mentioned if it may lack the guest's latest data.
+        // A user's file is only mentioned if it may lack the guest's latest data.
         if (disk->made_by_ferry ||
             (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED &&
              disk->state != DISK_STATE_SHARED))
@@ -124,7 +125,7 @@ static int rm_confirm(const struct rm_options *o, const char *name, struct error
         if (rm_is_surprising(disk) && (!surprise || disk->made_by_ferry))
             surprise = disk;
     }
-    // Without a description, there is only what an interrupted command has left.
+    // Without a description, the directory only contains files left by an interrupted command.
     if ((surprise && !surprise->made_by_ferry && !has_current) ||
         !saved_machine_exists(o->vm.common.runtime_dir, name))
         surprise = NULL;
@@ -228,7 +229,7 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
     const char *runtime_dir = removal->common->runtime_dir;
     struct error err = {0};
     struct uuid uuid;
-    // Machines of a cluster have their UUIDs as names. `ferry vm logs` still needs what they left.
+    // Machines of a cluster have their UUIDs as names. `ferry vm logs` still needs their logs.
     if (alive || uuid_parse(name, &uuid) == 0)
         return 0;
     if (saved_machine_has_files(runtime_dir, name)) {
@@ -243,7 +244,8 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
                 name);
         return 0;
     }
-    // It is no error if the machine has just been started again, or was removed by another process.
+    // It is not an error if the machine has just been started again, or was removed by another
+    // process.
     if (saved_machine_remove_whole(removal->dir, runtime_dir, name, &err) == 0)
         output_name(name, "removed", removal->common->format);
     else if (err.code != EBUSY && err.code != EEXIST && err.code != ENOENT)
@@ -288,7 +290,7 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
     return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
 }
 
-// Habits from docker, virsh and QEMU.
+// Hints for options that users know from docker, virsh and QEMU.
 static const struct option_hint hints[] = {
     {"-f", "end the machine with `ferry kill NAME` first"},
     {"--force", "end the machine with `ferry kill NAME` first"},
@@ -300,8 +302,8 @@ const struct subcommand command_rm = {
     .name = "rm",
     .arguments = "NAME... | --all",
     .summary = "removes ended machines, with their logs and their own disks",
-    .details = "Lists the disks and snapshots that it deletes. Files that you have named with "
-               "--disk stay.",
+    .details = "The command lists the disks and snapshots that it deletes. Files that you have "
+               "named with --disk are kept.",
     .examples = "ferry rm web\n"
                 "ferry rm --all\n",
     .options = options,

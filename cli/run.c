@@ -82,7 +82,7 @@ static int run_set_restart(void *values, const char *text, struct error *err)
 }
 
 static const struct option_spec run_options[] = {
-    TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (a new one)"),
+    TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),
     OPTIONS_MACHINE(struct run_options, config),
     OPTIONS_NEW_MACHINE(struct run_options, config, new_machine.options),
     CPU_OPTIONS(struct run_options, cpu_time),
@@ -90,7 +90,7 @@ static const struct option_spec run_options[] = {
         "balloon", struct run_options, config.balloon,
         "add a balloon: `ferry balloon` can take memory back, and the host gets free pages"),
     FLAG_OPTION("no-screen", struct run_options, new_machine.options.no_screen,
-                "leave out the screen that a machine gets for an ISO image", .excludes = "screen"),
+                "don't add the screen that a machine gets for an ISO image", .excludes = "screen"),
     MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", machine_config_set_vsock, struct run_options,
                        config,
                        "connections between guest and host: clients on the host connect to PATH "
@@ -100,13 +100,13 @@ static const struct option_spec run_options[] = {
                        "share a folder of this host with the guest, which mounts it at PATH "
                        "(/mnt/share0); ro: the guest can't write; can be repeated"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped", run_set_restart,
-                "start the machine again when it has ended, unless `ferry stop` has ended it; with "
-                "N: at most N times in a row (no)",
+                "restart the machine when it ends, except after `ferry stop`; with N: at most N "
+                "times in a row (no)",
                 .choices = machine_restart_names),
     FLAG_OPTION("rm", struct run_options, config.temporary,
                 "remove the machine with its disk, its logs and its description when it has ended"),
     CALL_OPTION("config", "FILE", read_config,
-                "a description that `ferry inspect` printed; options after this one change it"),
+                "a description that `ferry inspect` printed; later options override it"),
     FLAG_OPTION("detach", struct run_options, detach,
                 "run in the background: return when the machine runs, or, with an image, when "
                 "users can log in",
@@ -186,12 +186,13 @@ static int check_restart(const struct run_options *o, struct error *err)
                          "--rm removes the machine, so --restart can't start it again");
     return lease_option_params(&o->lease)
                ? error_set(err, EINVAL,
-                           "the cluster starts its machines again: leave out --restart")
+                           "the cluster restarts its machines itself: leave out --restart")
                : 0;
 }
 
-// Adds what the first argument names. That can mean a long download, so everything that can be
-// checked at once is checked before. Returns the command's exit status, or OPTIONS_GO.
+// Adds the image or file that the first argument names. That can mean a long download, so
+// everything that can be checked at once is checked first. Returns the command's exit status, or
+// OPTIONS_GO.
 static int run_prepare(struct run_options *o, const char *what, struct error *err)
 {
     int failure = start_failure_status(&o->config);
@@ -246,7 +247,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
     if (r)
         return r;
     if (uuid_equal(&config->uuid, &none) && uuid_generate_random(&config->uuid) != 0)
-        return error_set(err, EIO, "this host gives no random bytes for a UUID");
+        return error_set(err, EIO, "can't get random bytes for a UUID");
     if (o->new_machine.imported) { // new_machine_create() adds the disks that --boot names
         struct machine_config without_disks = *config;
         without_disks.boot_count = 0;
@@ -262,7 +263,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
     return r;
 }
 
-// What can happen after the machine's end depends on how it runs.
+// Checks that the other options allow --restart.
 static int check_end(const struct run_options *o, struct error *err)
 {
     const struct machine_config *config = &o->config;
@@ -312,13 +313,14 @@ static int run_attach(const struct runtime_dir *dir, const char *name, struct er
     int fd = console_connect(dir, name, err);
     if (fd < 0)
         return fd;
-    // The guest has printed its prompt before anybody saw it. An empty line brings another one.
+    // The guest has printed its prompt before anybody saw it. An empty line makes it print a new
+    // prompt.
     if (write(fd, "\r", 1) < 0)
         return error_set_errno(err, errno, "the console of '%s'", name);
     return console_on(fd, err);
 }
 
-// Ctrl-C only ends the wait. Without a word, it would look as if it had ended the machine.
+// Ctrl-C only ends the wait. Without a message, it would look as if Ctrl-C had ended the machine.
 static void run_on_interrupt(int number)
 {
     static const char text[] = "\nThe machine runs on in the background: `ferry ps` shows it, and "
@@ -330,7 +332,7 @@ static void run_on_interrupt(int number)
 }
 
 // Waits until users can log in to a machine from an image. Then the terminal becomes its console,
-// unless the machine belongs in the background.
+// unless the machine should stay in the background.
 static int run_log_in(const struct run_options *o)
 {
     struct runtime_dir dir;

@@ -22,7 +22,7 @@
 #include "cli/commands.h"
 #include "migrate/channel.h"
 
-// TigerVNC's. Other programs that are called vncviewer don't know Unix sockets.
+// TigerVNC's viewer. Other programs that are called vncviewer don't support Unix sockets.
 static const char viewer_program[] = "xtigervncviewer";
 
 struct screen_options {
@@ -44,12 +44,12 @@ struct screen_server {
     struct screen_options *options;
     int listener, tcp_listener; // the second is -1 without --listen
     struct channel_address address;
-    pid_t viewer; // that the command has started; 0 for none
+    pid_t viewer; // the viewer that the command has started; 0 for none
     struct screen_login logins[LOGINS_LIMIT];
-    int admitted[2]; // the helpers of logins send connections to the second socket
+    int admitted[2]; // login helpers send connections to the second socket
 };
 
-// Opens the screen once, so that the user learns at once why it isn't possible.
+// Opens the screen once, so that the user learns at once if it is unavailable.
 static int screen_try(struct machine_link *link, void *opaque, struct error *err)
 {
     auto_close int fd = screen_link_vnc(link, err);
@@ -70,7 +70,7 @@ static void screen_serve_viewer(const struct subcommand *command, struct common_
     _exit(STATUS_OK);
 }
 
-// Continues this command for one viewer, in a process that ends with this one. Closes `viewer`.
+// Serves one viewer, in a child process that ends with its parent. Closes `viewer`.
 static void screen_add_viewer(struct screen_server *s, int viewer)
 {
     if (viewer < 0)
@@ -230,7 +230,7 @@ static int screen_check_options(struct screen_server *s)
         return options_usage_error(s->command, "--socket names a file: for TCP, use --listen %s",
                                    o->socket);
     if (!o->listen && (o->password_file || o->login.certificate || o->login.key))
-        return options_usage_error(s->command, "a password and TLS are for --listen");
+        return options_usage_error(s->command, "a password and TLS need --listen");
     if (!o->login.certificate != !o->login.key)
         return options_usage_error(s->command, "TLS needs both --tls-cert and --tls-key");
     if (!o->listen)
@@ -242,8 +242,8 @@ static int screen_check_options(struct screen_server *s)
                                    o->listen);
     if (!s->address.tls && !screen_is_loopback(&s->address))
         return options_usage_error(s->command,
-                                   "others could read the screen and the keys on their way to %s: "
-                                   "add --tls-cert and --tls-key",
+                                   "others could read the screen and the keystrokes in the traffic "
+                                   "to %s: add --tls-cert and --tls-key",
                                    o->listen);
     return 0;
 }
@@ -276,7 +276,7 @@ static int screen_run(const struct subcommand *command, void *values, struct err
     if (o->socket)
         return screen_listen(&server, o->socket, err);
     if (!mkdtemp(directory))
-        return error_set_errno(err, errno, "making a directory in /tmp");
+        return error_set_errno(err, errno, "creating a directory in /tmp");
     snprintf(path, sizeof(path), "%s/vnc", directory);
     r = screen_listen(&server, path, err);
     rmdir(directory);
@@ -284,17 +284,20 @@ static int screen_run(const struct subcommand *command, void *values, struct err
 }
 
 static const struct option_spec options[] = {
-    TEXT_OPTION("socket", "PATH", struct screen_options, socket,
-                "wait for viewers at this Unix socket, and start none (a new one in /tmp)"),
+    TEXT_OPTION(
+        "socket", "PATH", struct screen_options, socket,
+        "wait for viewers at this Unix socket, and don't start a viewer (a new socket in /tmp)"),
     TEXT_OPTION("listen", "[ADDRESS:]PORT", struct screen_options, listen,
-                "wait for viewers at this TCP port, with a password. Other addresses than loopback "
+                "wait for viewers at this TCP port, with a password. Addresses other than loopback "
                 "need TLS",
                 .letter = 'l'),
-    TEXT_OPTION("password-file", "FILE", struct screen_options, password_file,
-                "the file with that password, which has 8 characters (a new password is printed)"),
+    TEXT_OPTION(
+        "password-file", "FILE", struct screen_options, password_file,
+        "the file with the VNC password, which must have 8 characters (a new password is printed)"),
     TEXT_OPTION("tls-cert", "FILE", struct screen_options, login.certificate,
                 "the certificate for TLS (PEM)"),
-    TEXT_OPTION("tls-key", "FILE", struct screen_options, login.key, "its key"),
+    TEXT_OPTION("tls-key", "FILE", struct screen_options, login.key,
+                "the certificate's private key"),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},

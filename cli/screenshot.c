@@ -55,7 +55,7 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
                          "this host has no libpng: install libpng16-16, or name a file that ends "
                          "with .ppm");
     if (strcmp(path, "-") != 0 &&
-        whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "such picture", err))
+        whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "picture in this format", err))
         return -err->code;
     FILE *file = strcmp(path, "-") == 0 ? stdout : fopen(path, "we");
     if (!file)
@@ -93,7 +93,7 @@ static int screenshot_run(const struct subcommand *command, void *values, struct
     const char *ending = strrchr(o->arguments[1], '.');
     for (size_t i = 0; ending && i < sizeof(others) / sizeof(others[0]); i++)
         if (strcasecmp(ending, others[i]) == 0)
-            return options_usage_error(command, "ferry writes no %s files: use .png or .ppm",
+            return options_usage_error(command, "ferry can't write %s files: use .png or .ppm",
                                        ending);
     return command_run_on_machines(command, o);
 }
@@ -104,7 +104,7 @@ const struct subcommand command_screenshot = {
     .arguments = "NAME FILE",
     .summary = "saves a picture of a machine's screen",
     .details =
-        "The picture is a PNG, or a PPM if FILE ends with .ppm. The FILE - is standard output.",
+        "The picture is a PNG, or a PPM if FILE ends with .ppm. Use - as FILE for standard output.",
     .options = options,
     .machines = &(const struct machine_command){.on_link = screenshot_one},
     .act = screenshot_run,

@@ -28,12 +28,12 @@ struct change {
     int restart; // enum restart_policy, or UNCHANGED
     unsigned restart_limit;
     struct machine_config config;  // the saved description with the changes
-    struct machine_config before;  // and without them
+    struct machine_config before;  // the description without the changes
     const struct runtime_dir *dir; // of this host
     struct control_client *client; // NULL: the machine doesn't run
-    unsigned removed, plugged;     // how many devices the running machine has lost and got so far
+    unsigned removed, plugged;     // devices removed from and added to the running machine so far
     unsigned new_disks;            // one bit for each of `added` whose image was created
-    uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // of those that get enlarged; else 0
+    uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // for disks that get enlarged; else 0
     json_t *report;
     const char *name;
 };
@@ -61,7 +61,7 @@ static int add_removal(void *values, const char *text, struct error *err)
     return 0;
 }
 
-// "never" is the word of clusters.
+// Also accepts "never", which is the cluster's word for "no".
 static int set_read_restart(const char *text, int *restart, unsigned *limit, struct error *err)
 {
     enum restart_policy policy;
@@ -81,10 +81,10 @@ static int cli_set_restart(void *values, const char *text, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    MEMORY_OPTION("memory", "SIZE", struct set_options, memory,
-                  "RAM; at the next start, or at once if it is less than before and the machine "
-                  "has a balloon",
-                  .letter = 'm'),
+    MEMORY_OPTION(
+        "memory", "SIZE", struct set_options, memory,
+        "RAM; at the next start, or at once if the size is reduced and the machine has a balloon",
+        .letter = 'm'),
     CALL_OPTION("cpus", "N", set_add_cpus, "virtual CPUs, 1 to 64; at the next start",
                 .letter = 'c'),
     CALL_OPTION("cpu", "MODEL", set_add_cpu_model,
@@ -100,18 +100,20 @@ static const struct option_spec options[] = {
                        "add a network, as for `ferry run`; can be repeated", .letter = 'n'),
     FLAG_OPTION("screen", struct set_options, screen,
                 "add a screen, a keyboard and a pointer; at the next start"),
-    FLAG_OPTION("no-screen", struct set_options, no_screen, "remove them; at the next start"),
+    FLAG_OPTION("no-screen", struct set_options, no_screen,
+                "remove the screen, the keyboard and the pointer; at the next start"),
     CALL_OPTION("remove", "ID", add_removal,
                 "remove a disk or a network, such as disk1 (see `ferry inspect`); can be repeated"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped", cli_set_restart,
-                "when the machine starts again after its end, as for `ferry run`; from the next "
-                "start on. In a cluster: always, on-failure or never, at once",
+                "the restart policy, as for `ferry run`; from the next start on. In a cluster: "
+                "always, on-failure or never, at once",
                 .choices = machine_restart_names),
     OPTIONS_PLACEMENT(struct set_options, placement),
     FLAG_OPTION("any-host", struct set_options, any_host,
-                "it may run on any host: the opposite of --host", .scope = OPTION_IN_CLUSTER),
+                "let the machine run on any host: the opposite of --host",
+                .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("no-rules", struct set_options, no_rules,
-                "first drop all that it requires of its host", .scope = OPTION_IN_CLUSTER),
+                "first remove all of the machine's placement rules", .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
 };
@@ -127,7 +129,7 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
         config->restart_limit = change->restart_limit;
     }
     if (!r && config->restart != RESTART_NO && config->temporary)
-        r = error_set(err, EINVAL, "it is temporary (--rm), so it can't start again");
+        r = error_set(err, EINVAL, "the machine is temporary (--rm), so it can't start again");
     return r || !change->set->cpu_time
                ? r
                : cpu_settings_from_json(&config->cpu_time, change->set->cpu_time, err);
@@ -220,7 +222,7 @@ static int set_change_devices(struct change *change, struct error *err)
     return 0;
 }
 
-// Gives the running machine the devices that it had. Returns false if that fails.
+// Restores the running machine's previous devices. Returns false if that fails.
 static bool set_undo_devices(const struct change *change)
 {
     const struct machine_config *before = &change->before;
@@ -253,7 +255,7 @@ static void set_report_devices(const struct change *change)
     }
 }
 
-// Applies what a running machine can take over. The rest waits for the next start.
+// Applies the changes that a running machine supports. The rest waits for the next start.
 static int set_apply(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
@@ -318,7 +320,7 @@ static int set_create_disks(struct change *change, struct machine_config *added,
     return created;
 }
 
-// The description is saved only if the running machine has taken the new devices.
+// The description is saved only if the running machine has accepted the new devices.
 static int set_edit_with_devices(struct machine_config *config, void *opaque, struct error *err)
 {
     struct change *change = opaque;
@@ -341,11 +343,15 @@ static int set_change_machine(struct change *change, struct error *err)
         set_undo_growth(change);
         return error_prefix(
             err, "'%s'%s", change->name,
-            is_undone ? "" : " has other devices until it ends (see `ferry device list`)");
+            is_undone
+                ? ""
+                : " keeps some of the device changes until it ends (see `ferry device list`)");
     }
     return set_apply(change, err)
-               ? error_prefix(err, "'%s' is changed for its next start, but not yet now",
-                              change->name)
+               ? error_prefix(
+                     err,
+                     "the change of '%s' is saved for its next start, but could not be applied now",
+                     change->name)
                : 0;
 }
 
@@ -414,12 +420,11 @@ const struct subcommand command_set = {
     .arguments = "NAME",
     .summary = "changes a machine, at once or at its next start",
     .details =
-        "The command says for each change when it takes effect. `ferry inspect` shows the "
-        "running machine,\n"
-        "and the changed description when it has ended. In a cluster it has both. Rules about "
-        "a machine's host are\n"
-        "valid at once, and replace those of the same option. A machine that runs stays where "
-        "it is.",
+        "The command says for each change when it takes effect. `ferry inspect` shows the running "
+        "machine,\n"
+        "and the changed description when the machine has ended. In a cluster it shows both. "
+        "Placement rules\n"
+        "apply at once, and replace those of the same option. A running machine isn't migrated.",
     .examples = "ferry set web --memory 4G --cpus 2\n"
                 "ferry set web --restart always\n",
     .options = options,

@@ -20,7 +20,7 @@
 
 struct ssh_options {
     struct common_options common;
-    const char *user; // of a machine of a cluster; NULL: the one that the machine was made for
+    const char *user; // for a cluster's machine; NULL: the user that the machine was made for
     bool terminal, stdio;
 };
 
@@ -66,16 +66,15 @@ static int await_server(const struct runtime_dir *dir, const struct machine_conf
     if (runtime_dir_is_alive(dir, name) != 1)
         return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
     if (!ssh_server_is_reachable(config))
-        return error_set(err, ENETUNREACH,
-                         "'%s' has neither a network of the kind 'user' nor one that gives "
-                         "addresses (ferry net ls)",
-                         name);
+        return error_set(
+            err, ENETUNREACH,
+            "'%s' has neither a network of the kind 'user' nor a network with DHCP (ferry net ls)",
+            name);
     int r = start_phases_show(dir, name, START_FIRMWARE, ssh_server_find, config, err);
     if (r)
         return r;
     if (!ssh_server_find(config, &server))
-        return error_set(err, EADDRNOTAVAIL, "'%s' hasn't asked for an address in its network",
-                         name);
+        return error_set(err, EADDRNOTAVAIL, "'%s' hasn't requested an address by DHCP", name);
     inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address));
     r = ssh_way_add(way, err, "-oHostName=%s", address);
     return r ? r : ssh_way_add(way, err, "-oPort=%u", ntohs(server.sin_port));
@@ -129,7 +128,7 @@ static char *take_user(struct ssh_options *o, char *text)
     return at + 1;
 }
 
-// Becomes ssh or scp.
+// Replaces this process with ssh or scp.
 static int ssh_execute(const char **arguments, struct error *err)
 {
     execvp(arguments[0], (char *const *)arguments);
@@ -189,7 +188,8 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
 
 #define OPTION_USER                                                                                \
     TEXT_OPTION("user", "NAME", struct ssh_options, user,                                          \
-                "who logs in (the user that the machine was made for)", .letter = 'u')
+                "the user to log in as (the user that the machine was created for)",               \
+                .letter = 'u')
 
 static const struct option_spec ssh_options[] = {
     OPTION_USER,
@@ -251,7 +251,8 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
             arguments[i] = take_user(o, arguments[i]);
     bool from_machine = ssh_split(arguments[0], name, &guest_path);
     if (ssh_split(arguments[1], name, &guest_path) == from_machine)
-        return options_usage_error(command, "one of the two is a machine's file, as in web:/srv");
+        return options_usage_error(
+            command, "either SOURCE or TARGET must be a machine's file, as in web:/srv");
     int side = from_machine ? 0 : 1;
     ssh_split(arguments[side], name, &guest_path);
     int r = find_way(command, o, name, &way, err);
@@ -275,10 +276,10 @@ static const struct option_spec cp_options[] = {
 const struct subcommand command_cp = {
     .name = "cp",
     .arguments = "SOURCE TARGET",
-    .summary = "copies files and directories between here and a machine",
-    .details = "Files of a machine are written [USER@]NAME:PATH. A PATH without a slash at its "
-               "beginning is in the home\n"
-               "directory.",
+    .summary = "copies files and directories between this computer and a machine",
+    .details =
+        "Files of a machine are written [USER@]NAME:PATH. A relative PATH starts in the home\n"
+        "directory.",
     .examples = "ferry cp site/ web:\n"
                 "ferry cp web:/etc/hosts .\n",
     .options = cp_options,
@@ -338,8 +339,8 @@ static int ssh_config(const struct subcommand *command, void *values, struct err
 const struct subcommand command_ssh_config = {
     .name = "ssh-config",
     .arguments = "[NAME]",
-    .summary = "prints how ssh, rsync and editors reach machines",
-    .details = "The machine 'web' has the name web.ferry there:\n"
+    .summary = "prints an SSH configuration for ssh, rsync and editors",
+    .details = "In this configuration, the machine 'web' is called web.ferry:\n"
                "  ferry ssh-config >~/.ssh/ferry      # and in ~/.ssh/config: Include ferry\n"
                "  rsync -a site/ web.ferry:/srv/",
     .options = options,

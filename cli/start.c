@@ -21,8 +21,9 @@ static const struct option_spec options[] = {
                 "use this terminal as the guest's console, as `ferry run` does", .letter = 'a',
                 .scope = OPTION_HERE),
     FLAG_OPTION("force", struct start_options, force,
-                "start it even if it was migrated to another host: only if it is gone there. In a "
-                "cluster: even if its disks are older or other ones than it had last"),
+                "start the machine even if it was migrated to another host; make sure that it is "
+                "gone there. In a cluster: even if its disks are older than, or different from, "
+                "those it last used"),
     FLAG_OPTION(
         "at-boot", struct start_options, at_boot,
         "start all machines whose --restart policy says so: for a service that runs at boot",
@@ -66,8 +67,8 @@ struct boot {
     int status;
 };
 
-// Starts the machine if its policy says so. A temporary one, which has lost its process with the
-// host, is removed.
+// Starts the machine if its policy says so. A temporary machine, whose process ended when the host
+// went down, is removed.
 static int act_at_boot(const struct boot *boot, const char *name,
                        const struct machine_config *config, struct error *err)
 {
@@ -100,7 +101,7 @@ static int visit_at_boot(const char *name, void *opaque)
     if (r)
         boot->status = STATUS_FAILED;
     machine_config_free(&config);
-    return 0; // the others start all the same
+    return 0; // still start the other machines
 }
 
 static int start_all_at_boot(const struct start_options *o, struct error *err)
@@ -126,8 +127,8 @@ void start_note_boot(enum restart_policy policy, const struct subcommand *comman
                 command->name);
     else if (access(unit, F_OK) != 0)
         fprintf(stderr,
-                "ferry: %s: note: nothing starts the machine after a reboot of this host: "
-                "`systemctl enable ferry-machines` changes that\n",
+                "ferry: %s: note: the machine won't start after a reboot of this host: `systemctl "
+                "enable ferry-machines` enables that\n",
                 command->name);
 }
 
@@ -146,7 +147,7 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     if (o->at_boot)
         return start_all_at_boot(o, err);
     if (o->attach && names[1])
-        return options_usage_error(command, "--attach is for one machine");
+        return options_usage_error(command, "--attach works with only one machine");
     for (; *names; names++) {
         *err = (struct error){0};
         int r = machine_access_find(command, &o->vm.common, *names, err);

@@ -4,7 +4,8 @@
 #include "cli/options.h"
 #include "vmm/config/machine_config.h"
 
-// Starts it in the background, and prints its name or an error. Returns the command's exit status.
+// Starts the machine in the background, and prints its name or an error. Returns the command's exit
+// status.
 int start_machine(const struct common_options *common, const char *name,
                   const struct subcommand *command);
 // Says on standard error what to do if the policy promises a start at boot, but nothing on this

@@ -142,7 +142,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION("watch", struct stats_options, watch, "print every second until the machine ends",
                 .letter = 'w'),
     FLAG_OPTION("all", struct stats_options, all,
-                "all counters, as --format json has them, instead of a summary", .letter = 'a'),
+                "print all counters of --format json instead of a summary", .letter = 'a'),
     OPTIONS_COMMON,
     {0},
 };

@@ -23,7 +23,7 @@ struct stop_options {
 static const struct option_spec options[] = {
     FLAG_OPTION("at-shutdown", struct stop_options, at_shutdown,
                 "shut all machines down, except those of a cluster, and let them start again at "
-                "boot: for a service that ends with the host",
+                "boot: for a service that runs at host shutdown",
                 .scope = OPTION_HERE),
     VM_OPTION_WAIT,
     OPTION_STOP_TIMEOUT,
@@ -62,7 +62,7 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
 {
     int r = machine_client_call(dir, name, "power-button", NULL, err);
     *how = "stopped";
-    // It has ended, but would be started again.
+    // The machine has ended, but would be started again.
     if (r == -ESRCH && saved_machine_stop_restarts(runtime_dir, name))
         return 0;
     if (r || press_until_end(dir, name, timeout_ns))
@@ -94,7 +94,7 @@ struct names {
     size_t count, capacity;
 };
 
-// Machines of a cluster have their UUIDs as names. The cluster decides about them.
+// Machines of a cluster have their UUIDs as names. The cluster manages them.
 static int add_running(const char *name, bool alive, void *opaque)
 {
     struct names *names = opaque;
@@ -158,7 +158,7 @@ static int stop_run(const struct subcommand *command, void *values, struct error
                           : command_run_on_machines(command, &o->vm.common);
 }
 
-// Habits from other tools.
+// Hints for options that users know from other tools.
 static const struct option_hint hints[] = {
     {"-a", "use `ferry stop $(ferry ps -q)`"},
     {"--all", "use `ferry stop $(ferry ps -q)`"},

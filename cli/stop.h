@@ -8,8 +8,8 @@
 // For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
 #define OPTION_STOP_TIMEOUT                                                                        \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,                                  \
-                   "how long the guest may take before it is killed (30s). In a cluster, how "     \
-                   "long to wait (60s)",                                                           \
+                   "how long the guest may take to shut down before it is killed (30s). In a "     \
+                   "cluster, how long to wait (60s)",                                              \
                    .letter = 't')
 
 // Returns how long the guest may take.

@@ -26,7 +26,7 @@ struct top_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("once", struct top_options, once, "print once and end"),
+    FLAG_OPTION("once", struct top_options, once, "print once and exit"),
     CHOICE_OPTION("sort", "cpu|name|steal|exits", sort_names, struct top_options, sort,
                   "the column to sort by (cpu)"),
     DURATION_OPTION("interval", "TIME", struct top_options, interval_ns,
@@ -344,7 +344,7 @@ const struct subcommand command_top = {
     .name = "top",
     .arguments = "",
     .summary = "shows the CPU time that machines and vCPUs use, live",
-    .details = "Keys: q ends; c, n, s, e sort by CPU, name, steal time, exits; v hides vCPUs.",
+    .details = "Keys: q quits; c, n, s, e sort by CPU, name, steal time, exits; v hides vCPUs.",
     .examples = "ferry top --once\n",
     .options = options,
     OPTION_VALUES(struct top_options, .interval_ns = NSEC_PER_SEC),

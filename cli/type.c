@@ -40,9 +40,10 @@ static int type_one(struct machine_link *link, void *opaque, struct error *err)
                              (size_t)(o->rest - o->text));
         }
     }
-    // Another try at its new host could type keys twice.
+    // A retry on the machine's new host could type keys twice.
     return r == -ECONNRESET
-               ? error_set(err, EPIPE, "the machine has ended or left its host during the text")
+               ? error_set(err, EPIPE,
+                           "the machine has ended or left its host while the text was being typed")
                : r;
 }
 
@@ -75,10 +76,11 @@ const struct subcommand command_type = {
     .arguments = "NAME [TEXT]",
     .summary = "types on the keyboard of a machine with a screen",
     .details =
-        "Each key follows when the guest has taken the last one. Characters are typed as on a US\n"
-        "keyboard. Without TEXT, it is read from standard input, which suits passwords.\n"
-        "A text that begins with a dash needs two dashes before it: ferry type web -- '-l{Enter}'\n"
-        "\n"
+        "Each key is sent when the guest has read the previous key. Characters are typed as on a "
+        "US\n"
+        "keyboard. Without TEXT, the text is read from standard input, which suits passwords.\n"
+        "A text that begins with a dash needs two dashes before it: ferry type web -- "
+        "'-l{Enter}'\n\n"
         "Braces name other keys, as in 'root{Enter}' and '{Ctrl+Alt+F2}': Enter, Tab, Esc, Space,\n"
         "Backspace, Delete, Insert, Home, End, PageUp, PageDown, Up, Down, Left, Right, F1 to "
         "F12,\n"

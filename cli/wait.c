@@ -89,8 +89,9 @@ const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
     .summary = "waits until machines end, and prints how they ended",
-    .details = "Exit status: that of the (last) machine's run, or 1 when it isn't known, as after "
-               "a migration.\nFor a machine of a cluster: 1 if its start has failed.",
+    .details = "Exit status: the exit status of the (last) machine, or 1 when it isn't known, as "
+               "after a migration.\n"
+               "For a machine of a cluster: 1 if its start has failed.",
     .examples = "ferry wait job\n",
     .options = options_common,
     OPTION_VALUES(struct wait_options),

@@ -90,9 +90,8 @@ const struct subcommand command_why = {
     .name = "why",
     .arguments = "NAME",
     .summary = "says what slows a machine down, and what to do about it",
-    .details =
-        "It compares the machine with the others on its host. The most important reason comes "
-        "first.",
+    .details = "The command compares the machine with the other machines on its host. The most "
+               "important reason comes first.",
     .examples = "ferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),

@@ -2,7 +2,8 @@
 
 #include "cli/access/machine_access.h"
 
-// The relay on the machine's host connects the agent, and then this whole connection leads to it.
+// The relay on the machine's host connects to the agent, and then forwards this whole connection to
+// it.
 static int connect_relayed(struct agent_link *agent, bool thaw, struct error *err)
 {
     int r =

@@ -12,11 +12,11 @@
 #include "cli/text/output.h"
 
 enum { HINT_TIMEOUT_MS = 1000 };
-// While daemon_await() waits, a host that doesn't answer is soon given up for the next one.
+// While daemon_await() waits, it soon moves on from an unresponsive host to the next one.
 enum { CALL_TIMEOUT_MAX_MS = 10000, CALL_TIMEOUT_MIN_MS = 1000, POLL_MS = 100 };
 enum { REFUSED_POLL_MS = 200, REFUSAL_SECONDS = 10 }; // after ferryd has refused to wait
 
-// An ordinary user has another runtime directory than root, whose ferryd can't be seen from there.
+// An ordinary user's runtime directory differs from root's, so root's ferryd isn't visible in it.
 static bool is_roots(const char *runtime_dir)
 {
     const char *chosen = getenv("FERRY_RUNTIME_DIR");
@@ -40,7 +40,7 @@ static int daemon_access_connect_here(const char *runtime_dir, int timeout_ms,
     return r;
 }
 
-// A refusal is no error: then the caller polls.
+// A refusal is not an error: then the caller polls.
 static int daemon_access_await_change(struct control_client *client, struct daemon_repeat *repeat,
                                       int timeout_ms, struct error *err)
 {
@@ -210,7 +210,7 @@ int daemon_await(const struct common_options *common, uint64_t timeout_ns, const
 int daemon_has_machine(const struct common_options *common, const char *name, bool is_hint,
                        struct error *err)
 {
-    // Answers of a cluster that doesn't have it, or isn't set up yet.
+    // Answers of a cluster that doesn't have the machine, or isn't set up yet.
     static const char *const negative[] = {"not-found", "invalid-params", "wrong-state"};
     int r = daemon_call_for(common, is_hint ? HINT_TIMEOUT_MS : DAEMON_CALL_MS, "vm.show",
                             json_pack("{s:s}", "name", name), NULL, err);

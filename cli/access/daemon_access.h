@@ -11,7 +11,7 @@
 // NULL. Returns 0, or -errno with a message.
 int daemon_call(const struct common_options *common, const char *method, json_t *params,
                 json_t **result, struct error *err);
-// The same for a method that may take longer than others.
+// Like daemon_call(), for a method that may take longer than others.
 int daemon_call_for(const struct common_options *common, int timeout_ms, const char *method,
                     json_t *params, json_t **result, struct error *err);
 
@@ -19,22 +19,22 @@ int daemon_call_for(const struct common_options *common, int timeout_ms, const c
 // `params`.
 int daemon_visit_pages(const struct common_options *common, const char *method, json_t *params,
                        void (*take)(void *opaque, json_t *page), void *opaque, struct error *err);
-// The same, but returns
-// the first page, whose array `list` also has the members of the others, or NULL with a message.
+// Like daemon_visit_pages(), but returns the first page, whose array `list` also has the members of
+// the other pages, or NULL with a message.
 json_t *daemon_read_pages(const struct common_options *common, const char *method, json_t *params,
                           const char *list, struct error *err);
 
-// The same as daemon_call() for hints, which must not take long: returns NULL if there is no answer
-// soon.
+// The same as daemon_call() for hints, which must not take a long time: returns NULL if there is no
+// answer soon.
 json_t *daemon_call_briefly(const struct common_options *common, const char *method);
 
-// The state of a call that is repeated. It begins with zeros.
+// The state of a call that is repeated. Initialise it with zeros.
 struct daemon_repeat {
-    bool awaits_change; // set by the caller: only a change of the records can bring another answer
-    unsigned first;     // in a cluster that is reached from outside: the host to try first
-    uint64_t changed;   // from "event.wait"
-    uint64_t next_ns;   // the next call comes no earlier
-    uint64_t polls_until; // ferryd has refused to wait, and isn't asked again before
+    bool awaits_change;   // set by the caller: the answer only changes when the records change
+    unsigned first;       // in a cluster that is reached from outside: the host to try first
+    uint64_t changed;     // from "event.wait"
+    uint64_t next_ns;     // the earliest time for the next call
+    uint64_t polls_until; // ferryd has refused to wait; poll until this time
 };
 // The same as daemon_call_for(), but ten times a second at most. With `awaits_change`, ferryd first
 // waits for a change, if it can. A client host can't, and tenants may not ask for it.
@@ -43,8 +43,8 @@ int daemon_call_again(const struct common_options *common, struct daemon_repeat 
                       struct error *err);
 
 // Calls `method` repeatedly until check() accepts the result. check() returns 0 to accept it, or an
-// error that ends the wait. To go on, it sets the reason in *err, and returns 1 to wait for a
-// change of the records, or DAEMON_POLL for something that no record shows. When ferryd answers
+// error that ends the wait. To keep waiting, it sets the reason in *err, and returns 1 to wait for
+// a change of the records, or DAEMON_POLL for something that no record shows. When ferryd answers
 // with an error, check() gets NULL, and *err has the message. A call without an answer in time is
 // repeated; in a cluster that is reached from outside, the next host gets it. Takes ownership of
 // `params`. Returns -ETIMEDOUT with the last reason after `timeout_ns` (0: one minute;

@@ -23,7 +23,7 @@ int guest_freeze_begin(struct guest_freeze *freeze, struct error *err)
     return freeze->choice == FREEZE_ON ? error_prefix(err, "freezing the file systems") : 0;
 }
 
-// The end of the connection makes the machine thaw them.
+// Closing the connection makes the machine thaw the file systems.
 void guest_freeze_end(struct guest_freeze *freeze)
 {
     struct error err = {0};

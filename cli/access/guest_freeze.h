@@ -1,4 +1,4 @@
-// Freezes a guest's file systems through its agent, so that they are complete on its disks.
+// Freezes a guest's file systems through its agent, so that its disks are consistent.
 #pragma once
 
 #include "cli/access/agent_access.h"
@@ -10,10 +10,10 @@ struct guest_freeze {
     const struct common_options *common;
     const char *machine;
     enum freeze_choice choice;
-    struct agent_link agent; // begins as all zero; has a client while they are frozen
+    struct agent_link agent; // initially zero; connected while the file systems are frozen
 };
 
 // Fails only with FREEZE_ON. The machine thaws the file systems even if this process is killed.
 int guest_freeze_begin(struct guest_freeze *freeze, struct error *err);
-// Thaws them if they are frozen. Prints a warning if the guest doesn't confirm that.
+// Thaws the file systems if they are frozen. Prints a warning if the guest doesn't confirm that.
 void guest_freeze_end(struct guest_freeze *freeze);

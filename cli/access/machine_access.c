@@ -23,7 +23,7 @@ static int machine_access_compare_name(const char *local, bool alive, void *opaq
     struct uuid uuid;
     struct control_client *client = NULL;
     json_auto_t *machine = NULL;
-    // On its host, a machine of a cluster has its UUID as name.
+    // On its host, a machine of a cluster has its UUID as its name.
     if (alive && uuid_parse(local, &uuid) == 0 &&
         machine_client_connect(&search->dir, local, ACCESS_TIMEOUT_MS, &client, &ignored) == 0 &&
         running_machine_query(client, local, ACCESS_TIMEOUT_MS, &machine, &ignored) == 0 &&
@@ -33,7 +33,7 @@ static int machine_access_compare_name(const char *local, bool alive, void *opaq
     return 0;
 }
 
-// `ferry ps` shows machines of a cluster by their names there, also while ferryd doesn't answer.
+// `ferry ps` shows machines of a cluster by their cluster names, even while ferryd doesn't answer.
 // Returns 0 if there is none with this name.
 static int explain_without_cluster(const struct common_options *common, const char *name,
                                    struct error *err)
@@ -66,7 +66,7 @@ static bool machine_access_is_here(const struct common_options *common, const ch
     return found;
 }
 
-// Asks the cluster about a name. `here`: this host has a machine with it.
+// Asks the cluster about a name. `here`: this host has a machine with that name.
 static int machine_access_ask_cluster(const struct subcommand *command,
                                       struct common_options *common, const char *name, bool here,
                                       struct error *err)
@@ -76,7 +76,7 @@ static int machine_access_ask_cluster(const struct subcommand *command,
     if (here && r == 1)
         return error_set(err, EEXIST,
                          "this host and the cluster both have a machine '%s': use `ferry vm %s` "
-                         "for that of the cluster, or `--cluster none` for that of this host",
+                         "for the cluster's machine, or `--cluster none` for the local machine",
                          name, command->name);
     common->in_cluster = r == 1;
     if (r >= 0 || here)
@@ -88,7 +88,7 @@ static int machine_access_ask_cluster(const struct subcommand *command,
     return error_prefix(err, "'%s' isn't on this host, and the cluster doesn't answer", name);
 }
 
-// Refuses options that are for machines elsewhere.
+// Refuses options that don't apply to this kind of machine (local or cluster).
 static int machine_access_check_options(const struct subcommand *command,
                                         const struct common_options *common, const char *name,
                                         struct error *err)
@@ -96,9 +96,9 @@ static int machine_access_check_options(const struct subcommand *command,
     const enum option_scope other = common->in_cluster ? OPTION_HERE : OPTION_IN_CLUSTER;
     for (unsigned i = 0; command->options[i].name; i++)
         if (common->given[i] && command->options[i].scope == other)
-            return error_set(err, EINVAL, "'%s' is a machine of %s, and --%s isn't for those", name,
-                             common->in_cluster ? "the cluster" : "this host",
-                             command->options[i].name);
+            return error_set(
+                err, EINVAL, "'%s' is a machine of %s, and --%s doesn't apply to such machines",
+                name, common->in_cluster ? "the cluster" : "this host", command->options[i].name);
     return 0;
 }
 
@@ -108,7 +108,7 @@ int machine_access_find(const struct subcommand *command, struct common_options 
     struct uuid uuid;
     common->in_cluster = command->cluster_only || cluster_access_is_chosen(common);
     bool here = !common->in_cluster && machine_access_is_here(common, name);
-    // On its host, a machine of a cluster has its UUID as name, and needs no ferryd.
+    // On its host, a machine of a cluster has its UUID as its name, and needs no ferryd.
     bool asks = !common->in_cluster && !cluster_access_is_none(common) &&
                 !(here && uuid_parse(name, &uuid) == 0);
     int r = asks ? machine_access_ask_cluster(command, common, name, here, err) : 0;

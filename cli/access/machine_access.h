@@ -12,8 +12,8 @@
 #include "host/machines/machine_client.h"
 
 // Finds out where the machine is, and sets common->in_cluster. Fails if this host and the cluster
-// both have one with that name, or if an option isn't for machines there (`common->given`). An
-// unknown machine counts as one of this host.
+// both have a machine with that name, or if an option doesn't apply to that kind of machine
+// (`common->given`). An unknown machine counts as local.
 int machine_access_find(const struct subcommand *command, struct common_options *common,
                         const char *name, struct error *err);
 
@@ -22,7 +22,8 @@ int machine_access_find(const struct subcommand *command, struct common_options 
 typedef int machine_act_here(const struct runtime_dir *dir, const char *name, void *opaque,
                              struct error *err);
 typedef int machine_act_in_cluster(const char *name, void *opaque, struct error *err);
-// Calls one of the two for each machine in `names`, and prints the errors. Returns the exit status.
+// Calls one of the two functions for each machine in `names`, and prints the errors. Returns the
+// exit status.
 int machine_access_each(const struct subcommand *command, struct common_options *common,
                         char **names, machine_act_here *here, machine_act_in_cluster *in_cluster,
                         void *opaque);

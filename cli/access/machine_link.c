@@ -7,7 +7,7 @@
 #include "cli/access/daemon_access.h"
 #include "cli/text/output.h"
 
-// A machine can change its host while it is looked for. Each try asks ferryd again.
+// A machine can migrate during the lookup, so each attempt asks ferryd again.
 enum { TRIES = 25, PAUSE_MS = 200 };
 
 // ---- one connection ----
@@ -24,8 +24,8 @@ static int machine_link_open_here(struct machine_link *link, const struct common
     return r;
 }
 
-// Opens a machine of the cluster. The relay on its host also writes the audit, so that nothing
-// passes it by.
+// Connects to a machine of the cluster. The connection always goes through the relay on its host,
+// so that no request bypasses the audit log.
 static int open_relay(struct machine_link *link, const struct common_options *common,
                       const json_t *machine, struct error *err)
 {

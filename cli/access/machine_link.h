@@ -6,23 +6,23 @@
 #include "cli/cluster/vm_stream.h"
 
 struct machine_link {
-    const char *name; // as the user calls the machine
+    const char *name; // the name that the user has given
     struct control_client *client;
-    bool is_relayed; // it is one of a cluster, and the relay on its host passes the requests on
-    bool is_here;    // the same, and this is its host
+    bool is_relayed;           // a cluster's machine, reached through the relay on its host
+    bool is_here;              // a cluster's machine that runs on this host
     struct runtime_dir dir;    // of this host, unless it is relayed
     struct vm_stream stream;   // if it is relayed
     char uuid[UUID_TEXT_SIZE]; // of a machine of the cluster, or ""
-    uint64_t epoch;            // the same, when it was found
+    uint64_t epoch;            // the machine's epoch when it was found
 };
 
 // Finds the machine and connects to it. Returns 0, or -errno with a message.
 int machine_link_open(struct machine_link *link, const struct common_options *common,
                       const char *name, struct error *err);
-// The caller has closed or released the client before, if it has set it to NULL.
+// A caller that has already closed or released link->client must set it to NULL.
 void machine_link_close(struct machine_link *link);
-// Whether a machine of the cluster has another process now, perhaps on another host, than when it
-// was found.
+// Whether a cluster's machine has got a new process, perhaps on another host, since the link was
+// opened.
 bool machine_link_has_moved(const struct machine_link *link, const struct common_options *common);
 // Calls one method that a running machine answers at once. Takes ownership of `params`.
 int machine_link_call(struct machine_link *link, const char *method, json_t *params,

@@ -61,7 +61,8 @@ int migration_request_describe(struct migration_request *q, struct error *err)
     if (r)
         return r == -ENODATA ? 0 : r;
     q->saved = request_read_saved(q);
-    // `ferry set --restart` waits for the next process, and the target's process is that one.
+    // `ferry set --restart` takes effect in the machine's next process, which is the one on the
+    // target.
     const char *restart = json_field_text(q->saved, "restart");
     if (q->saved)
         r = machine_config_parse_restart(*restart ? restart : "no", &q->config.restart,

@@ -97,8 +97,8 @@ struct tls_files ssh_target_files(const struct ssh_target *t)
 
 // ---- ssh ----
 
-// A hostile host prints as much as it likes, also when `ferry migrate` has ended. So the file for
-// it can't grow. ssh discards the rest. Returns 0 or -errno.
+// A hostile host can print without limit, even after `ferry migrate` has ended. So the file for its
+// error output has a fixed size. ssh discards the rest. Returns 0 or -errno.
 static int ssh_target_collect_errors(struct ssh_target *t)
 {
     t->errors = memfd_create("errors", MFD_CLOEXEC | MFD_ALLOW_SEALING);
@@ -107,8 +107,9 @@ static int ssh_target_collect_errors(struct ssh_target *t)
     return is_limited ? 0 : -errno;
 }
 
-// The shell makes ssh ignore Ctrl-C, which cancels the migration. The answer to that may still have
-// to pass through ssh. The target may use its images, because the user can read them by SSH anyway.
+// The shell makes ssh ignore Ctrl-C, which cancels the migration. The answer to the cancellation
+// may still have to pass through ssh. The target may use its images, because the user can read them
+// by SSH anyway.
 static int ssh_target_start(struct ssh_target *t, struct error *err)
 {
     const struct ssh_login *login = &t->login;
@@ -160,7 +161,8 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
     const char *host = t->login.host;
     char line[400] = "";
     int status = ssh_target_log_out(t);
-    // It shares the file's position with ssh: that is the end of what ssh has printed.
+    // This descriptor shares its file position with ssh, so the position is the end of ssh's
+    // output.
     if (ftruncate(t->errors, lseek(t->errors, 0, SEEK_CUR)) == 0)
         program_read_reason(t->errors, line, sizeof(line));
     if (*line && line[strlen(line) - 1] == '.')
@@ -175,7 +177,7 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
     if (status == STATUS_NO_LOGIN)
         return error_set(err, ECONNREFUSED,
                          "logging in to '%s' by SSH: %s. Check it with `ssh %s true`. Without a "
-                         "terminal, that must need no password",
+                         "terminal, the login must work without a password",
                          host, reason, host);
     return error_set(err, EPROTO, "ferry on '%s' can't receive the machine: %s", host, reason);
 }
@@ -281,7 +283,7 @@ static int ssh_target_find_way(struct ssh_target *t, struct error *err)
     struct channel_address address;
     if (channel_address_parse_numeric(json_field_text(t->answer, "to"), &address, NULL) != 0 ||
         !address.tls)
-        return error_set(err, EPROTO, "ferry on '%s' answers with no address: update it there",
+        return error_set(err, EPROTO, "ferry on '%s' did not report an address: update ferry there",
                          t->login.host);
     channel_address_format(&address, t->address, sizeof(t->address));
     auto_close int probe = -1;
@@ -301,7 +303,7 @@ int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t 
     if (!login->timeout_ns || login->timeout_ns > LOGIN_SECONDS * NSEC_PER_SEC)
         t->login.timeout_ns = LOGIN_SECONDS * NSEC_PER_SEC;
     if (login->host[0] == '-' || !login->host[0])
-        return error_set(err, EINVAL, "'%s' is no host for ssh", login->host);
+        return error_set(err, EINVAL, "'%s' is not a valid host for ssh", login->host);
     int r = program_check_installed("ssh", "openssh-client", err);
     json_auto_t *request = r ? NULL : ssh_target_make_request(t, err);
     if (!request)
@@ -325,7 +327,7 @@ void ssh_target_close(struct ssh_target *t)
         return;
     for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++)
         ssh_target_close_fd(fds[i]);
-    if (t->ssh > 0 && !t->answer) // it may still ask for a password
+    if (t->ssh > 0 && !t->answer) // ssh may still be asking for a password
         kill(t->ssh, SIGTERM);
     json_decref(t->answer);
 }

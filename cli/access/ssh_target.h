@@ -29,7 +29,7 @@ struct ssh_login {
     const volatile sig_atomic_t *cancelled;
 };
 
-// Begins as all zero.
+// Initialise with {0}.
 struct ssh_target {
     struct ssh_login login;
     pid_t ssh;          // 0: ended
@@ -50,7 +50,8 @@ bool ssh_target_is_meant(const char *to);
 int ssh_target_open(struct ssh_target *target, const struct ssh_login *login, json_t *details,
                     struct error *err);
 struct tls_files ssh_target_files(const struct ssh_target *target);
-// After an offline migration: waits until the machine has ended there, so that it can start.
+// After an offline migration: waits until the machine has ended on the target, so that it can
+// start.
 void ssh_target_await_end(struct ssh_target *target);
 // Ends the login, as soon as the tunnel has no connections. A machine that has arrived runs on.
 void ssh_target_close(struct ssh_target *target);

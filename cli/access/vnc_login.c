@@ -69,7 +69,7 @@ static vnc_encrypt *vnc_login_find_cipher(struct error *err)
     void *library = dlopen("libvncserver.so.1", RTLD_NOW | RTLD_LOCAL);
     vnc_encrypt *function = library ? (vnc_encrypt *)dlsym(library, "rfbEncryptBytes") : NULL;
     if (!function)
-        error_set(err, ENOSYS, "this host can't check VNC's passwords: install libvncserver1");
+        error_set(err, ENOSYS, "this host can't check VNC passwords: install libvncserver1");
     return function;
 }
 
@@ -90,10 +90,10 @@ static int vnc_login_read_password(struct vnc_login *login, const char *path, st
     bool fits = strcspn(line, "\r\n") == VNC_PASSWORD_LENGTH;
     memcpy(login->password, line, VNC_PASSWORD_LENGTH);
     explicit_bzero(line, sizeof(line));
-    return fits
-               ? 0
-               : error_set(err, EINVAL, "the password in '%s' must have %d characters, as VNC's do",
-                           path, VNC_PASSWORD_LENGTH);
+    return fits ? 0
+                : error_set(err, EINVAL,
+                            "the password in '%s' must have %d characters, as VNC requires", path,
+                            VNC_PASSWORD_LENGTH);
 }
 
 static int vnc_login_make_password(struct vnc_login *login, struct error *err)
@@ -103,7 +103,7 @@ static int vnc_login_make_password(struct vnc_login *login, struct error *err)
         uint32_t number;
         int r = random_bytes(&number, sizeof(number));
         if (r < 0)
-            return error_set_errno(err, -r, "making a password");
+            return error_set_errno(err, -r, "generating a password");
         login->password[i] = letters[number % (sizeof(letters) - 1)];
     }
     return 0;
@@ -127,11 +127,11 @@ int vnc_login_prepare(struct vnc_login *login, const char *password_file, struct
 static int vnc_login_begin_tls(const struct vnc_session *login, struct vnc_peer *viewer,
                                struct error *err)
 {
-    // Version 0.2, which is accepted. Its only kind is number 261, which is accepted, too.
+    // Negotiate VeNCrypt version 0.2, and offer only subtype 261 (X509Vnc).
     if (!vnc_peer_write(viewer, "\0\2", 2) || !vnc_peer_expect(viewer, "\0\2", 2) ||
         !vnc_peer_write(viewer, "\0\1\0\0\1\5", 6) || !vnc_peer_expect(viewer, "\0\0\1\5", 4) ||
         !vnc_peer_write(viewer, "\1", 1))
-        return error_set(err, EPROTO, "it doesn't know TLS with a password (X509Vnc)");
+        return error_set(err, EPROTO, "the viewer doesn't support TLS with a password (X509Vnc)");
     int r = tls_stream_begin(&viewer->stream, login->credentials, true, NULL);
     if (r < 0)
         return error_set_errno(err, -r, "TLS");
@@ -142,7 +142,7 @@ static int vnc_login_begin_tls(const struct vnc_session *login, struct vnc_peer 
                  : 0;
 }
 
-// Agrees on the only kind of security. Viewers of version 3.3, such as that of macOS, get no
+// Negotiates the one supported security type. Viewers of version 3.3, such as that of macOS, get no
 // choice.
 static int vnc_login_greet(const struct vnc_session *login, struct vnc_peer *viewer,
                            struct error *err)
@@ -152,14 +152,14 @@ static int vnc_login_greet(const struct vnc_session *login, struct vnc_peer *vie
     viewer->deadline_ns = clock_monotonic_ns() + GREETING_SECONDS * NSEC_PER_SEC;
     if (!vnc_peer_write(viewer, version, VERSION_LENGTH) ||
         !vnc_peer_read(viewer, answer, sizeof(answer)) || memcmp(answer, version, 8) != 0)
-        return error_set(err, EPROTO, "it doesn't speak VNC");
+        return error_set(err, EPROTO, "the client doesn't speak VNC");
     viewer->deadline_ns = clock_monotonic_ns() + LOGIN_SECONDS * NSEC_PER_SEC;
     bool agrees =
         memcmp(answer + 8, "007", 3) < 0
             ? vnc_peer_write(viewer, (uint8_t[]){0, 0, 0, kind}, 4)
             : vnc_peer_write(viewer, (uint8_t[]){1, kind}, 2) && vnc_peer_expect(viewer, &kind, 1);
     if (!agrees)
-        return error_set(err, EPROTO, "it doesn't agree to %s",
+        return error_set(err, EPROTO, "the viewer doesn't accept %s",
                          login->credentials ? "TLS (VeNCrypt)" : "a password");
     return login->credentials ? vnc_login_begin_tls(login, viewer, err) : 0;
 }
@@ -175,13 +175,13 @@ static int vnc_login_ask(const struct vnc_session *login, struct vnc_peer *viewe
     if (random_bytes(challenge, sizeof(challenge)) < 0 ||
         !vnc_peer_write(viewer, challenge, sizeof(challenge)) ||
         !vnc_peer_read(viewer, answer, sizeof(answer)))
-        return error_set(err, EPROTO, "it has sent no password");
+        return error_set(err, EPROTO, "the viewer sent no password");
     // If the cipher fails, the challenge stays as it is.
     bool is_echo = memcmp(challenge, answer, sizeof(answer)) == 0;
     cipher(challenge, login->password);
     if (!is_echo && memcmp(challenge, answer, sizeof(answer)) == 0)
         return 0;
-    sleep(1); // the connections are few, so this limits guesses
+    sleep(1); // with the connection limit, this slows down guessing
     return error_set(err, EACCES, "wrong password");
 }
 
@@ -192,7 +192,7 @@ static int vnc_login_connect(struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0)
-        return error_set_errno(err, errno, "making a socket to the machine's screen");
+        return error_set_errno(err, errno, "creating a socket to the machine's screen");
     int r = helper_send(ADMITTED_FD, "v", 1, ends[1]);
     close(ends[1]);
     struct vnc_peer server = {.stream.fd = ends[0],

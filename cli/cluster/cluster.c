@@ -41,7 +41,7 @@ static void print_voters(const json_t *status)
         between = ", ";
     }
     if (json_is_true(json_object_get(status, "on_confirmations")))
-        printf("): it doesn't answer\n");
+        printf("): the store doesn't answer\n");
     else if (may_fail == 1)
         printf("): any one%s may fail\n", down ? " more" : "");
     else if (may_fail)
@@ -51,8 +51,8 @@ static void print_voters(const json_t *status)
     else if (down)
         printf("): the loss of one more stops everything, running machines included\n");
     else
-        printf("): the loss of one stops everything, running machines included; make it one or "
-               "three\n");
+        printf("): the loss of one stops everything, running machines included; use one or three "
+               "voters\n");
     json_array_foreach (json_object_get(status, "members"), i, member) {
         const char *role = output_text_of(member, "role");
         if (strcmp(role, "voter") != 0 && strcmp(role, "leader") != 0)
@@ -68,7 +68,7 @@ static void print_voters(const json_t *status)
     }
     uint64_t clients = output_number_of(status, "client_hosts");
     if (clients)
-        printf("          and %" PRIu64 " client host%s, which ask%s them\n", clients,
+        printf("          and %" PRIu64 " client host%s, which use%s the store remotely\n", clients,
                clients == 1 ? "" : "s", clients == 1 ? "s" : "");
 }
 
@@ -139,7 +139,7 @@ static void cluster_print_status(const json_t *result)
                style_end(STYLE_BAD, stdout));
 }
 
-// Whether scripts should call for help: something is down, or waits for an operator.
+// Whether scripts should raise an alert: something is down, or waits for an operator.
 static bool is_degraded(const json_t *result)
 {
     const json_t *member;
@@ -226,7 +226,8 @@ static const struct table_column host_columns[] = {
     {0},
 };
 
-// What a host has is unknown to tenants, and until it has started. A witness runs no machines.
+// A host's resources are hidden from tenants, and unknown until the host has started. A witness
+// runs no machines.
 static void add_capacity(struct table *table, const json_t *host)
 {
     if (!output_number_of(host, "memory")) {
@@ -267,7 +268,7 @@ static const struct subcommand cluster_hosts = {
 
 static const struct option_spec drain_options[] = {
     FLAG_OPTION("wait", struct drain_options, wait,
-                "return when no machine is left, or none that can migrate", .letter = 'w'),
+                "wait until the host is empty, or no remaining machine can migrate", .letter = 'w'),
     TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout, "how long to wait (no limit)",
                    .implies = "wait"),
     DURATION_OPTION(
@@ -281,7 +282,7 @@ static const struct option_spec drain_options[] = {
 struct emptying {
     const char *host;
     unsigned left, stuck; // machines on the host, and how many of them can't leave
-    unsigned still;       // polls in a row at which none could leave
+    unsigned still;       // consecutive polls at which no machine could leave
     json_t *last;         // the last list of machines
 };
 
@@ -305,7 +306,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
         return 0;
     error_set(err, EBUSY, "%u machine%s on '%s' %s", emptying->left,
               emptying->left == 1 ? " is still" : "s are still", emptying->host,
-              emptying->still < STUCK_POLLS ? "after that time" : "and can't leave");
+              emptying->still < STUCK_POLLS ? "after the timeout" : "and can't leave");
     return !emptying->still ? 1 : emptying->still < STUCK_POLLS ? DAEMON_POLL : -EBUSY;
 }
 
@@ -317,7 +318,7 @@ static void print_rest(const struct emptying *emptying)
         const char *why = output_text_of(machine, "waits");
         const char *name = output_text_of(machine, "name");
         const char *reason = output_text_of(machine, "reason");
-        fprintf(stderr, "%s: %s\n", name, *why ? why : "it hasn't left yet");
+        fprintf(stderr, "%s: %s\n", name, *why ? why : "not migrated yet");
         if (*reason && !strstr(why, reason))
             fprintf(stderr, "%s: %s\n", name, reason);
     }
@@ -369,8 +370,10 @@ static const struct subcommand cluster_drain = {
     .arguments = "HOST",
     .summary = "migrates all machines away from a host, and starts none there",
     .details = "Two machines migrate at a time. `ferry vm ls` shows which are left, and why. With "
-               "--wait it returns\nwhen none is left, or fails with the reasons when the others "
-               "can't leave. Disks in local pools are\ncopied, also those of stopped machines.",
+               "--wait the command\n"
+               "returns when the host is empty, or fails with the reasons if the remaining "
+               "machines can't migrate. Disks in local pools are\n"
+               "copied, including those of stopped machines.",
     .options = drain_options,
     OPTION_VALUES(struct drain_options, .forward_ns = UINT64_MAX),
     .act = drain,
@@ -386,36 +389,38 @@ static const struct subcommand cluster_undrain = {
 static const struct subcommand cluster_revoke_lease = {
     .name = "cluster revoke-lease",
     .arguments = "HOST",
-    .summary = "takes the machines from a host whose ferryd is dead",
-    .details = "Machines run on without ferryd, but can't be managed. If ferryd can't be started "
-               "again, this lets\nthem stop and reboot on other hosts. Machines that can't start "
-               "elsewhere run on. If ferryd comes\nback before the host is fenced, the host keeps "
-               "its machines.",
+    .summary = "takes the machines away from a host whose ferryd is dead",
+    .details = "Machines keep running without ferryd, but can't be managed. If ferryd can't be "
+               "started again, this command makes\n"
+               "them stop and reboot on other hosts. Machines that can't start elsewhere keep "
+               "running. If ferryd comes\n"
+               "back before the host is fenced, the host keeps its machines.",
     .calls = &(const struct method_command){.method = "cluster.revoke-lease"},
 };
 
 static const struct subcommand cluster_remove = {
     .name = "cluster remove",
     .arguments = "HOST",
-    .summary = "removes a dead host and its member of the store",
-    .details =
-        "Remove hosts that don't come back. A new host with the same name takes the place of a "
-        "dead one\nby itself.",
+    .summary = "removes a dead host from the cluster and from the store's members",
+    .details = "Use this command for hosts that won't come back. A new host with the same name "
+               "replaces a dead host\n"
+               "automatically.",
     .calls = &(const struct method_command){.method = "cluster.remove"},
 };
 
 static void cluster_print_left(const json_t *result)
 {
-    printf("This host has left its cluster, and ferryd ends. Start it again to join one.\n");
+    printf("This host has left its cluster, and ferryd exits. Start ferryd again to join a "
+           "cluster.\n");
 }
 
 static const struct subcommand cluster_leave = {
     .name = "cluster leave",
     .arguments = "",
     .summary = "removes this host from its cluster",
-    .details =
-        "Drain the host first. Its ferryd ends. When it is started again, the host can join a "
-        "cluster,\nalso the same one under another name.",
+    .details = "Drain the host first. Its ferryd exits. After ferryd is started again, the host "
+               "can join any cluster,\n"
+               "including the same cluster under another name.",
     .calls = &(const struct method_command){"cluster.leave", .print = cluster_print_left},
 };
 
@@ -423,12 +428,13 @@ static const struct subcommand cluster_set = {
     .name = "cluster set",
     .arguments = "",
     .summary = "changes settings of the cluster",
-    .details =
-        "In the failsafe mode, which is the default, machines continue without the store as long "
-        "as "
-        "every\nother host that could take them over confirms their host.\n\nLonger times put less "
-        "load on the store, but a lost host's machines return later. The cluster\nchanges them in "
-        "two steps while machines run; `ferry cluster status` shows when it has finished.",
+    .details = "In the failsafe mode, which is the default, machines continue without the store as "
+               "long as every\n"
+               "other host that could take them over confirms their host.\n\n"
+               "Longer lease times put less load on the store, but a lost host's machines restart "
+               "later. The cluster\n"
+               "changes the times in two steps while machines run; `ferry cluster status` shows "
+               "when it has finished.",
     .calls = &(const struct method_command){.method = "cluster.set"},
 };
 

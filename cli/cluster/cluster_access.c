@@ -53,7 +53,7 @@ static int cluster_access_choose_directory(struct cluster_access *access, const 
         n = snprintf(access->directory, sizeof(access->directory), "%s/.config/ferry/cluster",
                      home ? home : "");
     return n < 0 || (size_t)n >= sizeof(access->directory)
-               ? error_set(err, ENAMETOOLONG, "the certificates' directory: its path is too long")
+               ? error_set(err, ENAMETOOLONG, "the path of the certificate directory is too long")
                : 0;
 }
 
@@ -63,9 +63,9 @@ static int cluster_access_find(struct cluster_access *access, const struct commo
     const char *cluster = common->cluster;
     struct stat st;
     if (common->runtime_dir)
-        return error_set(
-            err, EINVAL,
-            "--cluster is for one elsewhere and --runtime-dir for this host: give one");
+        return error_set(err, EINVAL,
+                         "--cluster selects a remote cluster and --runtime-dir selects this host: "
+                         "give one, not both");
     if (strncmp(cluster, "tls://", 6) == 0) {
         int r = cluster_access_choose_directory(access, common->certificates, err);
         return r ? r : take_list(access, cluster, err);

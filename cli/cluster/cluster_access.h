@@ -1,4 +1,4 @@
-// Access of the command line to a cluster from a machine outside it: over TLS, with a client
+// How the command line reaches a cluster from a computer outside it: over TLS, with a client
 // certificate, to any of the cluster's hosts.
 //
 // There are two ways to name a cluster. A directory contains ca.pem, cert.pem, key.pem and

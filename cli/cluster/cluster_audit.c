@@ -14,7 +14,7 @@ struct audit_options {
 
 static const struct option_spec options[] = {
     DURATION_OPTION("since", "TIME", struct audit_options, since,
-                    "only what has happened in this time, such as 1h or 7d (24h)"),
+                    "show only this recent period, such as 1h or 7d (24h)"),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},
@@ -63,9 +63,9 @@ const struct subcommand cluster_audit = {
     .name = "cluster audit",
     .arguments = "",
     .summary = "shows who has changed what, from where, and with which result",
-    .details =
-        "It also shows attempts that were refused. The cluster keeps the last 10,000 changes and "
-        "2,000 such\nattempts. Each ferryd also logs the changes that clients request from it.",
+    .details = "Refused attempts are shown, too. The cluster keeps the last 10,000 changes and "
+               "2,000 refused\n"
+               "attempts. Each ferryd also logs the changes that clients request from it.",
     .options = options,
     OPTION_VALUES(struct audit_options, .since = 24 * 3600 * NSEC_PER_SEC),
     .act = audit,

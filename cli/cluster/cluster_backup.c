@@ -9,7 +9,7 @@
 #include "store/client/store_backup.h"
 #include "vmm/runtime_dir.h"
 
-// This reads from the member itself, because the answer to `cluster.backup` has a limit.
+// This reads from the member itself, because the answer to `cluster.backup` has a size limit.
 static int backup(const struct subcommand *command, void *values, struct error *err)
 {
     const struct common_options *common = values;
@@ -36,9 +36,9 @@ const struct subcommand cluster_backup = {
     .name = "cluster backup",
     .arguments = "FILE",
     .summary = "saves the cluster's records to a file",
-    .details =
-        "It has everything that was committed before: hosts, machines and settings. It has no "
-        "disks, no memory,\nand not the key of the cluster's CA.",
+    .details = "The backup contains all committed records: hosts, machines and settings. It "
+               "doesn't contain disks,\n"
+               "memory or the key of the cluster's CA.",
     .options = options_here,
     .act = backup,
 };

@@ -79,7 +79,7 @@ static int cluster_clients_make(const struct subcommand *command, void *values, 
     const struct client_options *o = values;
     const char *directory = o->out ? o->out : o->common.arguments[0];
     json_auto_t *result = NULL;
-    // The directory comes first, because a certificate that can't be stored would be useless.
+    // Create the directory first, because a certificate that can't be stored would be useless.
     if (mkdir(directory, 0700) != 0)
         return error_set_errno(err, errno, "directory '%s' can't be made", directory);
     int r = daemon_call(&o->common, "cluster.client_certificate", json_incref(o->common.params),
@@ -97,11 +97,11 @@ const struct subcommand cluster_client_certificate = {
     .name = "cluster client-certificate",
     .arguments = "NAME",
     .summary = "gives access to the cluster from another computer",
-    .details =
-        "Creates a directory with a key, a certificate, the cluster's CA and the addresses of its "
-        "hosts. With it\n`ferry vm` and `ferry cluster` work from anywhere: --cluster DIR, or "
-        "FERRY_CLUSTER=DIR. Hosts can't\nuse this certificate. `ferry cluster client-revoke "
-        "NAME` revokes it.",
+    .details = "Creates a directory with a key, a certificate, the cluster's CA and the addresses "
+               "of its hosts. With this directory,\n"
+               "`ferry vm` and `ferry cluster` work from anywhere: --cluster DIR, or "
+               "FERRY_CLUSTER=DIR. Hosts can't\n"
+               "use this certificate. `ferry cluster client-revoke NAME` revokes it.",
     .options = make_options,
     OPTION_VALUES(struct client_options),
     .calls = &(const struct method_command){.method = "cluster.client_certificate"},
@@ -151,8 +151,7 @@ const struct subcommand cluster_client_revoke = {
     .name = "cluster client-revoke",
     .arguments = "NAME|ID",
     .summary = "revokes certificates of a client",
-    .details =
-        "All with that name, or the one with that ID. Hosts then refuse them, and end connections "
-        "that use them.",
+    .details = "Revokes all certificates with this name, or the certificate with this ID. Hosts "
+               "then reject these certificates, and close the connections that use them.",
     .calls = &(const struct method_command){.method = "cluster.client_revoke", .done = "revoked"},
 };

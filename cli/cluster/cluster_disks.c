@@ -9,7 +9,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 
-enum { CALL_MS = 70000 }; // a host waits for its storage for a minute
+enum { CALL_MS = 70000 }; // a host waits up to a minute for its storage
 
 void cluster_disks_free(struct cluster_disks *all)
 {
@@ -66,7 +66,7 @@ int cluster_disks_read(const struct common_options *common, const char *only,
             const char *path = json_field_text(disk, "path");
             const json_t *seen = json_object_get(shared, path);
             bool is_local = json_is_true(json_object_get(disk, "local"));
-            // A host that lacks a mount sees something else there.
+            // A host that lacks a mount sees different files at that path.
             if (!is_local && seen &&
                 strcmp(json_field_text(seen, "problem"), json_field_text(disk, "problem")) == 0)
                 continue;
@@ -132,7 +132,7 @@ static int cluster_disks_call(const struct common_options *common, const struct 
     if (!disk)
         return -err->code;
     if (json_array_size(found) > 1)
-        return error_set(err, EINVAL, "'%s' means %zu files: say --host, and name the path",
+        return error_set(err, EINVAL, "'%s' matches %zu files: specify --host and the path",
                          reference, json_array_size(found));
     return daemon_call_for(common, CALL_MS, method,
                            json_pack("{s:s, s:s}", "host", json_field_text(disk, "host"), "path",
@@ -144,7 +144,7 @@ int cluster_disks_outdate(const struct subcommand *command, const struct common_
                           const char *host, struct error *err)
 {
     if (!host)
-        return options_usage_error(command, "say with --host which copy is old");
+        return options_usage_error(command, "use --host to specify which copy is old");
     auto_cluster_disks struct cluster_disks all;
     int r = cluster_disks_read(common, host, &all, err);
     cluster_disks_report(command, &all);
@@ -179,7 +179,7 @@ int cluster_disks_remove(const struct subcommand *command, const struct common_o
         return -err->code;
     if (cluster_disks_report(command, &all) != STATUS_OK && !host)
         return error_set(err, EHOSTUNREACH,
-                         "not all disks are known, so say with --host which file you mean");
+                         "not all disks are known, so use --host to specify the file");
     for (char **reference = common->arguments; *reference; reference++)
         if (cluster_disks_remove_one(common, &all, *reference, err) != 0)
             status = command_fail(command, err);

@@ -79,7 +79,7 @@ struct order_wait {
     size_t shown; // the number of hosts that were done at the last line, plus one
 };
 
-// Counts the hosts of the order in a list of the image.
+// Counts the job's hosts that appear in one of the image's lists.
 static size_t order_wait_count(const struct order_wait *wait, const json_t *image, const char *list)
 {
     const json_t *host;
@@ -117,7 +117,7 @@ static int order_wait_check(void *opaque, const json_t *result, struct error *er
         cluster_image_print_fault(image, one);
         failed += has_failed;
     }
-    return failed ? error_set(err, EIO, "it has failed on %zu of %zu hosts", failed, all) : 0;
+    return failed ? error_set(err, EIO, "failed on %zu of %zu hosts", failed, all) : 0;
 }
 
 int cluster_image_remove(const struct common_options *common, const char *name, const char *host,
@@ -150,7 +150,7 @@ static int spread_add_word(void *value, const char *text, struct error *err)
     json_t **list = value;
     *list = *list ? *list : json_array();
     return json_array_append_new(*list, json_string(text))
-               ? error_set(err, EINVAL, "it isn't UTF-8")
+               ? error_set(err, EINVAL, "not valid UTF-8")
                : 0;
 }
 
@@ -159,7 +159,8 @@ static const struct option_spec spread_options[] = {
                        "only to this host", .repeats = true),
     MEMBER_CALL_OPTION("host-label", "LABEL", spread_add_word, struct spread_options, labels,
                        "only to hosts with this label", .repeats = true),
-    FLAG_OPTION("no-wait", struct spread_options, no_wait, "return when the hosts have the order"),
+    FLAG_OPTION("no-wait", struct spread_options, no_wait,
+                "return as soon as the job is submitted to the hosts"),
     DURATION_OPTION("timeout", "TIME", struct spread_options, timeout,
                     "how long to wait (1h). The hosts continue afterwards", .excludes = "no-wait"),
     FLAG_OPTION("quiet", struct spread_options, quiet, "show no progress", .letter = 'q'),
@@ -188,7 +189,7 @@ static int spread_run(const struct subcommand *command, void *values, struct err
 const struct subcommand image_spread = {
     .name = "image spread",
     .arguments = "IMAGE",
-    .summary = "brings an image to the hosts of a cluster, before machines need it",
+    .summary = "distributes an image to the hosts of a cluster, before machines need it",
     .details = "If no host has it, one of them downloads it. The others get it from each other.",
     .options = spread_options,
     OPTION_VALUES(struct spread_options, .timeout = UINT64_C(3600000000000)),
@@ -262,11 +263,12 @@ static void peers_print(const json_t *result)
 const struct subcommand image_peers = {
     .name = "image peers",
     .arguments = "IMAGE [HOST]",
-    .summary = "shows which hosts of a cluster send an image to which",
-    .details =
-        "A seed has all pieces, and a leecher is receiving them. RATE is the mean since it "
-        "began. It waits for\nits turn at a host that is `choked`. One that is `dropped` has "
-        "sent it a wrong piece.",
+    .summary = "shows the transfers of an image between the hosts of a cluster",
+    .details = "A seed has all pieces, and a leecher is receiving them. RATE is the average since "
+               "the transfer\n"
+               "began. `choked` means that the leecher waits for its turn at that host. `dropped` "
+               "means that the host\n"
+               "has sent a corrupt piece.",
     .options = options_common,
     .calls = &(const struct method_command){.method = "image.peers", .print = peers_print},
 };

@@ -33,7 +33,7 @@ static int call_until(const struct join_options *o, const char *method, json_t *
                         err);
 }
 
-// What a host has comes a moment after its state. A witness has nothing.
+// A host reports its resources shortly after its state. A witness has none.
 static bool is_ready(const json_t *host)
 {
     const char *state = output_text_of(host, "state");
@@ -51,12 +51,12 @@ static int check_here(void *opaque, const json_t *result, struct error *err)
             return 0;
     }
     if (result)
-        error_set(err, EAGAIN, "it isn't among the hosts that are alive");
+        error_set(err, EAGAIN, "the host isn't listed as alive");
     return 1;
 }
 
-// Waits until this host is a host of its cluster, so that the next command sees it. `*status`
-// returns the cluster's status.
+// Waits until this host is listed in its cluster, so that the next command sees it. `*status`
+// receives the cluster's status.
 static int await_here(const struct join_options *o, json_t **status, struct error *err)
 {
     int r = call_until(o, "cluster.status", json_object(), status, err);
@@ -108,14 +108,15 @@ static int cluster_join_create(const struct join_options *o, const char *method,
     return r;
 }
 
-// The cluster exists, so it is no failure if there is no token yet.
+// The cluster exists, so a missing token is not an error.
 static void print_next_steps(const struct join_options *o, const char *cluster)
 {
     struct error err = {0};
     json_auto_t *token = NULL;
     printf("This host is the first member of cluster %s.\n", cluster);
     if (call_until(o, "cluster.token", json_object(), &token, &err) == 0) {
-        printf("Start ferryd on the next host, and run this there within an hour:\n\n  ");
+        printf("Start ferryd on the next host, and run this command there within an hour:\n\n"
+               "  ");
         cluster_print_join(token);
         printf("\n`ferry cluster token` prints such a command for each further host.\n");
     } else {
@@ -147,10 +148,10 @@ const struct subcommand cluster_init = {
     .name = "cluster init",
     .arguments = "",
     .summary = "creates a cluster with this host as its first member",
-    .details =
-        "This host's ferryd creates the store, if there is none yet, and makes the cluster's CA "
-        "and its own\ncertificate (docs/reference/cluster.md). Times that could let a machine run "
-        "twice are refused.",
+    .details = "This host's ferryd creates the store, if there is none yet, and generates the "
+               "cluster's CA and its own\n"
+               "certificate (docs/reference/cluster.md). Lease times that could let a machine run "
+               "twice are refused.",
     .options = init_options,
     OPTION_VALUES(struct join_options),
     .calls = &(const struct method_command){.method = "cluster.init"},
@@ -183,18 +184,19 @@ const struct subcommand cluster_join = {
     .name = "cluster join",
     .arguments = "TOKEN@HOST:PORT",
     .summary = "adds this host to a cluster",
-    .details =
-        "`ferry cluster token` on a host of the cluster prints the whole command. HOST:PORT is "
-        "that "
-        "host's\naddress for clients. The token proves to this host's ferryd that it has reached "
-        "that cluster.\nferryd then makes a key, and gets a certificate for it. If this is "
-        "interrupted, repeat the command\nwith the same token.\n\n"
-        "member   has the whole store, and votes if that makes an odd number of voters, up to "
-        "seven\n"
-        "learner  has the whole store, and doesn't vote by itself\n"
-        "client   has no store, and asks the members: for most hosts of a large cluster\n"
-        "witness  votes, and runs no machines: with it, either of two hosts may fail\n"
-        "auto     a member while there are fewer than nine, then a client",
+    .details = "`ferry cluster token` on a host of the cluster prints the whole command. HOST:PORT "
+               "is that host's\n"
+               "client address. The token proves to this host's ferryd that it has reached the "
+               "right cluster.\n"
+               "ferryd then generates a key, and gets a certificate for it. If the join is "
+               "interrupted, repeat the command\n"
+               "with the same token.\n\n"
+               "member   has the whole store, and votes if that makes an odd number of voters, up "
+               "to seven\n"
+               "learner  has the whole store, and doesn't vote by itself\n"
+               "client   has no store, and asks the members: for most hosts of a large cluster\n"
+               "witness  votes, and runs no machines: with it, either of two hosts may fail\n"
+               "auto     a member while there are fewer than nine, then a client",
     .options = join_options,
     OPTION_VALUES(struct join_options),
     .calls = &(const struct method_command){.method = "cluster.join"},
@@ -247,9 +249,9 @@ const struct subcommand cluster_release = {
     .name = "cluster release",
     .arguments = "",
     .summary = "after a restore: confirms that no host of the old cluster runs machines",
-    .details =
-        "Then machines start. Use it only when each host of the old cluster is off, has joined "
-        "this one, or is\nlost for good. `ferry cluster status` lists those that haven't "
-        "joined.",
+    .details = "Machines can then start. Use this command only when every host of the old cluster "
+               "is powered off, has\n"
+               "joined the new cluster, or is permanently lost. `ferry cluster status` lists the "
+               "hosts that haven't joined.",
     .calls = &(const struct method_command){.method = "cluster.release"},
 };

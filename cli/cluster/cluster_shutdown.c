@@ -11,7 +11,7 @@
 
 // The machines that are still on the host, or on their way to it.
 struct rest {
-    bool migrate; // those that can't migrate don't count
+    bool migrate; // ignore machines that can't migrate
 };
 
 static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct error *err)
@@ -67,10 +67,10 @@ const struct subcommand cluster_shutdown = {
     .name = "cluster shutdown",
     .arguments = "",
     .summary = "stops this host's machines before a shutdown, so that they start on other hosts",
-    .details =
-        "The systemd unit of ferryd runs this. With `drain-at-shutdown` in ferryd.conf, machines "
-        "migrate first,\nas far as they can. The host takes machines again after its next boot, "
-        "or after\n`ferry cluster undrain`.",
+    .details = "The systemd unit of ferryd runs this command. With `drain-at-shutdown` in "
+               "ferryd.conf, machines migrate first,\n"
+               "where possible. The host accepts machines again after its next boot, or after\n"
+               "`ferry cluster undrain`.",
     .options = options,
     .act = cluster_shutdown_shut_down,
 };

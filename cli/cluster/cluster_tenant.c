@@ -39,7 +39,7 @@ static void add_tenant(struct table *table, const json_t *tenant)
         add_amount(table, key, json_object_get(limits, key));
     }
     json_object_foreach ((json_t *)(uintptr_t)limits, key, value) {
-        if (!json_is_string(value)) // the others are rules, and no amounts
+        if (!json_is_string(value)) // the other entries are rules, not amounts
             continue;
         table_add(table, "%s", output_text_of(tenant, "name"));
         table_add(table, "%s", key);
@@ -65,14 +65,14 @@ static const struct method_command list_tenants = {
 static const struct subcommand tenant_ls = {
     .name = "cluster tenant ls",
     .arguments = "",
-    .summary = "lists tenants, with what their machines use and may use",
+    .summary = "lists tenants with their resource usage and limits",
     .calls = &list_tenants,
 };
 
 static const struct subcommand tenant_show = {
     .name = "cluster tenant show",
     .arguments = "TENANT",
-    .summary = "shows what the machines of a tenant use and may use",
+    .summary = "shows a tenant's resource usage and limits",
     .calls = &list_tenants,
 };
 
@@ -113,13 +113,13 @@ static int tenant_set_amount(void *params, const char *key, const char *text, st
     return take_limit(tenant_limits(params), key, is_size(key), text, err);
 }
 
-// The label can contain '=' itself, so the last one counts.
+// The label can contain '=' itself, so split at the last '='.
 static int set_label(void *params, const char *text, struct error *err)
 {
     const char *equals = strrchr(text, '=');
     char label[128];
     if (!equals || equals == text || (size_t)(equals - text) >= sizeof(label))
-        return error_set(err, EINVAL, "'%s': a limit for a label is LABEL=NUMBER", text);
+        return error_set(err, EINVAL, "'%s': a limit for a label has the form LABEL=NUMBER", text);
     snprintf(label, sizeof(label), "%.*s", (int)(equals - text), text);
     return take_limit(tenant_object_in(tenant_limits(params), "labels"), label, false, equals + 1,
                       err);
@@ -130,36 +130,36 @@ static int tenant_set_rule(void *params, const char *key, const char *text, stru
     bool removes = strcmp(text, strcmp(key, "networks") == 0 ? "default" : "none") == 0;
     return json_object_set_new(tenant_limits(params), key,
                                removes ? json_null() : json_string(text))
-               ? error_set(err, EINVAL, "it isn't UTF-8")
+               ? error_set(err, EINVAL, "not valid UTF-8")
                : 0;
 }
 
 static const struct option_spec set_options[] = {
     KEY_OPTION("machines", "NUMBER", tenant_set_amount, "machines", struct common_options, params,
-               "how many machines it may have"),
+               "maximum number of machines"),
     KEY_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus", struct common_options, params,
-               "how many vCPUs its running machines may have together"),
+               "maximum total vCPUs of the tenant's running machines"),
     KEY_OPTION("memory", "SIZE", tenant_set_amount, "memory", struct common_options, params,
-               "how much memory they may have"),
+               "maximum total memory of the tenant's running machines"),
     KEY_OPTION("disk", "SIZE", tenant_set_amount, "disk", struct common_options, params,
-               "how large the disks of all its machines may be together"),
+               "maximum total disk size of all the tenant's machines"),
     MEMBER_CALL_OPTION(
         "label", "LABEL=NUMBER", set_label, struct common_options, params,
         "how many machines with this label may run, such as license:sql=4; can be repeated"),
     KEY_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks", struct common_options,
                params,
-               "what its machines reach, as `--net user,allow=...` names it, from their next "
-               "start on; default removes the rule (internet,private)"),
+               "the networks that the tenant's machines may reach from their next start, as in "
+               "`--net user,allow=...`; default removes the rule (internet,private)"),
     KEY_OPTION("accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options,
                params,
-               "another cluster may migrate machines to this tenant, with the certificate of this "
-               "client of it; none ends that"),
+               "let another cluster migrate machines to this tenant, using the certificate of this "
+               "client of the tenant; none turns this off"),
     KEY_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool", struct common_options, params,
-               "the pool, a directory, that gets the disks of those machines"),
+               "the directory pool for the disks of machines from another cluster"),
     KEY_OPTION("accept-kernels", "DIR", tenant_set_rule, "accept_kernels", struct common_options,
                params,
-               "where hosts find the kernels of those that boot without firmware, by their file "
-               "names (none)"),
+               "where hosts look up, by file name, the kernels of such machines that boot without "
+               "firmware (none)"),
     OPTIONS_COMMON,
     {0},
 };
@@ -167,8 +167,8 @@ static const struct subcommand tenant_set = {
     .name = "cluster tenant set",
     .arguments = "TENANT",
     .summary = "creates a tenant, or changes its limits",
-    .details = "\"none\" instead of a number removes a limit. Other limits stay. Machines that "
-               "exist are never stopped.",
+    .details = "\"none\" instead of a number removes a limit. Other limits are unchanged. Existing "
+               "machines are never stopped.",
     .options = set_options,
     .calls = &(const struct method_command){.method = "cluster.tenant_set", .done = "set"},
 };
@@ -188,6 +188,6 @@ static const struct subcommand *const commands[] = {&tenant_ls, &tenant_show, &t
 const struct subcommand cluster_tenant = {
     .name = "cluster tenant",
     .arguments = "COMMAND ...",
-    .summary = "manages tenants, and what their machines may use together",
+    .summary = "manages tenants and their resource limits",
     .group = commands,
 };

@@ -23,9 +23,9 @@ static void cluster_print_token(const json_t *result)
 static const struct subcommand token_create = {
     .name = "cluster token create",
     .arguments = "",
-    .summary = "makes a token for the HTTPS API and the web page",
+    .summary = "creates a token for the HTTPS API and the web page",
     .details = "The token is shown only once, because the cluster keeps just a digest of it. "
-               "`ferry cluster token` makes one for a host that joins.",
+               "`ferry cluster token` creates a join token for a host.",
     .calls = &(const struct method_command){"cluster.token_create", .print = cluster_print_token},
 };
 
@@ -99,12 +99,15 @@ static int token(const struct subcommand *command, void *values, struct error *e
 const struct subcommand cluster_token = {
     .name = "cluster token",
     .arguments = "[create | ls | revoke]",
-    .summary = "makes a token: for a host that joins, or for the web page and the API",
-    .details = "Without a subcommand, this prints the command with which one host can join. Run it "
-               "on that host,\nwhose ferryd must be running. The token has the SHA-256 of the "
-               "cluster's CA, so the\nhost can't join another cluster by mistake.\n\n"
-               "`ferry cluster token create`, `ls` and `revoke` are for other tokens: those with "
-               "which people and\nprograms use the HTTPS API and the web page.",
+    .summary = "creates a token for a joining host, or for the web page and the API",
+    .details =
+        "Without a subcommand, this prints the command with which one host can join. Run it on "
+        "that host,\n"
+        "whose ferryd must be running. The token contains the SHA-256 of the cluster's CA, so the\n"
+        "host can't join another cluster by mistake.\n\n"
+        "`ferry cluster token create`, `ls` and `revoke` manage a different kind of token, which "
+        "people and\n"
+        "programs use for the HTTPS API and the web page.",
     .options = join_options,
     .group = commands,
     OPTION_VALUES(struct token_options),

@@ -42,8 +42,8 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
             (!json_list_has(awaited->remove, name) || (!now && !leaving)))
             continue;
         error_set(err, EAGAIN,
-                  "'%s' isn't what was asked for yet: a host that is added must be up, to copy "
-                  "everything; it goes on (`ferry cluster status`)",
+                  "'%s' doesn't have the requested role yet: a new voter must be up to copy the "
+                  "store; the change continues in the background (`ferry cluster status`)",
                   name);
         return DAEMON_POLL; // the roles are in Raft's configuration
     }
@@ -95,12 +95,13 @@ const struct subcommand cluster_voter = {
     .name = "cluster voter",
     .arguments = "add HOST... | remove HOST... | replace OLD NEW",
     .summary = "changes which hosts vote in the store",
-    .details =
-        "There are 1, 3, 5 or 7 voters. The other members are learners, which have the whole "
-        "store and decide\nnothing. Of three voters one may fail, of five two, of seven three. "
-        "New voters first copy everything.\nThen all changes happen in one step. Hosts that "
-        "join become voters by themselves if that makes an\nodd number, up to seven, unless they "
-        "were removed here.",
+    .details = "There are 1, 3, 5 or 7 voters. The other members are learners, which have the "
+               "whole store but don't\n"
+               "vote. Three voters tolerate one failure, five tolerate two, and seven tolerate "
+               "three. New voters first copy the store.\n"
+               "Then all changes happen in one step. Hosts that join become voters automatically "
+               "if that makes an\n"
+               "odd number, up to seven, unless they were removed with this command.",
     .options = options,
     OPTION_VALUES(struct voter_options),
     .act = voter,

@@ -58,8 +58,8 @@ static int declare_machine(const struct subcommand *command, void *values, struc
     if (!r && strcmp(output_text_of(machine, "state"), "lost") == 0) {
         fprintf(stderr,
                 "'%s' was started on host '%s' (epoch %" PRIu64
-                ") without a deadline. If it, or ferryd there, still runs, it will run twice, and "
-                "two may write to what has no lock.\n",
+                ") without a deadline. If the machine or that host's ferryd is still running, the "
+                "machine will run twice, and both copies may write to disks that have no lock.\n",
                 name, output_text_of(machine, "host"), output_number_of(machine, "epoch"));
         r = declare_dead_make_sure(o, name, err);
     }
@@ -75,10 +75,10 @@ const struct subcommand vm_declare_dead = {
     .arguments = "NAME",
     .summary =
         "confirms that a machine without a deadline has ended, so that it can start elsewhere",
-    .details = "A machine with --no-ha, --host or a local disk runs on when its host is cut off. "
-               "The cluster can't\n"
-               "know when it has ended: only you can. Check that its host has no power, or that "
-               "the machine's process\n"
+    .details = "A machine with --no-ha, --host or a local disk keeps running when its host is cut "
+               "off. The cluster can't\n"
+               "know when the machine has ended: only you can. Check that its host has no power, "
+               "or that the machine's process\n"
                "has ended and ferryd doesn't run there. If you are wrong, the machine runs twice. "
                "Then only the locks\n"
                "of its disks protect its data, if the storage has locks. `ferry cluster hosts` "
@@ -115,15 +115,16 @@ static int print_stakes(const struct declare_options *o, const char *name, const
         return r;
     if (strcmp(state, "unreported") == 0)
         fprintf(stderr,
-                "Host '%s' hasn't joined since the restore: what it still runs of the old "
-                "cluster will run twice.\n",
+                "Host '%s' hasn't joined since the restore: any machines of the old cluster that "
+                "it still runs will run twice.\n",
                 name);
     json_array_foreach (json_object_get(result, "machines"), i, machine) {
         if (strcmp(output_text_of(machine, "host"), name) == 0 &&
             json_is_false(json_object_get(machine, "deadline")))
-            fprintf(stderr,
-                    "'%s' ran there without a deadline: if it still does, it will run twice.\n",
-                    output_text_of(machine, "name"));
+            fprintf(
+                stderr,
+                "'%s' ran there without a deadline: if it is still running, it will run twice.\n",
+                output_text_of(machine, "name"));
     }
     json_decref(result);
     return 0;
@@ -156,8 +157,8 @@ const struct subcommand cluster_declare_dead = {
     .summary = "confirms that a host is lost, with all its machines",
     .details = "`ferry cluster hosts` must show the host as dead, or `ferry cluster status` as "
                "silent, or as missing\n"
-               "after a restore. Check that it has no power, or can never reach its disks again. "
-               "Then its machines\n"
+               "after a restore. Check that the host has no power, or can never reach its disks "
+               "again. Then its machines\n"
                "without a deadline can start elsewhere, and a restored cluster no longer waits for "
                "it. If the host\n"
                "comes back after all, it ends the machines that other hosts have taken over.",

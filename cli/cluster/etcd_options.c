@@ -29,7 +29,7 @@ static int etcd_options_read_text(json_t *place, const char *name, const char *p
     if (strcmp(name, "password") == 0)
         text[strcspn(text, "\r\n")] = 0;
     if (json_object_set_new(place, name, json_string(text)))
-        return error_set(err, EINVAL, "'%s' is no text", path);
+        return error_set(err, EINVAL, "'%s' is not a text file", path);
     return 0;
 }
 
@@ -43,21 +43,23 @@ static int take_url(const struct etcd_place *options, json_t *place, struct erro
     size_t length = 0;
     json_object_set_new(place, "endpoints", endpoints);
     if (strncmp(options->url, scheme, sizeof(scheme) - 1) != 0)
-        return error_set(err, EINVAL, "--store '%s': it begins with etcd://", options->url);
+        return error_set(err, EINVAL, "--store '%s': the URL must begin with etcd://",
+                         options->url);
     for (; *at && *at != '/'; at += length + (at[length] == ',')) {
         char one[300];
         length = strcspn(at, ",/");
         snprintf(one, sizeof(one), "%.*s", (int)length, at);
         if (strchr(one, '@'))
-            return error_set(err, EINVAL,
-                             "--store has no login: use --store-user and --store-password");
+            return error_set(
+                err, EINVAL,
+                "--store must not contain credentials: use --store-user and --store-password");
         if (!host_port_parse(one, &known))
             return error_set(err, EINVAL, "--store: '%s' is not of the form HOST:PORT", one);
         json_array_append_new(endpoints, json_sprintf("%s://%s", tls ? "https" : "http", one));
     }
     if (!json_array_size(endpoints) || !at[0] || !at[1])
         return error_set(err, EINVAL,
-                         "--store '%s': it must name endpoints and a prefix, as in "
+                         "--store '%s': the URL must name endpoints and a prefix, as in "
                          "etcd://10.0.0.1:2379/ferry",
                          options->url);
     json_object_set_new(place, "prefix",
@@ -71,12 +73,13 @@ int etcd_place_read(const struct etcd_place *options, json_t **out, struct error
     if (!options->url)
         return options->ca || options->certificate || options->key || options->user ||
                        options->password
-                   ? error_set(err, EINVAL, "--store is missing, to which the other options belong")
+                   ? error_set(err, EINVAL,
+                               "--store is missing: the other --store-* options require it")
                    : 0;
     json_t *place = json_object();
     int r = take_url(options, place, err);
     if (!r && !options->certificate != !options->key)
-        r = error_set(err, EINVAL, "--store-cert and --store-key belong together");
+        r = error_set(err, EINVAL, "--store-cert and --store-key must be used together");
     if (!r)
         r = etcd_options_read_text(place, "ca", options->ca, err);
     if (!r)

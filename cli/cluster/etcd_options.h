@@ -17,11 +17,13 @@ struct etcd_place {
                     .needs = "store"),                                                             \
         TEXT_OPTION("store-cert", "FILE", type, base.certificate, "certificate for etcd",          \
                     .needs = "store"),                                                             \
-        TEXT_OPTION("store-key", "FILE", type, base.key, "its key", .needs = "store"),             \
-        TEXT_OPTION("store-user", "NAME", type, base.user, "user of etcd", .needs = "store"),      \
+        TEXT_OPTION("store-key", "FILE", type, base.key, "the certificate's private key",          \
+                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-user", "NAME", type, base.user, "user name for etcd",                   \
+                    .needs = "store"),                                                             \
         TEXT_OPTION("store-password", "FILE", type, base.password,                                 \
                     "file with the user's password", .needs = "store")
 
-// Sets `place` to the parameter `etcd` of `cluster.init`, or to NULL without --store. Reads the
-// files that the options name.
+// Builds the parameter `etcd` of `cluster.init`, which is NULL without --store. Reads the files
+// that the options name.
 int etcd_place_read(const struct etcd_place *options, json_t **place, struct error *err);

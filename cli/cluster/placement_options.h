@@ -1,4 +1,4 @@
-// The options of `ferry vm create` and `ferry set` about a machine's host.
+// The placement options of `ferry vm create` and `ferry set`.
 #pragma once
 
 #include <jansson.h>
@@ -21,15 +21,15 @@ int placement_add_rule(void *values, const char *direction, const char *text, st
         KEY_OPTION("host-label", "LABEL", placement_add_word, "host_labels", type, member,         \
                    "only on hosts with this label", .scope = OPTION_IN_CLUSTER),                   \
         KEY_OPTION("need-pool", "POOL", placement_add_word, "pools", type, member,                 \
-                   "only on hosts with this pool (those of its files are known)",                  \
+                   "only on hosts with this pool (the pools of the machine's files are implied)",  \
                    .scope = OPTION_IN_CLUSTER),                                                    \
         KEY_OPTION("need-net", "NET", placement_add_word, "nets", type, member,                    \
-                   "only on hosts with this net", .scope = OPTION_IN_CLUSTER),                     \
+                   "only on hosts with this network", .scope = OPTION_IN_CLUSTER),                 \
         KEY_OPTION("with", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "with", type, member,       \
                    "on the host of machine:NAME, label:LABEL, host:NAME or host-label:LABEL",      \
                    .scope = OPTION_IN_CLUSTER),                                                    \
         KEY_OPTION("away", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "away", type, member,       \
-                   "never on the host of these; with soft: rather not",                            \
+                   "the opposite of --with: never on that host, or with soft, preferably not",     \
                    .scope = OPTION_IN_CLUSTER),                                                    \
-        TEXT_OPTION("host", "HOST", type, member.host, "the only host it may run on",              \
-                    .scope = OPTION_IN_CLUSTER)
+        TEXT_OPTION("host", "HOST", type, member.host,                                             \
+                    "the only host that the machine may run on", .scope = OPTION_IN_CLUSTER)

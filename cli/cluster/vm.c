@@ -17,14 +17,14 @@
 
 // ---- waiting ----
 
-// So many failed starts show that the next one won't succeed either.
+// After this many failed starts, assume that the next start will fail, too.
 enum { FAILED_STARTS = 3 };
 
 struct awaited {
-    const char *state; // NULL: the deletion
+    const char *state; // NULL: wait for the deletion
     bool shows, terminal;
     bool begun, or_paused;
-    uint64_t restarts;  // when the wait began
+    uint64_t restarts;  // the count when the wait began
     struct error shown; // the last status
 };
 
@@ -54,7 +54,7 @@ static void vm_show_obstacle(struct awaited *awaited, const struct error *status
     awaited->shown.code = 0; // the line is complete
 }
 
-// Whether the machine fails again and again, or ferry doesn't try any more.
+// Whether the machine keeps failing, or ferry has stopped retrying.
 static bool is_hopeless(struct awaited *awaited, const json_t *machine)
 {
     uint64_t restarts = output_number_of(machine, "restarts");
@@ -104,9 +104,9 @@ int vm_await_state(const struct vm_options *o, const char *name, const char *sta
         fputc('\n', stderr);
     if (r == -EIO)
         return error_prefix(err, "'%s' doesn't start", name);
-    return r == -ETIMEDOUT
-               ? error_prefix(err, "'%s' is not %s in time", name, gone ? "gone" : state)
-               : r;
+    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still not %s after the timeout", name,
+                                          gone ? "gone" : state)
+                           : r;
 }
 
 // ---- ls, show ----
@@ -115,7 +115,7 @@ enum { PAGE = 1000 }; // machines in one answer
 
 static const struct option_spec list_options[] = {
     FLAG_OPTION("all", struct vm_options, all,
-                "also deleted ones that a lost host hasn't cleaned up yet", .letter = 'a'),
+                "include deleted machines that a lost host hasn't cleaned up yet", .letter = 'a'),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},
@@ -290,11 +290,11 @@ static int vm_check_migration(void *opaque, const json_t *machine, struct error 
         (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0))
         return 0;
     const char *waits = output_text_of(machine, "waits");
-    error_set(err, EAGAIN, "it is %s on '%s', %s%s", state,
+    error_set(err, EAGAIN, "the machine is %s on '%s', %s%s", state,
               host[0] ? host : output_text_of(machine, "last_host"),
               waits[0]   ? "and waits "
               : stage[0] ? "its migration is "
-                         : "the manager hasn't begun it yet",
+                         : "the manager hasn't started the migration yet",
               waits[0] ? waits : stage);
     return 1;
 }
@@ -311,7 +311,7 @@ static int vm_check_departure(void *opaque, const json_t *operation, struct erro
     return runs ? 1 : -ECANCELED;
 }
 
-// `machine` is from before the request, and `result` is the answer to that.
+// `machine` is from before the request, and `result` is the answer to the request.
 static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *machine,
                               const json_t *result, struct error *err)
 {
@@ -391,7 +391,8 @@ static const struct subcommand vm_explain = {
     .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
 };
 
-// Most commands for a machine are those of this host. Here they only find machines of the cluster.
+// Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
+// cluster.
 static const struct subcommand *const subcommands[] = {
     &vm_create,          &vm_ls,           &vm_show,
     &command_start,      &command_stop,    &command_restart,

@@ -13,7 +13,7 @@ struct vm_options {
     bool wait, cancel, all, keep_disks, all_disks, force, offline, yes;
     bool any_disks;   // a start uses the disks that it finds
     bool shows;       // vm_await_state() shows what the machine waits for
-    bool or_paused;   // it takes a paused machine for one that runs
+    bool or_paused;   // a paused machine counts as running
     uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
 };
 #define VM_TIMEOUT_UNSET UINT64_MAX
@@ -21,8 +21,8 @@ struct vm_options {
 // For commands that always wait, unless they are called as `ferry vm ...`.
 #define VM_OPTION_WAIT                                                                             \
     FLAG_OPTION("wait", struct vm_options, wait,                                                   \
-                "return when that has happened. Only `ferry vm` needs this: without `vm`, ferry "  \
-                "always waits",                                                                    \
+                "wait until the change is complete. Only `ferry vm` needs this option: without "   \
+                "`vm`, ferry always waits",                                                        \
                 .letter = 'w')
 // --wait and --timeout, for commands with vm_options.
 #define VM_OPTIONS_WAIT(until)                                                                     \
@@ -43,15 +43,15 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
 int vm_change_and_print(const struct vm_options *o, const char *name, const char *method,
                         const char *state, struct error *err);
 
-// Migrates a machine to o->host, or to the best one, and prints its name. It takes over `params`,
-// which has further parameters of vm.migrate.
+// Migrates a machine to o->host, or to the best host, and prints its name. Takes ownership of
+// `params`, which has further parameters of vm.migrate.
 int vm_migrate(const struct vm_options *o, const char *name, json_t *params, struct error *err);
 
 struct set_options;
 // Changes a machine of the cluster, and prints when that takes effect.
 int vm_set(struct set_options *o, const char *name, struct error *err);
 // Changes the settings of `ferry cpu`, in a running machine and in the store. `changes` are those
-// of CPU_OPTIONS (cli/options/cpu_options.h). *running returns whether the machine runs.
+// of CPU_OPTIONS (cli/options/cpu_options.h). *running is set to whether the machine runs.
 int vm_set_cpu_time(const struct common_options *common, const char *name, json_t *changes,
                     bool *running, struct error *err);
 

@@ -42,7 +42,7 @@ static int apply_object(struct create_options *o, json_t *object, struct error *
     return cluster_machine_read(&o->machine, object, err) ? error_prefix(err, "%s", o->file) : 0;
 }
 
-// With `disks` or `nets`, the file's are left out, because options replace them.
+// With `disks` or `nets`, the file's disks or networks are ignored, because options replace them.
 static int vm_create_read_file(struct create_options *o, bool disks, bool nets, struct error *err)
 {
     json_error_t why;
@@ -119,7 +119,7 @@ static int request_description(struct create_options *o, json_t *params, struct 
     json_t *value;
     void *next;
     if (!o->machine.image)
-        return error_set(err, EINVAL, "a tenant's machines begin as an image: say --image");
+        return error_set(err, EINVAL, "a tenant's machines must start from an image: say --image");
     int r = new_machine_publish(&o->machine.options, config, err);
     if (!r)
         r = request_image(&o->machine, params, err);
@@ -145,38 +145,40 @@ static int request_description(struct create_options *o, json_t *params, struct 
 
 static int vm_create_main(const struct subcommand *command, int argc, char **argv);
 static const struct option_spec create_options[] = {
-    TEXT_OPTION("file", "FILE", struct create_options, file,
-                "its description, as for `ferry run --config`, \"placement\" and \"ha\"",
-                .letter = 'f'),
+    TEXT_OPTION(
+        "file", "FILE", struct create_options, file,
+        "the machine's description, as for `ferry run --config`, plus \"placement\" and \"ha\"",
+        .letter = 'f'),
     TEXT_OPTION("image", "IMAGE", struct create_options, machine.image,
                 "start from this image, such as debian:12: the machine gets a disk of its own, and "
                 "hosts download the image when they need it"),
     TEXT_OPTION("pool", "POOL|/DIRECTORY", struct create_options, machine.pool,
-                "with an image: where the machine's disk will be (the only shared or local pool)"),
+                "with an image: the pool for the machine's disk (the only shared or local pool)"),
     OPTIONS_MACHINE(struct create_options, machine.config),
     OPTIONS_NEW_MACHINE(struct create_options, machine.config, machine.options),
     OPTIONS_PLACEMENT(struct create_options, placement),
     TEXT_OPTION("restart", "always|on-failure|never", struct create_options, restart,
-                "whether it starts again when it ends by itself (on-failure)"),
+                "whether the machine restarts after it ends by itself (on-failure)"),
     FLAG_OPTION("no-ha", struct create_options, no_ha,
-                "it runs on when its host doesn't answer, and never starts elsewhere without "
-                "`ferry vm declare-dead`"),
+                "the machine keeps running when its host doesn't answer, and never starts "
+                "elsewhere without `ferry vm declare-dead`"),
     TEXT_OPTION("request", "ID", struct create_options, request,
-                "an ID of your choice: a request with the same ID makes no second machine"),
+                "an ID of your choice: repeating a request with the same ID doesn't create a "
+                "second machine"),
     TEXT_OPTION("tenant", "TENANT", struct create_options, tenant,
-                "the tenant that it belongs to; for others its name is TENANT/NAME"),
-    FLAG_OPTION("stopped", struct create_options, stopped, "don't start it"),
+                "the tenant that owns the machine; outside the tenant, its name is TENANT/NAME"),
+    FLAG_OPTION("stopped", struct create_options, stopped, "don't start the machine"),
     FLAG_OPTION("dry-run", struct create_options, dry_run,
                 "only print the request to the cluster, as JSON", .excludes = "wait"),
     OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
-    VM_OPTIONS_WAIT("return when it runs"),
+    VM_OPTIONS_WAIT("wait until the machine runs"),
     OPTIONS_COMMON,
     {0},
 };
-// What `ferry run` can do, and a cluster can't.
+// Features of `ferry run` that a cluster doesn't support.
 #define NO_SHARES                                                                                  \
     "a cluster can't share folders, because they are on one host only: let the guest mount a "     \
-    "folder of the network, such as NFS"
+    "network file system, such as NFS"
 static const struct option_hint hints[] = {
     {"--share", NO_SHARES},
     {"--volume", NO_SHARES},
@@ -190,11 +192,11 @@ static const struct option_hint hints[] = {
 const struct subcommand vm_create = {
     .name = "vm create",
     .arguments = "NAME",
-    .summary = "makes a machine, which the cluster starts on one of its hosts",
-    .details = "Hosts find files by absolute paths, which are the same on all of them, or as "
-               "POOL:FILE.\n"
-               "Options override the file's settings, and replace its disks and networks.\n"
-               "With an image, --wait waits up to 15 minutes.",
+    .summary = "creates a machine, which the cluster starts on one of its hosts",
+    .details =
+        "Hosts find files by absolute paths, which are the same on all hosts, or as POOL:FILE.\n"
+        "Options override the file's settings, and replace its disks and networks.\n"
+        "With an image, --wait waits up to 15 minutes.",
     .examples = "ferry vm create web --image debian --memory 2G --wait\n"
                 "ferry vm create db --image debian --pool /srv --host host2\n",
     .options = create_options,
@@ -203,7 +205,7 @@ const struct subcommand vm_create = {
     .run = vm_create_main,
 };
 
-// Describes the machine. One from an image also needs to know the cluster's pools.
+// Describes the machine. A machine from an image also needs the cluster's pools.
 static json_t *vm_create_describe(struct create_options *o, const char *name, struct error *err)
 {
     struct cluster_machine *machine = &o->machine;
@@ -248,7 +250,7 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         json_object_set_new(params, "host", json_string(o->placement.host));
     if (o->no_ha)
         json_object_set_new(params, "ha", json_false());
-    if (o->restart) // "no" is the word of `ferry run`
+    if (o->restart) // `ferry run` spells it "no"
         json_object_set_new(params, "restart",
                             json_string(strcmp(o->restart, "no") == 0 ? "never" : o->restart));
     if (o->request)
@@ -288,8 +290,8 @@ static void vm_create_free_options(struct create_options *o)
     json_decref(o->placement.constraints);
 }
 
-// Reads the file, and parses the options again: they override the file wherever they stand. Returns
-// what options_parse() returns.
+// Reads the file, and parses the options again: they override the file regardless of their
+// position. Returns what options_parse() returns.
 static int parse_over_file(struct create_options *o, int argc, char **argv, char ***arguments)
 {
     const char *file = o->file;
@@ -314,7 +316,7 @@ static int vm_create_main(const struct subcommand *command, int argc, char **arg
     int status = options_parse(command, argc, argv, &o, &arguments);
     if (status == OPTIONS_GO && o.file)
         status = parse_over_file(&o, argc, argv, &arguments);
-    // `err` can also have a message after success, of an attempt that was repeated.
+    // `err` can also have a message after success, from an attempt that was retried.
     if (status == OPTIONS_GO)
         status =
             vm_create_machine(&o, arguments[0], &err) ? command_fail(command, &err) : STATUS_OK;

@@ -1,12 +1,12 @@
-// What only a machine's host can show of a machine of the cluster: its console, its logs, and what
-// slows it down.
+// Gets the information about a cluster's machine that only its host has: the console, the logs, and
+// the reasons why it is slow.
 #pragma once
 
 #include <jansson.h>
 
 #include "cli/access/machine_access.h"
 
-// Finds the machine's host. If that is this one, calls here() with the machine's name on it.
+// Finds the machine's host. If that is this host, calls here() with the machine's local name.
 // Otherwise calls elsewhere() with a connection that has the host's answer to `question`
 // (vm_stream_open()), which elsewhere() closes. Takes ownership of `question`. Returns 0, or -errno
 // with a message.

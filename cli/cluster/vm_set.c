@@ -12,7 +12,7 @@
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
 
-enum { TRIES = 10 }; // others may change the machine at the same time
+enum { TRIES = 10 }; // other clients may change the machine at the same time
 
 // ---- the record ----
 
@@ -21,9 +21,9 @@ static int vm_set_edit(const struct set_options *o, const char *name, const json
                        struct machine_config *config, struct error *err)
 {
     json_auto_t *description = json_deep_copy(stored);
-    json_object_del(description, "image"); // only the hosts know it
+    json_object_del(description, "image"); // only the hosts understand this key
     int r = machine_config_from_json(config, description, err);
-    snprintf(config->name, sizeof(config->name), "machine"); // the description has none
+    snprintf(config->name, sizeof(config->name), "machine"); // the description has no name
     if (!r)
         r = set_options_edit(o, config, err);
     if (!r)
@@ -102,8 +102,8 @@ int vm_set_cpu_time(const struct common_options *common, const char *name, json_
     return r;
 }
 
-// Changes the CPU time first, because a running machine can refuse it. *running returns whether it
-// runs.
+// Changes the CPU time first, because a running machine can refuse it. *running is set to whether
+// it runs.
 static int set_machine(const struct set_options *o, const char *name, bool *running,
                        struct error *err)
 {
@@ -141,7 +141,7 @@ static void report_changes(const struct set_options *o, const char *name, bool r
 {
     json_auto_t *list = json_array();
     if (o->restart || set_options_rule(o))
-        set_options_report(o, list, name, true, "rules of its placement");
+        set_options_report(o, list, name, true, "placement rules");
     if (o->memory)
         set_options_report_memory(o, list, name, false);
     set_options_report_hardware(o, list, name);

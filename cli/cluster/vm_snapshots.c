@@ -36,7 +36,7 @@ json_t *vm_snapshots_list_names(const struct common_options *common, const char 
 static int vm_snapshots_is_done(void *opaque, const json_t *result, struct error *err)
 {
     if (!result)
-        return error_prefix(err, "the machine's host may still work on the snapshot");
+        return error_prefix(err, "the machine's host may still be working on the snapshot");
     if (output_text_of(result, "busy")[0])
         return DAEMON_POLL; // only the machine's host knows that
     const char *failure = output_text_of(result, "failure");

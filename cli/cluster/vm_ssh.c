@@ -16,8 +16,8 @@
 
 // ---- options of ssh ----
 
-// ssh gives the ProxyCommand to a shell. What it has to know is in the environment, so that nothing
-// needs quotes, and nothing that a host has answered is read as a command.
+// ssh gives the ProxyCommand to a shell. The command's parameters are passed in the environment, so
+// that nothing needs quotes, and nothing that a host has answered is read as a command.
 static int set_environment(const struct common_options *common, const char *uuid, struct error *err)
 {
     char program[PATH_MAX] = "";
@@ -39,8 +39,8 @@ static int set_environment(const struct common_options *common, const char *uuid
     return 0;
 }
 
-// The first login stores the machine's key under its UUID, so that a new machine may have an old
-// one's name.
+// The first login stores the machine's key under its UUID, so that a new machine may reuse an old
+// machine's name.
 static int add_host_key(struct ssh_way *way, const char *uuid, struct error *err)
 {
     char directory[PATH_MAX];
@@ -69,12 +69,11 @@ int vm_ssh_find_way(const struct common_options *common, const char *name, const
     if (!user)
         user = json_string_value(json_object_get(json_object_get(image, "seed"), "user"));
     struct uuid parsed;
-    // Both also become options of ssh, and names in its files.
+    // Validate the UUID and the user, because they become options of ssh, and names in its files.
     if (uuid_parse(uuid, &parsed) || (user && !chosen && !seed_user_is_valid(user)))
         r = error_set(
             err, EPROTO,
-            "the host's answer has no valid UUID and user of '%s': it may be in the hands "
-            "of an attacker",
+            "the host's answer has no valid UUID and user of '%s': the host may be compromised",
             name);
     else if (!output_text_of(machine, "host")[0])
         r = error_set(err, ESRCH, "'%s' isn't running (ferry vm start %s)", name, name);
@@ -118,7 +117,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
             return r;
         fd = vm_ssh_connect_server(&link, err);
         if (fd == -EAGAIN && !waits)
-            fprintf(stderr, "ferry: waiting for the machine's SSH server (Ctrl-C ends this)\n");
+            fprintf(stderr, "ferry: waiting for the machine's SSH server (Ctrl-C cancels)\n");
         if (fd >= 0) {
             byte_relay_stdio(fd);
             close(fd);

@@ -7,7 +7,7 @@
 
 enum { SSH_WAY_OPTIONS = 8 };
 
-// Options of ssh and scp. They are needed until the process becomes one of these, so nothing is
+// Options of ssh and scp. They are needed until the process executes ssh or scp, so nothing is
 // freed.
 struct ssh_way {
     char *options[SSH_WAY_OPTIONS];

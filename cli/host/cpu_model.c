@@ -17,7 +17,7 @@ static int cpu_model_read_answer(const char *text, struct cpu_model *model, stru
 {
     int r = cpu_model_parse(text, model, err);
     if (!r && (!*model->vendor || !model->signature || !model->address_bits))
-        r = error_set(err, EINVAL, "'%.60s' is not what `ferry cpu-model` prints", text);
+        r = error_set(err, EINVAL, "'%.60s' is not valid output of `ferry cpu-model`", text);
     return r;
 }
 

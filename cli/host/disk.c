@@ -18,14 +18,13 @@ struct disk_options {
     const char *host;
 };
 
-// As in `ferry image`, --cluster has no value, so only the environment can name a cluster
-// elsewhere.
+// As in `ferry image`, --cluster has no value, so only the environment can name a remote cluster.
 #define DISK_OPTIONS                                                                               \
     FLAG_OPTION("cluster", struct disk_options, in_cluster,                                        \
                 "the disks of the cluster's machines, on all hosts (see FERRY_CLUSTER)",           \
                 .scope = OPTION_CHOOSES_CLUSTER),                                                  \
-        TEXT_OPTION("host", "HOST", struct disk_options, host, "the same, only on this host",      \
-                    .scope = OPTION_CHOOSES_CLUSTER),                                              \
+        TEXT_OPTION("host", "HOST", struct disk_options, host,                                     \
+                    "like --cluster, but only on this host", .scope = OPTION_CHOOSES_CLUSTER),     \
         OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
 
 static const struct option_spec disk_plain_options[] = {DISK_OPTIONS, {0}};
@@ -111,7 +110,7 @@ static const struct option_spec ls_options[] = {OPTIONS_WIDE, DISK_OPTIONS, {0}}
 static const struct subcommand disk_ls = {
     .name = "disk ls",
     .arguments = "",
-    .summary = "lists the disks of this host, also old copies and detached disks",
+    .summary = "lists the disks of this host, including old copies and detached disks",
     .details = "STATE is one of:\n"
                "  current     the disk of its machine\n"
                "  shared      the machine uses this same file on another host\n"
@@ -192,9 +191,9 @@ static const struct subcommand disk_rm = {
     .name = "disk rm",
     .arguments = "DISK...",
     .summary = "deletes disks that no machine and no snapshot needs",
-    .details =
-        "DISK is a name such as web/disk0, a UUID or a path. A file that you have named with "
-        "--disk is never deleted:\nferry only forgets whose disk it was.",
+    .details = "DISK is a name such as web/disk0, a UUID or a path. A file that you have named "
+               "with --disk is never deleted:\n"
+               "ferry only forgets which machine it belonged to.",
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_rm_run,
@@ -229,7 +228,7 @@ static int disk_prune_run(const struct subcommand *command, void *values, struct
 
 static const struct option_spec prune_options[] = {
     FLAG_OPTION("old", struct disk_options, old,
-                "also the old copies of machines that are on other hosts now"),
+                "also delete the old copies of machines that are on other hosts now"),
     DISK_OPTIONS,
     {0},
 };
@@ -270,7 +269,7 @@ static const struct subcommand disk_outdate = {
     .name = "disk outdate",
     .arguments = "DISK",
     .summary = "declares that a diverged copy is old, so that its machine may overwrite it",
-    .details = "What was changed in this copy is lost when the machine comes back to this host.",
+    .details = "The changes in this copy are lost when the machine comes back to this host.",
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_outdate_run,

@@ -118,7 +118,7 @@ static int connect_disk(struct client *c, struct error *err)
     char path[DISK_RIGHT_NAME + 8];
     snprintf(path, sizeof(path), "%s.owner", c->request.name);
     c->writes = is_owner(c);
-    // The owner has connected again: its last connection may still have requests under way.
+    // The owner has reconnected: its previous connection may still have requests under way.
     int r = c->writes ? set_owner(c, c->request.key, err) : 0;
     if (r < 0)
         return r;
@@ -159,7 +159,7 @@ static void serve_nbd(struct client *c)
 
 // ---- the directory as a storage pool ----
 
-// The machine has ended, but perhaps its last connection is about to end.
+// The machine has ended, but its last connection may still be closing.
 static int may_remove(const struct pool_removal *removal, const char *path, struct error *err)
 {
     uint64_t end = in_seconds(REQUEST_LIMIT_S);
@@ -232,7 +232,7 @@ void disk_server_connection(int fd, const struct tls_credentials *credentials)
                           in_seconds(REQUEST_LIMIT_S)) < 0)
         return;
     if (!receive_request(&c))
-        error_set(&err, EINVAL, "no valid request for a disk");
+        error_set(&err, EINVAL, "invalid disk request");
     else
         carry_out(&c, &err);
     if (disk_server_answer(&c, &err) && !err.code && c.request.action == DISK_RIGHT_CONNECT)

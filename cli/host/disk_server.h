@@ -11,5 +11,5 @@
 
 #include "base/tls/tls.h"
 
-// Serves a client that has just connected, in a process of its own.
+// Serves a client that has just connected, in a separate process.
 void disk_server_connection(int fd, const struct tls_credentials *credentials);

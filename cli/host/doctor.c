@@ -28,7 +28,7 @@ static const struct option_spec options[] = {
     {0},
 };
 
-// Elsewhere than on a terminal, a program may search the lines.
+// If the output isn't a terminal, a program may be searching the lines.
 static void print_text(const char *text)
 {
     if (style_columns(stdout))
@@ -72,7 +72,7 @@ static void doctor_print_json(const struct doctor_summary *summary, json_t *find
 
 // ---- the report of --self-test: `findings` is a list for JSON, or NULL to print text ----
 
-// Only paths can hold personal data, such as a user's name. Those of devices stay.
+// Only paths can hold personal data, such as a user's name. Device paths are kept.
 static void doctor_report(json_t *findings, enum doctor_verdict verdict, const char *subject,
                           const char *text)
 {

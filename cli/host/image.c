@@ -56,7 +56,7 @@ void image_print(const struct image *image, const char *state, int format)
     }
 }
 
-// Here --cluster has no value, so only the environment can name a cluster elsewhere.
+// Here --cluster has no value, so only the environment can name a remote cluster.
 #define IMAGE_OPTION_CLUSTER(text)                                                                 \
     FLAG_OPTION("cluster", struct image_options, in_cluster, text,                                 \
                 .scope = OPTION_CHOOSES_CLUSTER, .excludes = "image-dir")
@@ -73,8 +73,8 @@ static int image_run_anywhere(const struct subcommand *command, void *values, st
         return cluster_image_list(&o->common, err);
     // In other commands, the word after --cluster names another cluster.
     if (o->common.arguments[1])
-        return options_usage_error(command, "--cluster takes one image, and has no value here: "
-                                            "FERRY_CLUSTER names a cluster elsewhere");
+        return options_usage_error(command, "--cluster takes one image, and takes no value here: "
+                                            "FERRY_CLUSTER selects a remote cluster");
     return cluster_image_remove(&o->common, o->common.arguments[0], o->host, err);
 }
 
@@ -177,7 +177,7 @@ static int image_inspect_one(const struct image_options *o, struct image_store *
 static const struct subcommand image_inspect = {
     .name = "image inspect",
     .arguments = "IMAGE",
-    .summary = "prints what is known of an image as JSON",
+    .summary = "prints the details of an image as JSON",
     .details =
         "IMAGE is a name, or at least 8 digits of a digest. `path` is the raw disk, which must "
         "not be changed.",
@@ -247,7 +247,7 @@ static int image_remove_one(const struct image_options *o, struct image_store *s
 }
 
 static const struct option_spec rm_options[] = {
-    IMAGE_OPTION_CLUSTER("one image, from all hosts of the cluster (see FERRY_CLUSTER)"),
+    IMAGE_OPTION_CLUSTER("remove one image from all hosts of the cluster (see FERRY_CLUSTER)"),
     TEXT_OPTION("host", "HOST", struct image_options, host, "only from this host",
                 .needs = "cluster", .scope = OPTION_IN_CLUSTER),
     IMAGE_OPTIONS_DIRECTORY,

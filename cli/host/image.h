@@ -10,7 +10,7 @@ struct image_options {
     struct common_options common;
     const char *directory; // NULL: the default
     const char *name;
-    const char *host; // with `in_cluster`: only this one
+    const char *host; // with `in_cluster`: only this host
     bool http, quiet, in_cluster;
     uint64_t limit;
     const char *allowed_files[ALLOWED_FILES_LIMIT + 1];

@@ -59,15 +59,14 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
         return r;
     if (*image.machine && !o->name)
         fprintf(stderr, "ferry: image import: note: only the disks were stored. With --name, ferry "
-                        "also keeps the machine's size, and which disks belong to it\n");
+                        "also keeps the machine's hardware settings and its list of disks\n");
     image_print(&image, o->download ? "pulled" : "imported", o->common.format);
     image_release(&image);
     return 0;
 }
 
 static const struct option_spec pull_options[] = {
-    FLAG_OPTION("allow-http", struct image_options, http,
-                "also download by http, without encryption"),
+    FLAG_OPTION("allow-http", struct image_options, http, "allow downloads over unencrypted HTTP"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
@@ -77,7 +76,7 @@ static const struct option_spec pull_options[] = {
 const struct subcommand image_pull = {
     .name = "image pull",
     .arguments = "NAME...",
-    .summary = "downloads the present images of distributions",
+    .summary = "downloads the latest images of distributions",
     .details = "An interrupted download continues with the next pull. Proxies are taken from "
                "https_proxy, http_proxy and no_proxy.",
     .examples = "ferry image pull debian:12 ubuntu:24.04\n",
@@ -88,7 +87,7 @@ const struct subcommand image_pull = {
 
 static const struct option_spec import_options[] = {
     TEXT_OPTION("name", "NAME", struct image_options, name,
-                "how machines refer to the image (its digest does, too)"),
+                "the name of the image (machines can also use its digest)"),
     CALL_OPTION("allow-file", "FILE", image_allow_file,
                 "let a description use this file, or the files in this directory; can be repeated"),
     OPTIONS_TRANSFER,

@@ -23,7 +23,7 @@ struct net_options {
     bool in_cluster, no_encryption;
     const char *tenant, *uplink;
     uint64_t vlan, mtu;
-    // For `up` and `rm`: what they do with each network, and in which state it is then.
+    // For `up` and `rm`: the action for each network, and the network's state afterwards.
     int (*each)(const struct common_options *common, const char *name, struct error *err);
     const char *state;
 };
@@ -78,8 +78,8 @@ static int add_peers(void *values, const char *text, struct error *err)
     while (*text) {
         size_t length = strcspn(text, ",");
         if (!length || length >= NETWORK_PEER_SIZE || *text == '-')
-            return error_set(err, EINVAL, "'%s': each peer is the name or the address of a host",
-                             text);
+            return error_set(err, EINVAL,
+                             "'%s': each peer must be the name or the address of a host", text);
         if (network->peer_count == NETWORK_PEERS_LIMIT)
             return error_set(err, EINVAL, "more than %d peers", NETWORK_PEERS_LIMIT);
         snprintf(network->peers[network->peer_count++], NETWORK_PEER_SIZE, "%.*s", (int)length,
@@ -94,7 +94,8 @@ static const struct option_spec create_options[] = {
     CALL_OPTION("bridge", "NAME", set_bridge,
                 "connect machines to this existing bridge, which stays as it is; with --subnet, "
                 "also serve DHCP there (a new bridge)"),
-    FLAG_OPTION("nat", struct net_options, network.nat, "machines reach what this host reaches"),
+    FLAG_OPTION("nat", struct net_options, network.nat,
+                "use NAT, so that machines can reach whatever this host can reach"),
     FLAG_OPTION("no-dhcp", struct net_options, no_dhcp, "no DHCP and no DNS"),
     NUMBER_OPTION("vxlan", "ID", struct net_options, vxlan,
                   "without a cluster: connect the network with those of other hosts that have the "
@@ -169,7 +170,7 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
     if (!network_name_is_valid(name))
         return options_usage_error(command,
                                    "'%s' can't be the name of a network: use up to %d lower-case "
-                                   "letters, digits and hyphens, and no word that --net knows",
+                                   "letters, digits and hyphens, and avoid the keywords of --net",
                                    name, NETWORK_NAME_LIMIT);
     if (o->in_cluster)
         return net_create_in_cluster(command, o, err);
@@ -177,7 +178,7 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
         return options_usage_error(
             command, "--tenant, --uplink, --vlan, --mtu and --no-encryption need --cluster");
     if (!o->vxlan != !network->peer_count)
-        return options_usage_error(command, "--vxlan and --peers belong together");
+        return options_usage_error(command, "--vxlan and --peers must be used together");
     snprintf(network->name, sizeof(network->name), "%s", name);
     network->vxlan = (uint32_t)o->vxlan;
     network->dhcp = !o->no_dhcp;
@@ -190,9 +191,9 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
 static const struct subcommand net_create = {
     .name = "net create",
     .arguments = "NAME",
-    .summary = "makes a network, where machines reach each other by name",
+    .summary = "creates a network in which machines reach each other by name",
     .details =
-        "Machines join it with --net NAME, in `ferry run` or `ferry vm create`.\n"
+        "Machines join the network with --net NAME, in `ferry run` or `ferry vm create`.\n"
         "Only one of the hosts that --vxlan connects serves DHCP: use --no-dhcp on the others.",
     .options = create_options,
     OPTION_VALUES(struct net_options),
@@ -321,8 +322,8 @@ static int net_run_each(const struct subcommand *command, void *values, struct e
 static const struct subcommand net_up = {
     .name = "net up",
     .arguments = "NAME...",
-    .summary = "makes a network's interfaces and rules again, after a reboot or a reset firewall",
-    .details = "`ferry run` and `ferry start` do this by themselves if the bridge is missing.",
+    .summary = "recreates a network's interfaces and rules after a reboot or a firewall reset",
+    .details = "`ferry run` and `ferry start` do this automatically if the bridge is missing.",
     .options = plain_options,
     OPTION_VALUES(struct net_options, .each = net_bring_up, .state = "up"),
     .act = net_run_each,

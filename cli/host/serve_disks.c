@@ -12,7 +12,7 @@
 #include "devices/block/disk_right.h"
 #include "migrate/channel.h"
 
-enum { CONNECTIONS_LIMIT = 512 }; // each is a process
+enum { CONNECTIONS_LIMIT = 512 }; // each connection is a process
 
 struct serve_options {
     const char *listen, *tls_certificate, *tls_key, *tls_ca;
@@ -23,8 +23,8 @@ static const struct option_spec options[] = {
                 "the address to listen at (tls://*:10810); port 0 chooses a free port",
                 .letter = 'l'),
     TEXT_OPTION("tls-cert", "FILE", struct serve_options, tls_certificate,
-                "this host's certificate (PEM; that of the cluster's host)"),
-    TEXT_OPTION("tls-key", "FILE", struct serve_options, tls_key, "its key"),
+                "this host's certificate (PEM; its cluster certificate by default)"),
+    TEXT_OPTION("tls-key", "FILE", struct serve_options, tls_key, "the certificate's private key"),
     TEXT_OPTION("tls-ca", "FILE", struct serve_options, tls_ca,
                 "the CA of the hosts that may use the disks (the cluster's)"),
     {0},
@@ -106,10 +106,9 @@ const struct subcommand command_serve_disks = {
     .summary = "serves the disk images of a directory to machines of a cluster on other hosts",
     .details = "A machine uses DIRECTORY/NAME as ferry://HOST/NAME. `ferryd --host-pool "
                "far=nbd:HOST` makes the\n"
-               "directory a pool, in which `ferry vm create --disk far:20G` makes disks. Only its "
-               "present owner\n"
-               "can write to a disk, also if another host is slow to learn that it is not the "
-               "owner any more.",
+               "directory a pool, in which `ferry vm create --disk far:20G` creates disks. Only a "
+               "disk's current owner\n"
+               "can write to it, even if a former owner hasn't noticed the change yet.",
     .options = options,
     .run = serve_disks,
 };

@@ -6,16 +6,16 @@
 #include "cli/options.h"
 #include "vmm/sched/cpu_settings.h"
 
-// `member` of the command's values is a json_t *, which begins as NULL. The options collect there
-// what they change, in the format of the description (cpu_settings_from_json()).
+// `member` of the command's values is a json_t *, which is initially NULL. The options collect
+// their changes there, in the format of the description (cpu_settings_from_json()).
 #define CPU_OPTIONS(type, member)                                                                  \
     KEY_OPTION("cpu-weight", "[N=]WEIGHT", cpu_option_add, "weight", type, member,                 \
                "share of CPU time, 1 to 10000, of each vCPU or of vCPU N (100)"),                  \
         KEY_OPTION("cpu-cap", "[N=]PERCENT", cpu_option_add, "cap", type, member,                  \
                    "limit of CPU time for all vCPUs together or for vCPU N; 100% is one CPU"),     \
         KEY_OPTION("cpu-slice", "[N=]TIME", cpu_option_add, "slice", type, member,                 \
-                   "how long a vCPU runs while others wait, 100us to 100ms (3ms; up to "           \
-                   "30ms while all vCPUs only compute)"),                                          \
+                   "how long a vCPU runs while others wait, 100us to 100ms (3ms; up to 30ms "      \
+                   "while all vCPUs are CPU-bound)"),                                              \
         KEY_OPTION("cpu-affinity", "[N=]CPUS", cpu_option_add, "affinity", type, member,           \
                    "host CPUs to run on, such as 0-1,4"),                                          \
         KEY_OPTION(                                                                                \

@@ -1,5 +1,5 @@
 // The options of `ferry receive` and `ferry restore` that say what a machine from another host may
-// use on this one (vmm/grants.h).
+// use on this host (vmm/grants.h).
 #pragma once
 
 #include "cli/options.h"
@@ -33,6 +33,6 @@ struct grant_options {
                            "but none through a symbolic link; can be repeated"),                   \
         MEMBER_CALL_OPTION("allow-net", "PATTERN|tap=PATTERN|user", grants_add_net_pattern,        \
                            struct grant_options, grants,                                           \
-                           "allow the networks, or with tap= the taps, that the machine names "    \
-                           "and that match, such as tap=web*; or networks of kind user, "          \
+                           "allow the machine's networks (with tap=, its taps) that match this "   \
+                           "pattern, such as tap=web*; user allows networks of kind user, "        \
                            "without published ports; can be repeated")

@@ -62,8 +62,8 @@ int lease_option_parse(void *lease, const char *text, struct error *err)
     if (r < 0)
         return r;
     if (uuid_equal(&p->uuid, &none) || p->epoch == 0 || p->deadline_ns == 0)
-        return error_set(err, EINVAL, "a lease wants uuid=, epoch= and deadline=");
+        return error_set(err, EINVAL, "a lease needs uuid=, epoch= and deadline=");
     if (!p->boot_id[0])
         r = machine_lease_boot_id(p->boot_id, sizeof(p->boot_id));
-    return r < 0 ? error_set_errno(err, -r, "finding out which boot this is") : 0;
+    return r < 0 ? error_set_errno(err, -r, "reading the boot ID") : 0;
 }

@@ -1,6 +1,6 @@
 // --lease: starts a machine with a deadline and a disk epoch, but without a cluster. It is for
 // tests and experiments, not for users. ferryd sends a start request
-// (host/process/start_document.h).
+// (host/machines/machine_program.h).
 #pragma once
 
 #include "cli/options.h"

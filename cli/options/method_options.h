@@ -28,8 +28,8 @@ struct method_options {
     unsigned param_count;
 };
 
-// Returns the command with all its options, which is part of `made`. Returns a command that calls
-// no method as it is.
+// Returns the command with all its options, which is part of `made`. A command that calls no method
+// is returned unchanged.
 const struct subcommand *method_options_add(struct method_options *made,
                                             const struct subcommand *command);
 // Adds the parsed arguments and options to common->params. Returns OPTIONS_GO, or the exit status

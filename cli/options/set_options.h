@@ -21,7 +21,7 @@ struct set_options {
     const char *removals[SET_REMOVALS_LIMIT];
     unsigned removal_count;
     const char *restart; // as the user has given it; NULL: unchanged
-    // Rules for the cluster about the machine's host.
+    // The machine's placement rules in a cluster.
     struct placement_options placement;
     bool any_host, no_rules;
 };
@@ -29,9 +29,9 @@ struct set_options {
 bool set_options_change_devices(const struct set_options *o);
 // Whether the description stays as it is, apart from the restart policy.
 bool set_options_are_empty(const struct set_options *o);
-// Whether they change rules about the machine's host.
+// Whether the options change placement rules.
 bool set_options_rule(const struct set_options *o);
-// Changes memory, CPUs, screen, disks and networks of a description. Added ones are the last.
+// Changes memory, CPUs, screen, disks and networks of a description. New devices are appended.
 int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err);
 // Says what has changed and when that takes effect: prints it, or with --format json adds it to
 // `list`.

@@ -44,10 +44,10 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
 {
     struct export_options *o = values;
     const char *disk = o->common.arguments[0], *file = o->common.arguments[1];
-    const char *slash = strrchr(disk, '/'); // a tenant's machine has one in its name, too
+    const char *slash = strrchr(disk, '/'); // a tenant's machine has a slash in its name, too
     char machine[2 * NAME_LIMIT + 3];
     snprintf(machine, sizeof(machine), "%.*s", slash ? (int)(slash - disk) : 0, disk);
-    bool is_name = slash && disk[0] != '/' && disk[0] != '.'; // and neither a path nor a UUID
+    bool is_name = slash && disk[0] != '/' && disk[0] != '.'; // not a path or a UUID
     if (is_name && machine_access_find(command, &o->common, machine, err))
         return -err->code;
     bool in_cluster = is_name && o->common.in_cluster;
@@ -66,7 +66,7 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
 
 static const struct option_spec options[] = {
     TEXT_OPTION("snapshot", "NAME", struct export_options, snapshot,
-                "the disk as this snapshot has it. Then the machine may run"),
+                "export the disk from this snapshot; the machine may keep running"),
     OPTIONS_COMMON,
     {0},
 };
@@ -75,11 +75,11 @@ const struct subcommand disk_export_command = {
     .name = "disk export",
     .arguments = "DISK FILE",
     .summary = "writes a whole disk to a new file that other programs can read",
-    .details = "DISK is a name such as web/disk0. FILE has all that the guest sees, also what "
-               "comes from the base.\n"
+    .details = "DISK is a name such as web/disk0. FILE contains the whole disk as the guest sees "
+               "it, including the base image.\n"
                "It is a raw image, unless its name ends with .qcow2, .vmdk, .vdi or .vhdx. These "
                "formats need\n"
-               "qemu-img, and meanwhile space for a raw copy beside FILE.",
+               "qemu-img, and temporary space for a raw copy beside FILE.",
     .options = options,
     OPTION_VALUES(struct export_options),
     .act = disk_export_act,

@@ -31,14 +31,13 @@ static const struct option_spec options[] = {
                 "run in the background: return when the machine runs", .letter = 'd'),
     FLAG_OPTION(
         "preload", struct restore_options, preload,
-        "read the whole file first. Without this, the file must not change while the machine "
-        "runs"),
+        "read the whole file first. Otherwise, the file must not change while the machine runs"),
     FLAG_OPTION("keep-clock", struct restore_options, keep_clock,
                 "continue the guest's clock from the time of the snapshot, not from now"),
     FLAG_OPTION("yes", struct restore_options, yes,
                 "with MACHINE SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
     FLAG_OPTION("disks-only", struct restore_options, disks_only,
-                "with MACHINE SNAPSHOT: leave the memory out: the machine is then stopped"),
+                "with MACHINE SNAPSHOT: restore only the disks, and leave the machine stopped"),
     TEXT_OPTION(
         "name", "NAME", struct restore_options, name,
         "make a second machine with this name. From SNAPSHOT, it boots from copies of the disks"),
@@ -127,7 +126,8 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
                                            .shows = true,
                                            .force = o->force,
                                            .yes = o->yes,
-                                           .timeout = 24 * 3600 * NSEC_PER_SEC}; // for the disks
+                                           // Copying disks can take a long time.
+                                           .timeout = 24 * 3600 * NSEC_PER_SEC};
         return restore_in_cluster(command, &cluster, arguments, o->file);
     }
     return o->name ? snapshots_clone(command, common, arguments[0], arguments[1], o->name,
@@ -199,7 +199,7 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
 const struct subcommand command_restore = {
     .name = "restore",
     .arguments = "MACHINE SNAPSHOT | --file=FILE",
-    .summary = "brings a machine back to a snapshot",
+    .summary = "restores a machine from a snapshot",
     .details = "MACHINE gets the disks and the memory of its snapshot, and continues in the "
                "background.\n"
                "\n"
@@ -240,7 +240,7 @@ static const struct option_spec vm_restore_options[] = {
                 "with FILE: restore even if a disk has changed since the snapshot"),
     FLAG_OPTION("yes", struct vm_options, yes,
                 "with SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
-    VM_OPTIONS_WAIT("return when it runs"),
+    VM_OPTIONS_WAIT("wait until the machine runs"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
@@ -249,14 +249,13 @@ static const struct option_spec vm_restore_options[] = {
 const struct subcommand vm_restore = {
     .name = "vm restore",
     .arguments = "NAME SNAPSHOT | NAME --file=FILE",
-    .summary = "brings a machine back to a snapshot",
-    .details =
-        "The machine gets the disks of SNAPSHOT, and continues with its memory, or boots.\n"
-        "FILE has only the memory, and needs a stopped machine. Hosts find it by an absolute "
-        "path, which is\n"
-        "the same on all of them, or as POOL:FILE. If the memory can't be loaded, the "
-        "machine is stopped, and\n"
-        "`ferry vm show` says why.",
+    .summary = "restores a machine from a snapshot",
+    .details = "The machine gets the disks of SNAPSHOT, and continues with its memory, or boots.\n"
+               "FILE has only the memory, and needs a stopped machine. Hosts find FILE by an "
+               "absolute path, which is\n"
+               "the same on all hosts, or as POOL:FILE. If the memory can't be loaded, the machine "
+               "is stopped, and\n"
+               "`ferry vm show` says why.",
     .options = vm_restore_options,
     OPTION_VALUES(struct vm_restore_options),
     .act = vm_restore_run,

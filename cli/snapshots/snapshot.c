@@ -46,7 +46,7 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     const struct subcommand *other = argc > 1 ? snapshots_command(argv[1]) : NULL;
     if (argc > 3 && argv[2][0] != '-' && argv[3][0] != '-' &&
         (strcmp(argv[1], "create") == 0 || strcmp(argv[1], "restore") == 0))
-        return options_usage_error(command, "say `ferry %s %s %s`",
+        return options_usage_error(command, "use `ferry %s %s %s`",
                                    argv[1][0] == 'c' ? "snapshot" : "restore", argv[2], argv[3]);
     if (other) {
         struct subcommand member = *other;
@@ -95,13 +95,12 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
 
 static const struct option_spec options[] = {
     FLAG_OPTION("disks-only", struct snapshot_options, disks_only,
-                "leave the memory out: the machine then starts from its disks"),
+                "don't save the memory: after a restore, the machine boots from its disks"),
     TEXT_OPTION("file", "FILE", struct snapshot_options, file,
                 "write the memory and the devices to this file, without the disks"),
-    CHOICE_OPTION(
-        "freeze", "auto|on|off", freeze_choice_names, struct snapshot_options, freeze,
-        "freeze the guest's file systems for the moment, through its agent, so that they are "
-        "complete on its disks (auto: if it has an agent)"),
+    CHOICE_OPTION("freeze", "auto|on|off", freeze_choice_names, struct snapshot_options, freeze,
+                  "briefly freeze the guest's file systems through the guest agent, so that the "
+                  "disks are consistent (auto: if the guest has an agent)"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
@@ -110,23 +109,23 @@ static const struct option_spec options[] = {
 const struct subcommand command_snapshot = {
     .name = "snapshot",
     .arguments = "MACHINE SNAPSHOT | MACHINE --file=FILE",
-    .summary = "saves a machine's state, to which `ferry restore` brings it back",
-    .details =
-        "A snapshot has the memory, the devices and the disks. Of the disks it stores what has "
-        "changed\n"
-        "since the snapshot before it.\n"
-        "The machine runs meanwhile, and pauses only for the last changes. A stopped machine "
-        "has no memory to\n"
-        "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
-        "MACHINE SNAPSHOT`\n"
-        "removes one. `ferry snapshot export` and `import` take its disks to another host.\n"
-        "`ferry snapshot verify MACHINE` compares the snapshots with their checksums.\n"
-        "\nA file gets the memory and the devices of the machine, but not its disks, so\n"
-        "copy them while the machine is paused, or `ferry restore` refuses them once they "
-        "have changed.\n"
-        "If the machine is on another host, a file needs as much free space in /var/tmp there (or "
-        "TMPDIR of\n"
-        "ferryd) as the machine uses memory.",
+    .summary = "saves a machine's state for `ferry restore`",
+    .details = "A snapshot contains the memory, the devices and the disks. For disks, it stores "
+               "only the changes\n"
+               "since the previous snapshot.\n"
+               "The machine keeps running, and pauses only for the last changes. A stopped machine "
+               "has no memory to\n"
+               "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
+               "MACHINE SNAPSHOT`\n"
+               "removes one. `ferry snapshot export` and `import` transfer a snapshot's disks to "
+               "another host.\n"
+               "`ferry snapshot verify MACHINE` compares the snapshots with their checksums.\n\n"
+               "A file gets the memory and the devices of the machine, but not its disks, so\n"
+               "copy them while the machine is paused, or `ferry restore` refuses them once they "
+               "have changed.\n"
+               "If the machine is on another host, a file needs as much free space in /var/tmp "
+               "there (or TMPDIR of\n"
+               "ferryd) as the machine uses memory.",
     .examples = "ferry snapshot web before-upgrade\n"
                 "ferry snapshot ls web\n"
                 "ferry snapshot web --file web.snap\n",

@@ -79,7 +79,7 @@ static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_
                          machine, machine, name);
     int r = machine_client_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
-    // proves that it is stopped, and keeps it so.
+    // proves that it is stopped, and keeps it stopped.
     if (r == -ESRCH || r == -ENOENT) {
         *err = (struct error){0};
         record = saved_migration_open(common->runtime_dir, machine, false, err);
@@ -136,7 +136,7 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
 struct snapshots_launch {
     const struct common_options *common;
     const char *machine, *snapshot;
-    int record; // keeps all others from starting the machine
+    int record; // keeps other processes from starting the machine
 };
 
 // Starts the machine from the snapshot's memory. The guest is paused, as it was for the snapshot.
@@ -174,7 +174,7 @@ static int snapshots_check_at_home(const struct snapshot_home *home, struct erro
     int r = saved_migration_check(home->runtime_dir, home->machine, err);
     return r == -EBUSY && home->is_running
                ? error_set(err, EBUSY,
-                           "'%s' is migrating: wait for the end, or cancel the migration",
+                           "'%s' is migrating: wait for the migration to finish, or cancel it",
                            home->machine)
                : r;
 }
@@ -197,7 +197,7 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         return r;
     auto_close int record = -1;
     r = snapshot_restore_begin(&restore, &home, name, err);
-    if (!r) // the copying may have taken long
+    if (!r) // the copying may have taken a long time
         r = snapshots_check_at_home(&home, err);
     if (!r && runtime_dir_is_alive(dir, machine) == 1)
         r = kill_machine(dir, machine, err);
@@ -303,7 +303,7 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,
                 "ferry: snapshot ls: removed snapshots take space until they are merged. `ferry "
-                "snapshot rm %s --wait` completes that\n",
+                "snapshot rm %s --wait` completes the merge\n",
                 arguments[0]);
     return STATUS_OK;
 }
@@ -313,8 +313,8 @@ static const struct subcommand snapshot_ls = {
     .arguments = "MACHINE",
     .summary = "lists a machine's snapshots",
     .details =
-        "AFTER is the snapshot that the disks came from. The present disks come from the one "
-        "with *.\nSIZE counts the memory, and what has changed on the disks since AFTER.",
+        "AFTER is the parent snapshot. The current disks are based on the snapshot marked with *.\n"
+        "SIZE counts the memory, and the changes to the disks since the parent.",
     .options = options_common,
     .act = list_snapshots,
 };
@@ -374,8 +374,8 @@ static const struct option_spec remove_options[] = {
 static const struct subcommand snapshot_rm = {
     .name = "snapshot rm",
     .arguments = "MACHINE [SNAPSHOT]...",
-    .summary = "removes snapshots of a machine, which may run",
-    .details = "What later snapshots need of them is merged into those, in the background.",
+    .summary = "removes snapshots of a running or stopped machine",
+    .details = "Data that later snapshots still need is merged into them in the background.",
     .options = remove_options,
     OPTION_VALUES(struct remove_options),
     .act = remove_snapshots,
@@ -396,7 +396,7 @@ static int snapshots_verify_one(const struct subcommand *command,
     if (common->format == OUTPUT_JSON)
         output_name(name, r ? "intact" : "readable", common->format);
     else
-        printf("%s: %s\n", name, r ? "intact" : "readable, but it is too old to have checksums");
+        printf("%s: %s\n", name, r ? "intact" : "readable, but too old to have checksums");
     return STATUS_OK;
 }
 
@@ -426,10 +426,10 @@ static const struct subcommand snapshot_verify_command = {
     .name = "snapshot verify",
     .arguments = "MACHINE [SNAPSHOT]...",
     .summary = "compares snapshots with their checksums",
-    .details = "It reads the disks and the memory of each SNAPSHOT, or of all, and checks the "
-               "bases of overlays.\n"
-               "The exit status is 1 if one is damaged. Remove such a snapshot before you take the "
-               "next one.",
+    .details = "The command reads the disks and the memory of each SNAPSHOT, or of all snapshots, "
+               "and checks the bases of overlays.\n"
+               "The exit status is 1 if a snapshot is damaged. Remove such a snapshot before you "
+               "take the next one.",
     .options = options_common,
     .act = snapshots_verify,
 };
@@ -443,7 +443,7 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
     if (common->in_cluster)
         return error_set(err, ENOTSUP,
                          "snapshots of a cluster's machine can't be exported: copy its disks from "
-                         "its pool while it is stopped");
+                         "its pool while the machine is stopped");
     char omitted[SNAPSHOT_OMITTED_SIZE];
     int r = snapshot_export(common->runtime_dir, arguments[0], arguments[1], arguments[2], omitted,
                             err);
@@ -459,10 +459,10 @@ static const struct subcommand snapshot_export_command = {
     .name = "snapshot export",
     .arguments = "MACHINE SNAPSHOT FILE",
     .summary = "writes a snapshot's disks and hardware to an archive for other hosts",
-    .details =
-        "FILE is an OVA archive. `ferry snapshot import FILE --name NAME` makes a machine of it "
-        "and starts it,\n"
-        "as `ferry run` does. Other systems can import it, too. The memory stays here.",
+    .details = "FILE is an OVA archive. `ferry snapshot import FILE --name NAME` creates a machine "
+               "from it and starts it,\n"
+               "as `ferry run` does. Other systems can import the archive, too. The memory isn't "
+               "exported.",
     .options = options_here,
     .act = export_snapshot,
 };

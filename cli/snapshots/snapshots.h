@@ -1,4 +1,4 @@
-// Named snapshots, which have the machine's disks: `ferry snapshot web before-upgrade`.
+// Named snapshots, which include the machine's disks: `ferry snapshot web before-upgrade`.
 #pragma once
 
 #include "cli/access/guest_freeze.h"

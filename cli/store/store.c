@@ -32,7 +32,7 @@ static int store_connect(const struct store_options *o, struct store_client **cl
 {
     bool tls = o->ca || o->certificate || o->key;
     if (tls && (!o->ca || !o->certificate || !o->key))
-        return error_set(err, EINVAL, "--tls-cert, --tls-key and --tls-ca belong together");
+        return error_set(err, EINVAL, "--tls-cert, --tls-key and --tls-ca must be used together");
     int r = store_client_create(client, o->addresses, err);
     if (!r && o->timeout)
         store_client_set_timeout(*client, o->timeout);

@@ -29,11 +29,12 @@ struct store_options {
         TIMEOUT_OPTION("timeout", "TIME", struct store_options, timeout, "how long to try (5s)"),  \
         TEXT_OPTION("tls-cert", "FILE", struct store_options, certificate,                         \
                     "certificate, with --tls-key and --tls-ca"),                                   \
-        TEXT_OPTION("tls-key", "FILE", struct store_options, key, "its key"),                      \
-        TEXT_OPTION("tls-ca", "FILE", struct store_options, ca, "who must have signed"),           \
+        TEXT_OPTION("tls-key", "FILE", struct store_options, key,                                  \
+                    "the certificate's private key"),                                              \
+        TEXT_OPTION("tls-ca", "FILE", struct store_options, ca,                                    \
+                    "the CA that must have signed the member's certificate"),                      \
         TEXT_OPTION("tls-name", "NAME", struct store_options, tls_name,                            \
-                    "what the member's certificate must be for (else any of the CA will do)",      \
-                    .needs = "tls-ca"),                                                            \
+                    "the name that the member's certificate must have (any)", .needs = "tls-ca"),  \
         OPTIONS_FORMAT,                                                                            \
     {                                                                                              \
         0                                                                                          \
@@ -43,7 +44,8 @@ struct store_options {
     FLAG_OPTION("prefix", struct store_options, prefix, "all keys that begin with KEY",            \
                 .letter = 'p', .excludes = "end")
 #define STORE_OPTION_END                                                                           \
-    TEXT_OPTION("end", "KEY", struct store_options, end, "all keys from KEY to before this one")
+    TEXT_OPTION("end", "KEY", struct store_options, end,                                           \
+                "all keys from KEY up to, but not including, this key")
 
 extern const struct option_spec store_plain_options[];
 extern const struct subcommand store_get, store_put, store_del, store_txn_command, store_compact,

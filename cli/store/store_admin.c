@@ -28,7 +28,7 @@ static int status_main(const struct subcommand *command, struct store_options *o
 const struct subcommand store_status = {
     .name = "store status",
     .arguments = "",
-    .summary = "what one member says of itself",
+    .summary = "shows the status of one member",
     .options = store_plain_options,
     STORE_COMMAND(status_main),
 };
@@ -106,9 +106,9 @@ static int find_members(struct store_client *client, char **names, unsigned coun
     for (unsigned i = 0; i < count; i++) {
         ids[i] = find_member(&list, names[i]);
         if (!ids[i])
-            return error_set(err, ENOENT,
-                             "'%s': no such member, or several of that name (give its id)",
-                             names[i]);
+            return error_set(
+                err, ENOENT,
+                "'%s': no such member, or several members have this name (give its id)", names[i]);
     }
     return STATUS_OK;
 }
@@ -144,17 +144,17 @@ static int members_main(const struct subcommand *command, struct store_options *
 
 static const struct option_spec members_options[] = {
     DURATION_OPTION("ttl", "TIME", struct store_options, ttl,
-                    "token: how long it can be used (1h)"),
+                    "token: how long the token is valid (1h)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_members = {
     .name = "store members",
     .arguments = "[list | token | remove MEMBER...]",
-    .summary = "lists members, makes tokens to join with, removes members",
-    .details =
-        "A token admits one member: ferryd --join TOKEN@HOST:PORT. It becomes a voter when it "
-        "has caught up.\nSeveral members are removed in one step.",
+    .summary = "lists members, creates join tokens, removes members",
+    .details = "A token admits one member: ferryd --join TOKEN@HOST:PORT. The member becomes a "
+               "voter when it has caught up.\n"
+               "Several members are removed in one step.",
     .options = members_options,
     STORE_COMMAND(members_main, .ttl = 3600 * NSEC_PER_SEC),
 };
@@ -170,7 +170,7 @@ static int move_leader(const struct subcommand *command, struct store_options *o
 const struct subcommand store_move_leader = {
     .name = "store move-leader",
     .arguments = "MEMBER",
-    .summary = "makes that member the leader",
+    .summary = "makes a member the leader",
     .options = store_plain_options,
     STORE_COMMAND(move_leader),
 };
@@ -230,20 +230,19 @@ static const struct option_spec restore_options[] = {
     TEXT_OPTION("data", "DIR", struct store_options, data, "the new member's directory"),
     TEXT_OPTION("name", "NAME", struct store_options, name, "the new member's name"),
     TEXT_OPTION("peer", "HOST:PORT", struct store_options, peer,
-                "where other members will reach it"),
-    TEXT_OPTION("client", "ADDRESS", struct store_options, client, "where clients will"),
+                "the new member's address for other members"),
+    TEXT_OPTION("client", "ADDRESS", struct store_options, client,
+                "the new member's address for clients"),
     {0},
 };
 
 const struct subcommand store_restore_command = {
     .name = "store restore",
     .arguments = "FILE",
-    .summary = "makes a new one-member cluster of a snapshot",
-    .details = "The keys come back, the members don't: others join the new member. New revisions "
-               "are larger "
-               "than all earlier ones,\nand those count as compacted, so clients that watch the "
-               "store read "
-               "its keys again.",
+    .summary = "creates a new one-member cluster from a snapshot",
+    .details = "The keys are restored, but not the membership: other members must join the new "
+               "member. New revisions are larger than all earlier ones,\n"
+               "which count as compacted, so clients that watch the store read its keys again.",
     .options = restore_options,
     OPTION_VALUES(struct store_options),
     .act = restore_main,

@@ -96,12 +96,13 @@ static int get(const struct subcommand *command, struct store_options *o,
 static const struct option_spec get_options[] = {
     STORE_OPTION_PREFIX,
     STORE_OPTION_END,
-    NUMBER_OPTION("limit", "N", struct store_options, limit, "at most so many keys"),
-    NUMBER_OPTION("revision", "N", struct store_options, revision, "as it was then"),
+    NUMBER_OPTION("limit", "N", struct store_options, limit, "maximum number of keys"),
+    NUMBER_OPTION("revision", "N", struct store_options, revision,
+                  "read the keys as of this revision"),
     FLAG_OPTION("stale", struct store_options, stale,
-                "what this member has, without asking the others"),
-    FLAG_OPTION("keys-only", struct store_options, keys_only, "no values"),
-    FLAG_OPTION("count", struct store_options, count_only, "only how many"),
+                "read this member's local copy, without asking the other members"),
+    FLAG_OPTION("keys-only", struct store_options, keys_only, "print only the keys"),
+    FLAG_OPTION("count", struct store_options, count_only, "print only the number of keys"),
     STORE_OPTIONS,
 };
 
@@ -141,7 +142,7 @@ static int store_data_put(const struct subcommand *command, struct store_options
 
 static const struct option_spec put_options[] = {
     NUMBER_OPTION("lease", "ID", struct store_options, lease,
-                  "goes when that lease ends (decimal)"),
+                  "delete the key when this lease ends (decimal ID)"),
     STORE_OPTIONS,
 };
 
@@ -171,7 +172,7 @@ static const struct option_spec del_options[] = {
 const struct subcommand store_del = {
     .name = "store del",
     .arguments = "KEY",
-    .summary = "deletes a key or a range, prints how many",
+    .summary = "deletes a key or a range, and prints the number of deleted keys",
     .options = del_options,
     STORE_COMMAND(del),
 };
@@ -311,9 +312,10 @@ static int txn_main(const struct subcommand *command, struct store_options *o,
     struct store_result result;
     struct store_txn_decoded *parsed = calloc(1, sizeof(*parsed));
     json_auto_t *object = json_loadf(stdin, JSON_ALLOW_NUL, NULL);
-    int status = parsed && object && parse_txn(object, parsed)
-                     ? store_data_run(client, o, &parsed->txn, &result, err)
-                     : error_set(err, EINVAL, "the standard input is no transaction (see --help)");
+    int status =
+        parsed && object && parse_txn(object, parsed)
+            ? store_data_run(client, o, &parsed->txn, &result, err)
+            : error_set(err, EINVAL, "the standard input is not a transaction (see --help)");
     if (status == STATUS_OK) {
         output_answer(json_result(&result), OUTPUT_JSON, NULL);
         store_result_free(&result);
@@ -353,7 +355,7 @@ static int compact(const struct subcommand *command, struct store_options *o,
 const struct subcommand store_compact = {
     .name = "store compact",
     .arguments = "REVISION",
-    .summary = "forgets what was before that revision",
+    .summary = "discards the history before a revision",
     .options = store_plain_options,
     STORE_COMMAND(compact),
 };

@@ -98,16 +98,16 @@ static const struct option_spec watch_options[] = {
     STORE_OPTION_PREFIX,
     STORE_OPTION_END,
     NUMBER_OPTION("revision", "N", struct store_options, revision,
-                  "from that one on, also if it is past (else from now on)"),
+                  "start at this revision, which may be in the past (from now on)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_watch = {
     .name = "store watch",
     .arguments = "KEY",
-    .summary = "prints changes of a key or a range as they come",
-    .details =
-        "A line an event: revision, put or del, key, value. Each change comes once, in order.",
+    .summary = "prints changes of a key or a range as they happen",
+    .details = "Prints one line per event: revision, put or del, key, value. Each change appears "
+               "once, in order.",
     .options = watch_options,
     STORE_COMMAND(store_watch_run),
 };
@@ -185,14 +185,14 @@ static int store_watch_lease_main(const struct subcommand *command, struct store
 
 static const struct option_spec lease_options[] = {
     DURATION_OPTION("ttl", "TIME", struct store_options, ttl,
-                    "grant: how long it lives without renewal (60s; whole seconds)"),
+                    "grant: how long the lease lasts without renewal (60s; whole seconds)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_lease = {
     .name = "store lease",
     .arguments = "grant|revoke|renew|list [ID]",
-    .summary = "keys that are deleted when their lease isn't renewed",
+    .summary = "manages key leases: keys are deleted when their lease isn't renewed",
     .options = lease_options,
     STORE_COMMAND(store_watch_lease_main, .ttl = 60 * NSEC_PER_SEC),
 };

@@ -1,5 +1,5 @@
-// Completion for shells (packaging/completion). `ferry __complete WORD...` prints what the last
-// word can become. The words are those of the command line up to the cursor, beginning with the
+// Completion for shells (packaging/completion). `ferry __complete WORD...` prints the completions
+// of the last word. The words are those of the command line up to the cursor, beginning with the
 // program.
 //
 //   VALUE<tab>EXPLANATION
@@ -22,5 +22,5 @@ void complete_machines(const char *word);
 void complete_cluster_machines(const char *word);
 void complete_networks(const char *word);
 void complete_hosts(const char *word);
-// Also those that can be downloaded, if `all`.
+// With `all`, also offers the images that can be downloaded.
 void complete_images(const char *word, bool all);

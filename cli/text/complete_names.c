@@ -21,7 +21,8 @@ void complete_join(const char *word, int length)
 
 void complete_offer(const char *word, const char *value, const char *explanation)
 {
-    // The shell puts it into the command line, and a host may have chosen it.
+    // Filter the value: the shell inserts it into the command line, and it may come from an
+    // untrusted host.
     if (strncmp(value, word, strlen(word)) != 0 || strpbrk(value, " \t\n\"$&'()*;<>?[\\]`{|}~!#"))
         return;
     printf("%.*s%s", joined_length, joined, value);

@@ -5,10 +5,10 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-// What earlier events have said. Each member is an object by the machines' UUIDs.
+// The state from earlier events. Each member is an object keyed by the machines' UUIDs.
 struct event_text {
     json_t *names;   // a deleted machine has no name in most of its events
-    json_t *desired; // most changes of a machine's record don't change it
+    json_t *desired; // most changes of a machine's record don't change the desired state
     json_t *deleted; // the revision of the deletion
 };
 
@@ -19,5 +19,5 @@ void event_text_free(struct event_text *text);
 // Sets how sentences name the machine.
 void event_text_set_name(struct event_text *text, const char *uuid, const char *name);
 // Writes the sentence without a full stop. Returns false if the event says nothing new to people:
-// it is a step between others, or repeats what is known.
+// it is an intermediate step, or repeats what is known.
 bool event_text_write(struct event_text *text, const json_t *event, char out[EVENT_TEXT_SIZE]);

@@ -13,7 +13,7 @@ enum { ESC = 0x1b, DELETE = 0x7f };
 static size_t take_sequence(struct guest_text *text, uint8_t c, char *out)
 {
     if (c < 0x40 || c > 0x7e) {
-        // Too long a sequence is none that is kept: the length stays at the limit.
+        // An overlong sequence is dropped: its length stays at the limit.
         if (text->length < GUEST_TEXT_SEQUENCE_SIZE)
             text->sequence[text->length++] = (char)c;
         return 0;
@@ -39,7 +39,7 @@ static void begin_escape(struct guest_text *text, uint8_t c)
         text->state = GUEST_TEXT_SEQUENCE;
     else if (strchr("]PX^_", c) && c)
         text->state = GUEST_TEXT_STRING;
-    else if (c < 0x20 || c > 0x2f) // those are as in "ESC ( B": the last byte follows
+    else if (c < 0x20 || c > 0x2f) // 0x20 to 0x2f are intermediate bytes, as in "ESC ( B"
         text->state = GUEST_TEXT_PLAIN;
 }
 
@@ -56,7 +56,7 @@ static size_t take_plain(struct guest_text *text, uint8_t c, char *out)
 
 static size_t take_byte(struct guest_text *text, uint8_t c, char *out)
 {
-    // These end whatever was begun, so that a guest can't hide its later output.
+    // These characters end any open sequence, so that a guest can't hide its later output.
     bool ends = c == ESC || c == '\n' || c == 0x18 || c == 0x1a;
     if (ends && text->state != GUEST_TEXT_PLAIN)
         text->state = GUEST_TEXT_PLAIN;

@@ -17,20 +17,20 @@ enum guest_text_state {
 
 enum {
     GUEST_TEXT_SEQUENCE_SIZE = 32,
-    GUEST_TEXT_SPARE = GUEST_TEXT_SEQUENCE_SIZE + 4, // by which filtered text can be longer
+    GUEST_TEXT_SPARE = GUEST_TEXT_SEQUENCE_SIZE + 4, // how much longer filtered text can be
 };
 
 struct guest_text {
     enum guest_text_state state;
     char sequence[GUEST_TEXT_SEQUENCE_SIZE]; // the parameters so far
     unsigned length;
-    bool colours;  // keep them
-    bool coloured; // a colour was kept, and must end
+    bool colours;  // keep colour sequences
+    bool coloured; // a colour was kept, and must be reset
 };
 
-// Removes the control sequences of ECMA-48 from `bytes`, also those that are split between calls.
-// `out` needs capacity for `length` + GUEST_TEXT_SPARE bytes. Returns how many it has. `text`
-// begins as zeros.
+// Removes the control sequences of ECMA-48 from `bytes`, including those that are split between
+// calls. `out` needs capacity for `length` + GUEST_TEXT_SPARE bytes. Returns the output's length.
+// `text` must start zeroed.
 size_t guest_text_filter(struct guest_text *text, const void *bytes, size_t length, char *out);
 
 // Prints the bytes, filtered if `stream` is a terminal. Returns 0 or -errno.

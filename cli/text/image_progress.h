@@ -16,7 +16,7 @@ struct image_progress_display {
     int width;           // characters of the line on the terminal
 };
 
-// Prepares the display on standard error. Then pass image_progress_show() and it to
+// Prepares the display on standard error. Then pass image_progress_show() and the display to
 // image_store_pull(), and call image_progress_end() afterwards.
 void image_progress_begin(struct image_progress_display *display);
 void image_progress_show(const struct image_progress *progress, void *display);

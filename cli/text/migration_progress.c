@@ -37,7 +37,8 @@ static const char *progress_size(const json_t *object, const char *key, char tex
     return units_format_size(output_number_of(object, key), text, TEXT_SIZE);
 }
 
-// How long the rest of the round takes at the measured rate. NULL without a rate or a rest.
+// How long the rest of the round takes at the measured rate. NULL if the rate is unknown or nothing
+// is left.
 static const char *progress_time(const json_t *status, char text[TEXT_SIZE])
 {
     uint64_t rate = output_number_of(status, "bytes_per_second");

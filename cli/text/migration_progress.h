@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-// Begins as all zero.
+// Initialise with {0}.
 struct migration_progress_display {
     bool has_disks, has_estimate; // these were printed
     char step[64];                // of the last line
@@ -14,7 +14,8 @@ struct migration_progress_display {
 // Describes the progress in at most `columns` characters (0: no limit).
 void migration_progress_format(const json_t *status, unsigned columns, char *line, size_t size);
 // Says once which disks are copied, and how long that will take. Then shows one line that
-// overwrites itself on a terminal. Elsewhere there is a line for each phase, round and tenth.
+// overwrites itself on a terminal. Without a terminal, there is a line for each phase, round and
+// 10% of progress.
 void migration_progress_show(struct migration_progress_display *display, const json_t *status);
 // Removes that line. `status` is the last one, or NULL.
 void migration_progress_end(struct migration_progress_display *display, const json_t *status);

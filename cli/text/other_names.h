@@ -1,5 +1,5 @@
-// How docker, virsh, incus, Proxmox's qm and QEMU spell what ferry does. Their users need no
-// manual.
+// The names that docker, virsh, incus, Proxmox's qm and QEMU use for ferry's commands and options,
+// so that their users need no manual.
 #pragma once
 
 #include "cli/options.h"

@@ -10,7 +10,8 @@
 
 const char *const output_format_names[] = {"text", "json", NULL};
 
-// JSON escapes control characters only up to U+001F. A terminal knows others, too.
+// JSON escapes control characters only up to U+001F. A terminal also interprets higher control
+// characters.
 static size_t escapes(void)
 {
     return isatty(STDOUT_FILENO) ? JSON_ENSURE_ASCII : 0;

@@ -18,9 +18,9 @@ void output_list(const json_t *list, const struct common_options *common,
 void output_flat(const json_t *value);
 // Prints an answer with --format json as it is, or with print() (NULL: output_flat()). Frees it.
 void output_answer(json_t *answer, int format, void (*print)(const json_t *answer));
-// Returns a string of an answer for people, or "" if it is none. Replaces control characters in it,
-// because a host, a guest or a machine may have chosen the text. So every text that is printed
-// comes from here, from a table or from a struct error.
+// Returns a string of an answer for display, or "" if it isn't a string. Replaces control
+// characters in it, because a host, a guest or a machine may have chosen the text. So every text
+// that is printed comes from here, from a table or from a struct error.
 const char *output_text(const json_t *value);
 // Return members of an answer for printing, and "" or 0 if they are missing.
 const char *output_text_of(const json_t *object, const char *key);

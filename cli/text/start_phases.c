@@ -109,19 +109,19 @@ struct view {
     start_phases_finder *find; // NULL: no SSH server is expected
     const void *opaque;
     int ssh;            // a connection whose greeting hasn't come; -1 for none
-    bool greeted;       // it has ours
-    uint64_t ssh_begin; // when it was made
+    bool greeted;       // our greeting was sent
+    uint64_t ssh_begin; // when the connection was made
     uint64_t begin;     // ns, monotonic
     uint64_t machine_begin;
     uint64_t heard;        // when the console printed something last
-    bool terminal, shown;  // standard error is one; something was shown
+    bool terminal, shown;  // standard error is a terminal; something was shown
     enum start_phase last; // shown last
 };
 
 enum { STEP_MS = 200, GREETING_LIMIT_S = 60, SILENCE_LIMIT_S = 600, SSH_LIMIT_S = 120 };
 
-// OpenSSH since 9.8 refuses clients that often connect without logging in, with a second of memory
-// for each time. So many commands one after the other must not all ask whether the server answers.
+// OpenSSH since 9.8 refuses clients that often connect without logging in, with a penalty of one
+// second per connection. Therefore consecutive commands must not all probe the server.
 enum { ANSWER_IS_VALID_S = 2 };
 
 static void read_console(struct view *v)
@@ -139,17 +139,17 @@ static void read_console(struct view *v)
     }
 }
 
-// How long a connection waits for its greeting. passt asks the guest only once, so what began
-// before the guest has a network waits in vain. A slow guest needs long for a greeting, and each
-// connection that is given up makes it slower. So the limit follows the time that the machine has
-// run.
+// How long a connection waits for its greeting. passt asks the guest only once, so a connection
+// made before the guest has a network never succeeds. A slow guest needs a long time for a
+// greeting, and each connection that is given up makes it slower. So the limit grows with the time
+// that the machine has run.
 static uint64_t greeting_limit(const struct view *v)
 {
     uint64_t limit = STEP_MS * NSEC_PER_MSEC + (v->ssh_begin - v->machine_begin) / 8;
     return limit < GREETING_LIMIT_S * NSEC_PER_SEC ? limit : GREETING_LIMIT_S * NSEC_PER_SEC;
 }
 
-// The time since a file of the machine was changed; the longest one if there is no such file.
+// The time since a file of the machine was changed; the maximum value if there is no such file.
 static uint64_t age_of(const struct view *v, const char *file)
 {
     char path[PATH_MAX];
@@ -181,7 +181,7 @@ static void connect_ssh(struct view *v)
     if (!v->find(v->opaque, &address))
         return;
     v->ssh = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    // Closing resets the connection. After a normal end, passt would use a whole CPU until the
+    // Closing resets the connection. After a normal close, passt would use a whole CPU until the
     // guest answers.
     setsockopt(v->ssh, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1},
                sizeof(struct linger));
@@ -250,7 +250,7 @@ static int start_phases_fail(struct view *v, int code, const char *what, struct 
 }
 
 // Whether users can log in at the console, and no SSH server is to be expected. Slow guests print
-// more messages before it starts.
+// more messages before the server starts.
 static bool has_only_console(const struct view *v)
 {
     return v->phases.prompted &&
@@ -268,8 +268,7 @@ static int start_phases_follow(struct view *v, struct error *err)
         if (ready || has_only_console(v))
             return 0;
         if (runtime_dir_is_alive(v->dir, v->name) != 1)
-            return start_phases_fail(v, ECANCELED, "has ended before it could be logged in to",
-                                     err);
+            return start_phases_fail(v, ECANCELED, "has ended before login was possible", err);
         if (v->phases.repair)
             return start_phases_fail(
                 v, EIO, "can't start its system, and waits for repairs at its console", err);

@@ -30,21 +30,21 @@ struct start_phases {
     // The last lines, without control characters. The newest one may still grow.
     char lines[START_LINES][START_LINE_SIZE];
     unsigned line; // number of lines before the newest one
-    size_t length; // of the newest one
+    size_t length; // of the newest line
     struct guest_text text;
 };
 
-// Reads what the console has printed since the last call. `phases` begins as zeros.
+// Reads what the console has printed since the last call. `phases` must start zeroed.
 void start_phases_read(struct start_phases *phases, const void *bytes, size_t length);
 
 // Finds the address of a machine's SSH server. Returns false if it has none yet.
 typedef bool start_phases_finder(const void *opaque, struct sockaddr_in *server);
 
 // Shows the phases of a running machine on standard error until it can be logged in to: until its
-// SSH server answers where `find` says. If that is NULL, or if no server answers and
-// the console has asked for a name and been silent for two minutes, the console is enough. On a
-// terminal it shows one line with the elapsed time, and elsewhere a line for each phase. Prints
-// nothing if the SSH server answers at once. `first` is the phase in which the machine begins.
+// SSH server answers where `find` says. If `find` is NULL, or if no server answers and the console
+// has asked for a name and been silent for two minutes, the console is enough. On a terminal it
+// shows one line with the elapsed time, and elsewhere a line for each phase. Prints nothing if the
+// SSH server answers at once. `first` is the phase in which the machine begins.
 //
 // Returns 0, -ECANCELED if the machine has ended, -EIO if its system waits for repairs, or
 // -ETIMEDOUT if its console prints nothing for ten minutes; with a message that names the phase,

@@ -6,13 +6,13 @@
 
 enum style { STYLE_PLAIN, STYLE_GOOD, STYLE_WARNING, STYLE_BAD, STYLE_FAINT };
 
-// Whether `stream` gets colours: it is a terminal that has them, and NO_COLOR isn't set
+// Whether `stream` gets colours: it is a terminal that supports them, and NO_COLOR isn't set
 // (no-color.org).
 bool style_is_on(FILE *stream);
-// Return what switches the style on, and off again: "" without colours.
+// Return the escape sequences that switch the style on, and off again: "" without colours.
 const char *style_begin(enum style style, FILE *stream);
 const char *style_end(enum style style, FILE *stream);
 // Returns the style for a state of a machine or host, such as "running" or "lost".
 enum style style_of_state(const char *state);
-// Returns the width of the terminal in characters, or 0 if `stream` is none.
+// Returns the width of the terminal in characters, or 0 if `stream` isn't a terminal.
 unsigned style_columns(FILE *stream);

@@ -17,7 +17,8 @@ struct table {
     bool wide, colours;
     struct byte_writer cells; // row by row, each with a terminating zero
     unsigned column;          // of the next cell
-    // Of the longest cells. After table_measure() those of the columns; 0: not shown.
+    // The widths of the longest cells. After table_measure(), the widths of the columns; 0: not
+    // shown.
     unsigned widths[TABLE_COLUMNS_LIMIT];
 };
 
@@ -66,7 +67,7 @@ void table_add(struct table *table, const char *format, ...)
     if (!table)
         return;
     va_start(args, format);
-    if (strcmp(format, "%s") == 0) { // most cells, and much quicker
+    if (strcmp(format, "%s") == 0) { // a fast path for most cells
         const char *plain = va_arg(args, const char *);
         table_add_text(table, plain ? plain : "");
     } else if (vasprintf(&formatted, format, args) >= 0) {
@@ -166,7 +167,7 @@ static const char *table_take_cell(const struct table *table, size_t *offset)
     return cell;
 }
 
-// Prints the row at *offset and advances that, or prints the head if `offset` is NULL.
+// Prints the row at *offset and advances the offset, or prints the header if `offset` is NULL.
 static void table_print_row(const struct table *table, size_t *offset)
 {
     unsigned last = table->count;

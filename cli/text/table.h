@@ -1,5 +1,6 @@
 // Tables that fit the terminal. A column is as wide as its longest cell. Where that is too much for
-// the terminal, columns that may shrink do so, from the last one on. Elsewhere nothing is cut.
+// the terminal, columns that may shrink do so, from the last one on. Without a terminal, nothing is
+// truncated.
 #pragma once
 
 #include <stdbool.h>
@@ -21,7 +22,8 @@ struct table;
 // `columns` ends with a column without a title, and must stay valid. Returns NULL if memory is
 // exhausted; the other functions accept that.
 struct table *table_create(const struct table_column *columns, bool wide);
-// Adds the next cell. Rows begin by themselves. Copies the text, and replaces control characters.
+// Adds the next cell. New rows begin automatically. Copies the text, and replaces control
+// characters.
 void table_add(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void table_add_size(struct table *table, uint64_t bytes);
 // Adds a time since 1970 in this host's zone. `format` is that of strftime().

@@ -18,7 +18,7 @@ struct usage_options {
 
 static const struct option_spec usage_options[] = {
     TEXT_OPTION("month", "YYYY-MM", struct usage_options, month,
-                "the month, in UTC (the present one, up to now)"),
+                "the month, in UTC (the current month, up to now)"),
     TEXT_OPTION("tenant", "TENANT", struct usage_options, tenant, "only this tenant's machines"),
     CHOICE_OPTION("format", "text|json|csv", formats, struct usage_options, common.format,
                   "output format (text)"),
