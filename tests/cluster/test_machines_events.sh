@@ -75,7 +75,7 @@ check "a machine of the cluster needs no other command" answers "^web: paused" o
 check "nor to be resumed" answers "^web: running" on 1 resume web
 check "other hosts find it, too" test "$(on 2 inspect web | jq -r .host)" = h1
 check "one that runs isn't removed" refuses "'web' is running: stop it first" on 2 rm web
-check "an option for machines of one host is refused" refuses "a machine of the cluster, and --attach isn't" on 2 start --attach web
+check "an option for machines of one host is refused" refuses "a machine of the cluster, and --attach doesn't apply" on 2 start --attach web
 check "without a name, the events are those of the cluster" grep -q "^$time web runs on h1$" - <<END
 $(on 2 events --since 1h --once)
 END

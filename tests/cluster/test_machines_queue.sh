@@ -115,7 +115,7 @@ waiter=$!
 ask b
 check "a migration begins" await has_begun a
 check "a second one as well" await has_begun b
-check "a client that gives up waiting gets the reason" refuses "'c' is still migrating to 'h2': it is running on 'h1', and waits" \
+check "a client that gives up waiting gets the reason" refuses "'c' is still migrating to 'h2': the machine is running on 'h1', and waits" \
     on 1 vm migrate c --to h2 --wait --timeout 1s
 check "the third waits for its turn" await waits c "2 migrations from or to host 'h.' are under way"
 on 1 vm migrate d --to h3 >/dev/null

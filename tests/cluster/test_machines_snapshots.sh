@@ -78,7 +78,7 @@ restore_at() { # EPOCH
 check "a request from before the last start" quiet restore_at 1
 check "changes nothing" test "$(digest)" = "$later"
 mv "$(disk).epoch" "$work/epoch"
-check "nor does one that can't find out about the last start" refuses "can't be found out" restore_at 1000
+check "nor does one that can't find out about the last start" refuses "can't determine when" restore_at 1000
 mv "$work/epoch" "$(disk).epoch"
 FERRY_FAILURE_POINT=restore-committed restore_at 1000 >/dev/null 2>&1
 marker=$(echo "$(disk)".ferry-*/restoring)

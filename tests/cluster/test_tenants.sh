@@ -109,7 +109,7 @@ check "a limit can be removed" quiet on 1 cluster tenant set acme --label licens
 check "and then it starts" quiet on 1 vm start acme/sql1
 
 # ---- networks ----
-check "a tenant's rule must name networks" refuses "'lan' is no network" on 1 cluster tenant set acme --networks lan
+check "a tenant's rule must name networks" refuses "'lan' is not a network" on 1 cluster tenant set acme --networks lan
 check "an administrator says what its machines reach" quiet on 1 cluster tenant set acme --networks internet,10.1.0.0/16
 check "which is shown" answers "acme *networks *internet,10.1.0.0/16" on 2 cluster tenant show acme
 

@@ -108,8 +108,8 @@ START_TEST(wrong_answers)
 {
     expect_error("{\"error\": {\"desc\": \"no \\u001b[31m\"}}\n", EREMOTEIO,
                  "guest-ping: no ?[31m");
-    expect_error("{\"error\": 7}\n", EPROTO, "no sense");
-    expect_error("[]\n", EPROTO, "no sense");
+    expect_error("{\"error\": 7}\n", EPROTO, "is invalid");
+    expect_error("[]\n", EPROTO, "is invalid");
     expect_error("{\"return\": [[[[\n", EPROTO, "not JSON");
 }
 END_TEST

@@ -174,10 +174,17 @@ static const struct {
     uint8_t byte;
     const char *complaint;
 } damages[] = {
-    {0, 'X', "no map"},          {8, 2, "version 2"},          {12, 9, "damaged"},
-    {17, 3, "damaged"},          {60, 1, "damaged"},           {4095, 1, "damaged"},
-    {PAGE * 6, 1, NULL},         {PAGE * 6, 8, NULL},          {PAGE * 6, 16, "larger disk"},
-    {PAGE * 6 + 8, 1, "larger"}, {PAGE * 7, 0, "larger disk"},
+    {0, 'X', "not an overlay map"},
+    {8, 2, "version 2"},
+    {12, 9, "damaged"},
+    {17, 3, "damaged"},
+    {60, 1, "damaged"},
+    {4095, 1, "damaged"},
+    {PAGE * 6, 1, NULL},
+    {PAGE * 6, 8, NULL},
+    {PAGE * 6, 16, "larger disk"},
+    {PAGE * 6 + 8, 1, "larger"},
+    {PAGE * 7, 0, "larger disk"},
 };
 
 START_TEST(damaged_files_are_refused)

@@ -123,7 +123,7 @@ static const struct {
     {"{\"disks\": [{\"path\": \"/a\"}, {\"path\": \"/b\", \"ro\": true}]}", "number 1: 'ro'"},
     {"{\"disks\": [{\"path\": \"/a\", \"read_only\": 1}]}", "read_only: must be"},
     {"{\"nets\": [{\"kind\": \"users\"}]}", "kind: must be \"named\""},
-    {"{\"nets\": [{\"kind\": \"user\", \"forward\": [\"80\"]}]}", "forward: must be of"},
+    {"{\"nets\": [{\"kind\": \"user\", \"forward\": [\"80\"]}]}", "forward: each entry must be"},
     {"{\"nets\": [{\"kind\": \"user\", \"interface\": \"a\"}]}", "'interface'"},
     {"{\"nets\": [{\"kind\": \"socket\"}]}", "no path"},
     {"{\"nets\": [{\"kind\": \"socket\", \"path\": \"a\", \"listen\": 1}]}", "listen: must be"},
@@ -593,11 +593,11 @@ START_TEST(shares)
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
         ck_assert_msg(machine_config_add_share(&config, bad[i], &err) == -EINVAL, "%s", bad[i]);
     ck_assert_int_eq(machine_config_add_share(&config, "/c:/mnt/share0", &err), 0);
-    expect_refusal("have the same place");
+    expect_refusal("have the same mount point");
     overlay("{\"shares\": [{\"path\": \"/a\", \"tag\": \"a b\"}]}");
     expect_refusal("the tag 'a b'");
     overlay("{\"shares\": [{\"path\": \"/a\", \"mount\": \"/a\\nb\"}]}");
-    expect_refusal("no place in the guest");
+    expect_refusal("not a valid mount point");
     ck_assert_int_eq(overlay("{\"shares\": [{\"tag\": \"a\"}]}"), -EINVAL);
     ck_assert_int_eq(overlay("{\"shares\": []}"), 0);
     ck_assert_int_eq(machine_config_check_no_shares(&config, "no", &err), 0);
@@ -648,7 +648,7 @@ START_TEST(check_duplicates)
     machine_config_add_net(&config, "none", &err);
     ck_assert_int_eq(machine_config_check(&config, &err), 0);
     machine_config_add_net(&config, "tap=b", &err);
-    expect_refusal("stands alone");
+    expect_refusal("can't be combined");
     overlay("{\"nets\": []}");
     machine_config_add_net(&config, "tap=an-interface-with-a-long-name", &err);
     expect_refusal("not the name of a network interface");

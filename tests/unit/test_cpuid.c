@@ -311,7 +311,7 @@ static const struct {
 } refusals[] = {
     {ICE_LAKE, HASWELL, "host", "feature 'avx512f'"},
     {SKYLAKE, ICE_LAKE, "host", "feature 'hle'"},
-    {HASWELL, SKYLAKE, "host", "weakness 'rsba'"},
+    {HASWELL, SKYLAKE, "host", "vulnerability 'rsba'"},
     {ICE_LAKE, HASWELL, "x86-64-v3,+arch_capabilities,+mds_no", "protection 'mds_no'"},
     {SKYLAKE, HASWELL, "x86-64-v3,phys-bits=46", "46 bits, and this host's only of 39"},
 };

@@ -60,7 +60,7 @@ static int await_claim(int fd, uint64_t epoch)
 START_TEST(test_claims_as_an_epoch_file)
 {
     int fd = start_guard();
-    ck_assert_int_eq(claim(fd, &mine, 5, false), -EPERM); // no machine's yet
+    ck_assert_int_eq(claim(fd, &mine, 5, false), -EPERM); // belongs to no machine yet
     ck_assert_int_eq(claim(fd, &mine, 5, true), 0);
     ck_assert_int_eq(claim(fd, &mine, 5, false), 0); // has it already
     ck_assert_int_eq(claim(fd, &mine, 4, false), -ESTALE);

@@ -61,9 +61,9 @@ struct way {
 static const struct way ways[] = {
     {touch_nothing, SIGSEGV, true, "SIGSEGV at address (nil) in thread 'ends', code at "},
     {touch_a_cut_file, SIGBUS, true, "become shorter"},
-    {give_up, SIGABRT, true, "SIGABRT of its own in thread 'ends', code at "},
-    {run_out_of_time, SIGXCPU, false, "SIGXCPU of its own in thread 'ends'"},
-    {real_time, 0, false, "a real-time signal (3) of its own in thread 'ends'"},
+    {give_up, SIGABRT, true, "SIGABRT raised in thread 'ends', code at "},
+    {run_out_of_time, SIGXCPU, false, "SIGXCPU raised in thread 'ends'"},
+    {real_time, 0, false, "a real-time signal (3) raised in thread 'ends'"},
     {by_force, SIGKILL, false, "died without a message: it was killed"},
 };
 

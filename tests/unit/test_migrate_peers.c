@@ -439,7 +439,7 @@ START_TEST(test_greedy_description)
     const struct {
         uint64_t memory, kernel;
         const char *message;
-    } cases[] = {{UINT64_C(64) << 40, 6, "the machine's RAM has 64 TiB"},
+    } cases[] = {{UINT64_C(64) << 40, 6, "the machine's RAM needs 64 TiB"},
                  {host, host, "the machine's kernel and initrd need"}};
     struct target_side target;
     struct channel channel;

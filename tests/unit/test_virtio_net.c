@@ -787,7 +787,7 @@ START_TEST(tap_errors_say_what_to_do)
     ck_assert_uint_eq(if_nametoindex("ferrytypo"), 0);
     fds[0] = open("/dev/null", O_RDWR);
     ck_assert_int_lt(net_tap_create(&backend, fds, 1, 0, &err), 0);
-    ck_assert_ptr_nonnull(strstr(err.message, "no tap"));
+    ck_assert_ptr_nonnull(strstr(err.message, "not a tap"));
     close(fds[0]);
 }
 END_TEST

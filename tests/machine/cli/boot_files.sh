@@ -27,6 +27,6 @@ check "its description has no kernel" jq -e '.kernel == null and .firmware == "u
 # The log of a start says why firmware was chosen.
 truncate -s 1M "$boot_files"
 create damaged >/dev/null
-check "a damaged file isn't used" await warns damaged "it is cut off"
+check "a damaged file isn't used" await warns damaged "it is truncated"
 ferry kill damaged >/dev/null
 finish

@@ -18,7 +18,7 @@ dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
 FERRY_TEST_DISK_GUARD=$storage
 export FERRY_TEST_DISK_GUARD
 
-says "the storage has no epoch for the disk" 1 "*no machine's yet*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
+says "the storage has no epoch for the disk" 1 "*belongs to no machine yet*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m "blk mode=loop" --disk "$disk" --lease "$(lease 5 600000 ,new-disks)"
 check "the epoch isn't beside the image" [ ! -e "$disk.epoch" ]
 check "there is one guard" [ "$(guards)" = 1 ]

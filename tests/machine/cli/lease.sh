@@ -219,7 +219,7 @@ says "and sees it when two run at once" 1 "*WRONG: epochs 40 and 41 ran at the s
 # On one host no second one starts, whatever its runtime directory is.
 run m idle --lease "$(lease 42 60000 ",host=$uuid")" >/dev/null
 FERRY_RUNTIME_DIR=$work/beside
-says "on its own host it can't start beside itself" 1 "ferry: run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *is this machine*" \
+says "on its own host it can't start beside itself" 1 "ferry: run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *already runs this machine*" \
     run m hello --lease "$(lease 43 60000 ",host=$uuid")"
 FERRY_RUNTIME_DIR=$work/io
 rm -r "$work/io/m"

@@ -15,7 +15,7 @@ create() { # NAME TEST [OPTION]...: the test guest, with the image's disk
     ferry run small --name "$create_name" --kernel "$GUEST" --append "test=$create_test" --memory 64M "$@"
 }
 # ---- a start that fails ----
-says "a machine that ends before a login" 1 "*| *result=pass*has ended before it could be logged in to*" \
+says "a machine that ends before a login" 1 "*| *result=pass*has ended before login was possible*" \
     create brief hello --detach
 says "a system that waits for repairs" 1 "*You are in emergency mode*can't start its system, and waits for repairs*" \
     create broken 'input ready="You are in emergency mode."' --detach
@@ -103,8 +103,8 @@ says "its exit status" 7 "" printed ferry ssh web exit 7
 mkdir "$work/site" && echo hello >"$work/site/a file"
 check "copy a directory to the machine" ferry cp "$work/site" "web:$work/there"
 says "copy a file from it" 0 "hello" printed sh -c 'ferry cp "web:$1/there/a file" "$1/back" >/dev/null && cat "$1/back"' - "$work"
-says "two machines" 2 "*one of the two is a machine's file*" ferry cp web:/a web:/b
-says "two files of this host" 2 "*one of the two is a machine's file*" ferry cp ./web:a /b
+says "two machines" 2 "*TARGET must be a machine's file*" ferry cp web:/a web:/b
+says "two files of this host" 2 "*TARGET must be a machine's file*" ferry cp ./web:a /b
 ferry ssh-config >"$work/ssh"
 says "plain ssh" 0 "hello" printed ssh -F "$work/ssh" web.ferry echo hello
 

@@ -159,7 +159,7 @@ ferry rm full
 # ---- what a snapshot doesn't replace ----
 run place input >/dev/null
 mkfifo "$work/fifo"
-says "a snapshot in the place of what is no file" 1 "ferry: snapshot: '*/fifo' is there and is no file*" \
+says "a snapshot in the place of what is no file" 1 "ferry: snapshot: '*/fifo' exists and is not a regular file*" \
     ferry snapshot place "$work/fifo"
 check "which stays" [ -p "$work/fifo" ]
 says "in that of a directory" 1 "ferry: snapshot: '$work' is a directory*" ferry snapshot place "$work"

@@ -62,7 +62,7 @@ check "with the lease" sh -c 'sanlock client status | grep -q "^r pool:disk:.*p 
 first=$(pid m)
 host 2
 check "its successor on host 2 waits" run m "blk mode=loop" --disk "$disk" --lease "$(lease 6 600000)"
-check "for that lease" await sh -c 'ferry logs --vmm m | grep "lease in .* is another"'
+check "for that lease" await sh -c 'ferry logs --vmm m | grep "lease in .* is held by another"'
 
 # Host 1 is declared lost, while its machine is in the middle of a write.
 kill -STOP "$first"

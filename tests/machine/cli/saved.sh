@@ -80,7 +80,7 @@ END
     check "it starts again" ferry start slow
     check "it ends again" ends slow
     check "rm removes it now" ferry rm slow
-    says "a temporary machine from an image" 1 "*slow*ended before it could be logged in to*" \
+    says "a temporary machine from an image" 1 "*slow*ended before login was possible*" \
         ferry run small --rm --name slow --kernel "$GUEST" --append test=hello --memory 64M --net none --detach
     check "leaves nothing" [ ! -e "$machines/slow" ]
 else

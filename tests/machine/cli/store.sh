@@ -38,7 +38,7 @@ for wrong in '{"compare":[],"then":[{"put":"key","value":"no"}]}' \
     '{"if":[{"key":"key","target":"version","is":"<","to":-1}],"then":[{"put":"key","value":"no"}]}' \
     '{"then":[{"put":"key","value":"no","lease":"7"}]}' '{"then":[{"get":"key","limit":-1}]}' \
     '{"then":[{"put":"key","vlaue":"no"}]}' '{"then":{"put":"key","value":"no"}}' '{"then":[{"put":7}]}' '[]' 'x'; do
-    txn "no transaction: $wrong" 0 "ferry: store txn: the standard input is no transaction*" "$wrong"
+    txn "no transaction: $wrong" 0 "ferry: store txn: the standard input is not a transaction*" "$wrong"
 done
 says "none of these has done anything" 0 "new" ferry store get key
 

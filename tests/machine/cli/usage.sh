@@ -79,7 +79,7 @@ echo "# A text" >"$work/README.md"
 says "a text is nothing that runs" 2 "ferry: run: '*/README.md' is neither a disk, an installer nor a kernel*" \
     ferry run "$work/README.md"
 python3 -m zipfile -c "$work/disk.zip" "$work/README.md"
-says "nor is it a disk" 2 "ferry: run: disk image '*/README.md' is no disk*" ferry run --kernel nowhere --disk "$work/README.md"
+says "nor is it a disk" 2 "ferry: run: disk image '*/README.md' doesn't look like a disk*" ferry run --kernel nowhere --disk "$work/README.md"
 says "nor is an archive" 2 "ferry: run: disk image '*/disk.zip' is not a disk, but an archive*" ferry run --kernel nowhere --disk "$work/disk.zip"
 # A partition table that counts in sectors of 4096 bytes: the protective entry of its MBR, and the header of its GPT.
 truncate -s 1M "$work/4k.img"

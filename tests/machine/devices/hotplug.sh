@@ -62,7 +62,7 @@ says "it goes again" 0 "disk0: removed*" ferry device remove plug disk0
 says "a third one" 0 disk0 ferry device add plug --disk "$work/b.img"
 check "comes" await second 3
 says "and is taken away without asking" 0 "disk0: removed*" ferry device remove plug disk0 --force
-says "console, entropy and unknown ones stay" 1 "*only these come and go*" ferry device remove plug rng0
+says "console, entropy and unknown ones stay" 1 "*other devices can't be added or removed*" ferry device remove plug rng0
 says "what isn't there can't go" 1 "*no device 'disk7'*" ferry device remove plug disk7
 says "a missing file is reported" 1 "*No such file*" ferry device add plug --disk "$work/nowhere"
 check "the machine lives on" json device list plug 'length == 2'
@@ -76,7 +76,7 @@ run late "hotplug late=1" --debug-exit >/dev/null
 check "a guest that is slow" await says_console late "hotplug ready"
 says "gets a disk" 0 disk0 ferry device add late --disk "$work/a.img"
 check "and takes it" await says_console late "hotplug inserted"
-says "a guest that doesn't answer" 1 "*hasn't given 'disk0' up*--force*" ferry device remove late disk0 --timeout 300ms
+says "a guest that doesn't answer" 1 "*hasn't released 'disk0'*--force*" ferry device remove late disk0 --timeout 300ms
 check "has heard" await says_console late "hotplug asked=1"
 check "and keeps the disk" json device list late '.[] | select(.id == "disk0")'
 says "asked again, it gives it up" 0 "disk0: removed*" ferry device remove late disk0

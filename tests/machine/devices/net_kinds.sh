@@ -106,6 +106,6 @@ else
     refused() { says_log ask "may not reach 127.0.0.1"; }
     check "a guest can't reach the host's loopback address" await refused
     ferry kill ask >/dev/null
-    says "a rule must be one" 2 "*'lan' is no network*" net none "mode=echo" user,allow=lan
+    says "a rule must be one" 2 "*'lan' is not a network*" net none "mode=echo" user,allow=lan
 fi
 finish

@@ -74,12 +74,12 @@ check "without an entry on the blocklist" [ "$(blocked)" = 0 ]
 ferry kill --runtime-dir "$work/b" moved >/dev/null
 await no_helpers
 
-says "a cluster's machine: the image isn't its own" 1 "*no machine's yet*" at a run m hello --disk "$disk" --lease "$(lease 5)"
+says "a cluster's machine: the image isn't its own" 1 "*belongs to no machine yet*" at a run m hello --disk "$disk" --lease "$(lease 5)"
 check "but from its first start" at a run m "blk mode=loop" --disk "$disk" --lease "$(lease 5 ,new-disks)"
 await loops a m
 says "then it is no other's" 1 "*belongs to another machine*" at b run other hello --disk "$disk" \
     --lease "uuid=6f1c2a10-5d3e-4b6a-9c77-000000000000,epoch=9,deadline=none"
-says "nor that of a machine without a cluster" 1 "*that of a cluster's machine*" at b run other hello --disk "$disk"
+says "nor that of a machine without a cluster" 1 "*belongs to a cluster's machine*" at b run other hello --disk "$disk"
 
 # The process that writes stops first, so that requests of the guest are on their way.
 old=$(helpers)

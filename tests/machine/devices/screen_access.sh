@@ -34,7 +34,7 @@ says "but not both at once" 2 "*not both*" ferry set pc --screen --no-screen
 ferry set pc --screen >/dev/null
 await ferry start pc
 check "the machine has it after its next start" ferry screenshot pc "$work/black.ppm"
-says "no PNG gets the name of another format" 2 "*writes no .JPG files*" ferry screenshot pc "$work/x.JPG"
+says "no PNG gets the name of another format" 2 "*can't write .JPG files*" ferry screenshot pc "$work/x.JPG"
 says "doctor knows the libraries" 0 "*libraries for VNC and PNG are installed*" sh -c 'ferry doctor; true'
 
 # ---- TCP ----

@@ -22,7 +22,7 @@ makes_no_devices() {
 ended() { ! serves; }
 
 says "a missing folder" 1 "*share '/nowhere': *No such file*" run missing hello --share /nowhere
-says "an unknown option" 2 "*'rw' is no option*" run missing hello --share "$work/folder,rw"
+says "an unknown option" 2 "*'rw' is not an option*" run missing hello --share "$work/folder,rw"
 check "a machine with a folder starts" run sh idle --share "$work/folder:/srv,ro"
 check "its description has the folder" has_share sh
 check "virtiofsd runs" serves

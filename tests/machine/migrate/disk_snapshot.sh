@@ -36,7 +36,7 @@ says "a name may be that of a file of ferry's" 0 "present" ferry snapshot web pr
 says "also when it goes" 0 "present" ferry snapshot rm web present
 says "a file has no disks" 2 "*--disks-only needs a named snapshot*" ferry snapshot web "$work/file" --disks-only
 echo precious >"$work/notes"
-says "a file doesn't replace another kind of file" 1 "*notes' exists, and is no snapshot*" ferry snapshot web "$work/notes"
+says "a file doesn't replace another kind of file" 1 "*notes' exists, and is not a snapshot*" ferry snapshot web "$work/notes"
 says "a wrong name doesn't become a file" 2 "*'a b' is not a name for a snapshot*" ferry snapshot web 'a b'
 says "the arguments in the wrong order" 1 "*there is no machine named 'first'*" ferry restore first web
 

@@ -105,7 +105,7 @@ says "the options also count for the next start" 0 "t0 lan tcp=9081:80 $work/loc
     query b shop '[.nets[0].interface, .nets[1].network, .nets[2].forward[], .vsock.socket] | join(" ")'
 
 run small idle --net user >/dev/null
-says "the target's processor is compared" 1 "*b reports:*the machine can only boot anew*" ferry migrate small b --dry-run \
+says "the target's processor is compared" 1 "*b reports:*the machine can run here only after a fresh boot*" ferry migrate small b --dry-run \
     --ferry-path "head -n 1 | jq -c '(.preview.cpuid[] | select(.[0] == 0))[4] = 1094795585' | ferry"
 ferry migrate small b --bandwidth 1K --detach >/dev/null 2>&1
 says "settings can't change during a migration" 1 "*is migrating*" ferry set small --cpus 2

@@ -125,7 +125,7 @@ check "it comes back" at b ferry migrate web host-a --disks copy
 says "a host without ferry" 1 "*'host-bare' has no ferry*" at a ferry migrate web host-bare
 says "a login that is refused" 1 "*logging in to 'stranger' by SSH: *Permission denied*). Check*ssh stranger true*" \
     at a ferry migrate web stranger
-says "an option instead of a host" 1 "*'-oProxyCommand=x' is no host*" at a ferry migrate web -- -oProxyCommand=x
+says "an option instead of a host" 1 "*'-oProxyCommand=x' is not a valid host*" at a ferry migrate web -- -oProxyCommand=x
 check "the machine goes on" works_on a
 at a run both idle >/dev/null
 at b run both idle >/dev/null
