@@ -36,13 +36,13 @@ read -r request
 until [ -e /tmp/end ]; do head -c 150000 /dev/urandom; sleep 2; done | tee /tmp/down
 INNER
 nc -l -p 80 -e sh /tmp/download &
-nc 10.9.0.254 9000 -e sh -c 'cat >/tmp/up; touch /tmp/uploaded' &
 /ssh/ld-linux-x86-64.so.2 --library-path /ssh /ssh/dropbear -F -E -r /ssh/key
 END
-until [ -e "$work/end" ] || [ ! -d "$work" ]; do
-    [ ! -e "$work/down" ] || head -c 150000 /dev/urandom
-    sleep 2
-done | tee "$work/up" | hub socat -u - TCP-LISTEN:9000 &
+cat >"$work/upload" <<END
+read -r request || exit
+until [ -e $work/end ]; do head -c 150000 /dev/urandom || exit; sleep 2; done | tee $work/up
+END
+hub socat -t 850 TCP-LISTEN:9000,fork "EXEC:sh $work/upload" &
 # shellcheck disable=SC2016 # for socat's shell
 hub socat TCP-LISTEN:9001,fork 'SYSTEM:echo $SOCAT_PEERADDR' &
 require "Linux starts" on 1 run build/linux/vmlinuz --name web --detach --initrd "$work/initrd" --memory 160M -p 8080:80 -p 2222:22 \
@@ -67,12 +67,20 @@ download=$!
 size_of() { wc -c <"$work/$1"; }
 exceeds() { [ "$(size_of down)" -gt "$1" ]; }
 require "a download begins" await test -s "$work/down"
+# Older versions of passt reset a connection whose SYN is repeated, which happens in a slow lab.
+connect() { echo "rm -f $2; until [ -s $2 ]; do nc 10.9.0.254 $1 -e sh -c '$3 >$2'; done"; } # PORT FILE COMMAND
+echo "{ $(connect 9000 /tmp/up 'echo get; cat'); touch /tmp/uploaded; } &" >&7
+require "an upload begins" prints "" "until [ -s /tmp/up ]; do sleep 1; done"
 
+# The migrations have no TLS, which is slow in the lab. The relays' links always have it.
 from=1
 for to in 2 3 1; do
-    require "the machine migrates to host $to" on $from migrate web $to --downtime 3s
+    on $to receive --listen tcp://10.9.0.$to:7000 --token secret --net net0=user,tcp=8080:80,tcp=2222:22 >"$work/heard$to" 2>&1 &
+    await grep -q listening "$work/heard$to"
+    require "the machine migrates to host $to" on $from migrate web tcp://10.9.0.$to:7000 --token secret --downtime 3s
     on $from migrate web --status | sed 's/^/# /'
-    require "the login goes on, and new connections leave from there" prints 10.9.0.$to "sleep 2 | nc 10.9.0.254 9001"
+    require "the login goes on, and new connections leave from there" prints 10.9.0.$to \
+        "$(connect 9001 /tmp/peer 'head -n 1'); cat /tmp/peer"
     require "the download goes on" await exceeds $(($(size_of down) + 150000))
     require "and so does the upload" prints "" "until [ \$(stat -c %s /tmp/up) -gt $(size_of up) ]; do sleep 1; done"
     from=$to
