@@ -9,7 +9,17 @@ for module in wireguard vxlan 8021q nft_meta_bridge nft_masq nft_nat nft_ct nft_
 lease_times="--lease 300s --deadline 240s --stop 10s --renew 20s"
 election_times="--heartbeat 2s --election 10s-20s"
 
-require "three hosts form a cluster" hosts_start 3
+# In a slow lab, a TLS handshake can take longer than a joining ferryd waits.
+has_joined() {
+    ferryd_runs "$1" || ferryd_start "$1" --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+    sleep 2
+    hosts_alive "$1"
+}
+require "a cluster" hosts_start 1
+for members in 2 3; do
+    network_add "$members" && host_processes "$members" && echo 1 >"$work/boot$members"
+    require "host $members joins" await has_joined "$members"
+done
 require "an encrypted network" on 1 net create shop --cluster --nat
 says "carries its largest frame between all hosts" 0 "*1350 bytes pass*(3)" on 1 net check shop
 
