@@ -11,7 +11,7 @@
 //
 // Writes to copied disks are slowed in the same way, without a limit: a disk can change by 40 % of
 // what the link transfers, and by half of that if it isn't enough. So disks never keep a migration
-// from its end.
+// from finishing.
 //
 // If the caller allows a longer downtime than its target, the target doubles whenever the rounds
 // haven't got smaller for five seconds. Then the vCPUs are slowed only if even the longest downtime
@@ -43,7 +43,7 @@ struct convergence {
     bool force_on_timeout;
     unsigned throttle_limit; // thousandths, below 1000
     uint64_t fixed_cost_ns;  // of a switch without any page
-    // The policy's own.
+    // The policy's internal state.
     unsigned flat_rounds;          // in a row
     unsigned steps;                // how many times the guest was slowed
     unsigned throttle;             // thousandths that the caller shall apply now
@@ -58,7 +58,7 @@ struct convergence {
 struct convergence_sample {
     uint64_t elapsed_ns; // since the start
     uint64_t remaining;  // bytes that are dirty now, after the round
-    uint64_t disks;      // those of them that are on disks
+    uint64_t disks;      // the part of `remaining` that is on disks
     uint64_t sent;       // bytes that the round transferred
     uint64_t round_ns;   // duration of the round, until the target had applied it
     uint64_t bandwidth;  // bytes a second, from the rounds so far; 0 = unknown

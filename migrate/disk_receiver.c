@@ -89,7 +89,7 @@ static int disk_receiver_zero(struct disk_receiver *r, struct arriving_disk *dis
 
 // ---- what a connection brings ----
 
-// Receives the beginning of a frame: a disk, and a place on it.
+// Receives the beginning of a frame: a disk, and an offset.
 static int take_place(struct channel *channel, uint8_t *contents, size_t size, uint32_t *disk,
                       uint64_t *offset, struct error *err)
 {
@@ -121,8 +121,8 @@ int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, ui
     if (rc < 0)
         return disk_receiver_fail(r, disk, -rc, err);
     disk_receiver_mark(r, disk, offset, length);
-    // Begins to write at once. Otherwise all of it would wait for the end of the round, and the
-    // source would take this host for dead. Small pieces are few.
+    // Start writeback at once. Otherwise all of it would wait for the end of the round, and the
+    // source would consider this host dead. Small pieces are few.
     if (length == MIGRATE_DISK_DATA_LIMIT)
         sync_file_range(disk->fd, (off_t)offset, length, SYNC_FILE_RANGE_WRITE);
     return 0;

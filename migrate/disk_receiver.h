@@ -16,7 +16,7 @@
 #include "vmm/machine.h"
 
 struct arriving_disk {
-    int fd; // of its file, which is as large as the disk; -1: the disk doesn't arrive
+    int fd; // the new file, as large as the disk; -1: the disk isn't copied
     uint64_t size;
     bool is_filled; // it began with the contents of an image. Else it is empty
     int map_fd;     // of an overlay; else -1

@@ -20,7 +20,7 @@ struct disk_sender;
 // disk_sender_untrack(). Main thread.
 int disk_sender_create(struct disk_sender **sender, struct machine *machine, unsigned disks,
                        struct error *err);
-// Finds what the disks have. Call it once, before the first round.
+// Finds the disks' allocated ranges. Call it once, before the first round.
 void disk_sender_find_data(struct disk_sender *sender);
 // The marks of what the next round sends of a disk.
 struct block_changes *disk_sender_changes(struct disk_sender *sender, unsigned disk);

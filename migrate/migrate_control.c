@@ -297,7 +297,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;
-        snapshot_marks_end(&mc->marks); // the migration has its own, and may unlock the disks
+        // The migration tracks dirty blocks itself, and may unlock the disks.
+        snapshot_marks_end(&mc->marks);
         rc = migration_source_start(&mc->source, mc->machine, mc->loop, &params, &listener, &err);
     } else {
         migration_params_free(&params);
@@ -440,7 +441,7 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
         mc->snapshot_request = request;
 }
 
-// Describes the marks of a disk, which begin now if it has none.
+// Describes a disk's dirty map, and starts tracking the disk if it has none.
 static json_t *snapshot_describe_marks(struct migrate_control *mc, const char *path,
                                        struct error *err)
 {
@@ -451,7 +452,8 @@ static json_t *snapshot_describe_marks(struct migrate_control *mc, const char *p
         error_set(err, EINVAL, "\"path\" must be a disk that the machine writes to");
         return NULL;
     }
-    if (machine_disks_check_complete(mc->machine, err) < 0) // what arrives gets no marks
+    // Chunks of an image that is still arriving aren't tracked.
+    if (machine_disks_check_complete(mc->machine, err) < 0)
         return NULL;
     const struct disk_marks *marks =
         fstat(fd, &st) < 0

@@ -49,11 +49,11 @@ enum {
     // A newer minor version only adds what the older side can do without. One exception: a machine
     // with disks needs the disk frames on both sides.
     MIGRATE_VERSION_MINOR = 5,
-    MIGRATE_MINOR_COMING = 1,   // of a target that knows COMING
-    MIGRATE_MINOR_DISKS = 2,    // of sides that know the frames of disks
-    MIGRATE_MINOR_PAUSED = 2,   // of a target that knows PAUSED
-    MIGRATE_MINOR_COPIES = 3,   // of a target that can receive disks
-    MIGRATE_MINOR_REPLY = 4,    // of a target that replies to a disk's mark with one of its own
+    MIGRATE_MINOR_COMING = 1,   // first minor version with COMING
+    MIGRATE_MINOR_DISKS = 2,    // first minor version with the disk frames
+    MIGRATE_MINOR_PAUSED = 2,   // first minor version with PAUSED
+    MIGRATE_MINOR_COPIES = 3,   // first minor version that can receive disks
+    MIGRATE_MINOR_REPLY = 4,    // first minor version that answers a probe lock with its own
     MIGRATE_MINOR_NETWORKS = 5, // of a target that links the relays of `user` networks
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,

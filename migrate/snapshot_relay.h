@@ -43,7 +43,7 @@ struct snapshot_relay {
 
 // Passes messages on until both helpers have sent END. Returns 0 or -errno with a message.
 int snapshot_relay_run(struct snapshot_relay *relay, struct error *err);
-// Sends a message without contents to a helper. A dead helper shows when it is read.
+// Sends a message without contents to a helper. A dead helper is noticed at the next read.
 void snapshot_relay_tell(int helper, enum snapshot_message message);
 // Tells a helper the outcome, waits a while for its end, and closes *helper, unless that is 0.
 void snapshot_relay_finish(int *helper, bool has_migrated);

@@ -266,7 +266,8 @@ static void release_on_main(void *opaque)
     struct migration_source *s = call->source;
     call->result = machine_disks_release(s->machine, call->err);
     s->disks_released = call->result == 0;
-    // If this host never learns the outcome, its copies must not pass for the machine's disks.
+    // If this host never learns the outcome, its copies must not be mistaken for the machine's
+    // disks.
     if (s->disks_released)
         call->result = machine_disks_complete(s->machine, s->new_disks, call->err);
 }

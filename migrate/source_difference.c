@@ -1,5 +1,5 @@
-// Finds out what of the disks must be sent, if the target has something like them already: the
-// image from which a disk was made.
+// Finds out which parts of the disks must be sent, if the target has something like them already:
+// the image from which a disk was made.
 //
 // The source describes each cluster by a fingerprint, and the target answers which ones it lacks.
 // So nothing depends on names, digests or dates: what isn't the same is sent. It happens before the
@@ -24,7 +24,7 @@ struct comparison {
     unsigned index; // of the disk
     struct block_changes *changes;
     uint64_t size, at;
-    uint64_t asked[AHEAD + 1]; // a ring of the places of the pieces on their way, and of the next
+    uint64_t asked[AHEAD + 1]; // ring of the offsets of the pieces in flight, and of the next piece
     bool is_hole[AHEAD + 1];
     unsigned questions, answers;
     uint8_t key[MIGRATE_COMPARE_KEY_SIZE];
@@ -45,7 +45,7 @@ static uint64_t find_piece_end(const struct comparison *c, bool *is_hole)
     return end < c->size ? end : c->size;
 }
 
-// Takes the marks first. So what the guest writes from now on is marked again.
+// Clears the dirty bits first. So what the guest writes from now on is marked again.
 static int describe_clusters(struct comparison *c, uint64_t end, struct error *err)
 {
     for (uint64_t at = c->at; at < end; at += BLOCK_CHANGES_WORD)

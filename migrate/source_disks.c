@@ -3,7 +3,7 @@
 //
 // A disk that is a file gets a mark, to which the target replies if it has the same file. Block
 // devices and NBD disks cannot carry a mark that another host sees. They are compared while the
-// guest is frozen: the places that it wrote last, and some others. Read-only disks may be copies.
+// guest is frozen: the ranges that it wrote last, and some others. Read-only disks may be copies.
 // They are compared completely while the guest runs.
 #include <errno.h>
 #include <inttypes.h>

@@ -34,7 +34,7 @@ enum phase {
     PHASE_PREPARING,
     PHASE_ROUNDS,
     PHASE_FROZEN,
-    PHASE_ASKING, // the arbiter
+    PHASE_ASKING, // asking the arbiter
     PHASE_COMMITTING,
     PHASE_COMPLETED,
     PHASE_FAILED,
@@ -120,12 +120,13 @@ int source_open(struct migration_source *s, struct channel *channel,
 // while the guest runs.
 int source_prepare(struct migration_source *s, struct error *err);
 
-// source_disks.c: what the target may use or get of a disk, which is marked. Main thread.
+// source_disks.c: what the target may use or get of a disk. Also sets the disk's probe lock. Main
+// thread.
 struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned index);
 // Checks that the target has the machine's disks, or wants copies. An error names the disk.
 int source_check_disk_version(struct migration_source *s, struct error *err);
 int source_check_disks(struct migration_source *s, struct error *err);
-// source_difference.c: removes the marks of what the target has of the similar disks already.
+// source_difference.c: clears the dirty bits of the blocks that the target already has.
 int source_find_difference(struct migration_source *s, struct error *err);
 // Checks the remaining disks when the guest is frozen.
 int source_check_frozen_disks(struct migration_source *s, struct error *err);

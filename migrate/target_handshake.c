@@ -153,7 +153,7 @@ int migration_target_take(struct migration_target **target, const struct channel
     t->hello = *hello;
     int rc = target_handshake_take_control(t, err);
     if (rc == 0) {
-        // Another port, as the first one is for further machines.
+        // Use another port, because the first port stays open for further machines.
         channel_address_set_port(&t->params.listen, t->params.listen.first_port);
         t->listen_fd = channel_listen(&t->params.listen, err);
         t->owns_listen_fd = t->listen_fd >= 0;

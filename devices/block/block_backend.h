@@ -30,11 +30,11 @@ enum block_operation {
     BLOCK_WRITE_ZEROES, // contents become zero
 };
 
-// Which file a request is for. Only an overlay has others than the image (block_overlay.h).
+// Which file a request is for. Only an overlay has files other than the image (block_overlay.h).
 enum block_place { BLOCK_IN_IMAGE, BLOCK_IN_BASE, BLOCK_IN_MAP, BLOCK_PLACES };
 
-// The open files of one disk. A plain disk has only an image; the other places are -1. For an NBD
-// disk, the image is the socket on which connections arrive.
+// The open files of one disk. A plain disk has only an image; the other descriptors are -1. For an
+// NBD disk, the image is the socket on which connections arrive.
 struct block_files {
     int fds[BLOCK_PLACES];
 };
@@ -58,7 +58,7 @@ struct block_request {
     bool fresh;
 };
 
-// The offsets of the last writes. At these places a disk differs from an older copy of it.
+// The offsets of the last writes. At these offsets a disk differs from an older copy of it.
 enum { BLOCK_TRAIL = 32 };
 struct block_trail {
     uint64_t offsets[BLOCK_TRAIL]; // the newest is at (count - 1) % BLOCK_TRAIL
@@ -89,9 +89,10 @@ struct block_backend_ops {
     // Reads the backend's own data again, after another process may have used the disk. Nothing is
     // in flight. NULL if it has none.
     int (*reload)(struct block_backend *backend, struct error *err);
-    // Finds the file that has the contents at `offset` of this place, for up to *length bytes, and
-    // shortens *length to where another file begins. Returns its descriptor, or -1: they are zero.
-    // Any thread; a range that is being written may be out of date. NULL if there are no files.
+    // Finds the file that has the contents at `offset` for this file role, for up to *length bytes,
+    // and shortens *length to where another file begins. Returns its descriptor, or -1: they are
+    // zero. Any thread; a range that is being written may be out of date. NULL if there are no
+    // files.
     int (*find)(const struct block_backend *backend, enum block_place place, uint64_t offset,
                 uint64_t *length);
     // Frees the backend and closes its descriptors.
@@ -116,7 +117,8 @@ struct block_backend {
     struct lease *lease;
     // Traces the writes. Set by the user while nothing is in flight; NULL for none.
     struct execution_trace_slot *trace;
-    struct block_changes *changes; // the user marks its writes here; NULL: the disk isn't copied
+    // The user records its writes here; NULL: the disk isn't being copied.
+    struct block_changes *changes;
     // The user records its writes here, on the I/O thread or while that is idle.
     struct block_trail trail;
     // Set by the user before attach.
@@ -125,7 +127,7 @@ struct block_backend {
     // whole batch goes here.
     void (*settled)(void *opaque);
     void *opaque;
-    struct connection_state *connection; // NULL where it needs none
+    struct connection_state *connection; // NULL if the backend needs no connection
 };
 
 struct block_rings;
@@ -144,7 +146,7 @@ enum block_engine {
 
 // How long the requests of an NBD disk wait for a connection, before they fail.
 struct reconnect_delay {
-    bool limited; // else as long as it takes
+    bool limited; // otherwise requests wait indefinitely
     uint64_t ns;
 };
 

@@ -100,8 +100,8 @@ static int base_compute(int fd, const struct stat *st, struct block_digest *dige
 
 // ---- the cache ----
 
-// Returns -errno also for a file with other contents, which must not be overwritten, and for a
-// stranger's file, which could vouch for a changed base.
+// Returns -errno also for a file with other contents, which must not be overwritten, and for
+// another user's file, which could vouch for a changed base.
 static int base_open_cache(const char *base, const struct stat *of_base, int flags,
                            struct block_digest *cached)
 {

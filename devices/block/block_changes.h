@@ -1,10 +1,11 @@
 // Which parts of a disk were written since they were copied, for a copy that is made while the
 // guest uses the disk.
 //
-// Invariant: a write is marked after it has ended. So whoever takes a mark and then reads the disk
-// gets what was written, or finds another mark later.
+// Invariant: a write is marked after it has ended. So a thread that clears a dirty bit and then
+// reads the disk either gets the written data, or finds the bit set again later.
 //
-// Threads: the disk's I/O thread marks, and any thread takes. There is no lock.
+// Threads: the disk's I/O thread sets bits, and any thread may fetch and clear them. There is no
+// lock.
 #pragma once
 
 #include <stdbool.h>
@@ -22,7 +23,7 @@ struct block_changes {
     _Atomic uint64_t marked; // clusters
 };
 
-// Without marks, for a disk of `size` bytes. 0 or -ENOMEM.
+// Creates a clean bitmap for a disk of `size` bytes. 0 or -ENOMEM.
 int block_changes_init(struct block_changes *changes, uint64_t size);
 void block_changes_free(struct block_changes *changes);
 // Marks a range of the disk. What lies behind its end is ignored. Returns how many bytes had no
@@ -31,7 +32,7 @@ uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint
 // Returns the first word from `word` on that has marks, or word_count. It skips the parts of the
 // disk that weren't written. One thread at a time.
 uint64_t block_changes_next(struct block_changes *changes, uint64_t word);
-// Returns the marks of one word and removes them.
+// Returns the dirty bits of one word, and clears them.
 uint64_t block_changes_take(struct block_changes *changes, uint64_t word);
 // The number of marked bytes.
 uint64_t block_changes_bytes(const struct block_changes *changes);

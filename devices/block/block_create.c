@@ -131,7 +131,7 @@ static int block_create_finish(int fd, const char *unfinished, const char *path,
 }
 
 // Writes the image under another name and renames it, so that it is never seen half done. The lock
-// of that file keeps other processes away which create the same image.
+// of that file excludes other processes that create the same image.
 static int create(const char *path, const char *base, uint64_t size, struct error *err)
 {
     char unfinished[PATH_MAX];

@@ -11,5 +11,6 @@
 // crash the image is either complete or missing. Returns 1 if it was created, 0 if it was there, or
 // -errno.
 int block_create(const char *path, const char *base, uint64_t size, struct error *err);
-// The same for an image that may not exist yet: returns -EEXIST if it does, and leaves it as it is.
+// Like block_create(), but the image must not exist yet: returns -EEXIST if it does, and leaves it
+// as it is.
 int block_create_new(const char *path, const char *base, uint64_t size, struct error *err);

@@ -40,14 +40,14 @@ bool block_file_fits(const struct block_file *file, const struct block_request *
 // request of this disk may run: a write to the rest of the block would be lost.
 bool block_file_must_be_alone(const struct block_file *file, const struct block_request *request);
 // The fallocate mode for the present attempt, or -1 if only writing zeroes is left.
-enum { BLOCK_FILE_WRITE_THEM = 2 }; // the attempt from which on that is so
+enum { BLOCK_FILE_WRITE_THEM = 2 }; // the first attempt that writes zeroes
 int block_file_fallocate_mode(const struct block_request *request);
 // Advances the request by the transferred bytes; 0, or -EIO if there were none.
 int block_file_advance(struct block_request *request, ssize_t bytes);
 // Restarts the held requests. Stops at the first one for which there is no space.
 void block_file_release(struct block_file *file);
-// Holds a request that has failed with `result` if it may wait for space on the host. What it has
-// written already stays so. Returns whether that is so.
+// Holds a request that has failed with `result` if it may wait for space on the host. Data that it
+// has already written stays written. Returns whether the request is held.
 bool block_file_wait_for_space(struct block_file *file, struct block_request *request, int result);
 // Completes the held requests with -ECANCELED. Nothing is in flight.
 void block_file_cancel_held(struct block_file *file);

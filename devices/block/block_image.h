@@ -38,6 +38,6 @@ int block_image_unlock(int fd);
 // Puts a mark on an open image, in addition to its lock. 0 or -errno.
 int block_image_mark(int fd, bool read_only, uint64_t mark);
 void block_image_unmark(int fd);
-// Whether another descriptor of the same file has set this mark. If `read_only` is false, that one
-// must be open for writing.
+// Whether another descriptor of the same file has set this mark. If `read_only` is false, the other
+// descriptor must be open for writing.
 bool block_image_has_mark(int fd, bool read_only, uint64_t mark);

@@ -107,8 +107,8 @@ int block_incomplete_open(const char *path, const struct block_file_config *conf
 // ---- what the disk has ----
 
 // The filler is another process that may come and go, so the machine polls its file.
-#define SOON_NS NSEC_PER_MSEC         // after a request has begun to wait; grows to
-#define IDLE_NS (100 * NSEC_PER_MSEC) // which also is for the end of the filling
+#define SOON_NS NSEC_PER_MSEC         // first poll interval after a request begins to wait
+#define IDLE_NS (100 * NSEC_PER_MSEC) // longest poll interval; also detects completion
 
 // What this process knows of a chunk.
 enum { CHUNK_READABLE = 1, CHUNK_WRITABLE = 2, CHUNK_USED = 4 };
@@ -133,8 +133,8 @@ static struct block_incomplete *incomplete_from_backend(struct block_backend *ba
     return (struct block_incomplete *)backend; // its first member
 }
 
-// After a failed sync, the kernel takes the marks for written, and the next sync would succeed
-// without them. So from then on, each mark is written again first.
+// After a failed sync, the kernel treats the chunk flags as written, and the next sync would
+// succeed without them. So from then on, each mark is written again first.
 static bool incomplete_sync_marks(struct block_incomplete *d, uint32_t first, uint32_t end)
 {
     for (uint32_t i = first; i < end && d->sync_has_failed; i++)
@@ -147,8 +147,9 @@ static bool incomplete_sync_marks(struct block_incomplete *d, uint32_t first, ui
     return false;
 }
 
-// Reads marks, and notes `flags` for their chunks. For writing, it makes the marks durable first.
-// After a failure the requests wait for the next attempt.
+// Reads the chunk flags from the file, and sets `flags` for the chunks that are present. For
+// writing, it makes the marks durable first. After a failure the requests wait for the next
+// attempt.
 static void incomplete_learn(struct block_incomplete *d, uint32_t first, uint32_t end,
                              uint8_t flags)
 {
@@ -232,7 +233,7 @@ static struct block_request *incomplete_take_held(struct block_incomplete *d)
     return list;
 }
 
-// Returns whether a request has gone on.
+// Returns whether a request was resumed.
 static bool incomplete_release(struct block_incomplete *d)
 {
     bool passed = false;

@@ -41,8 +41,8 @@ bool block_incomplete_exists(const char *path);
 const char *block_incomplete_path(const char *path, const char *suffix, char out[PATH_MAX]);
 // Returns the path of the file that has the beginning of a disk, which may be incomplete.
 const char *block_incomplete_find_data(const char *path, char out[PATH_MAX]);
-// Like block_image_open(), into `files`. An incomplete disk gets DISK.chunks in the place of a
-// base. Returns 0 or -errno with a message.
+// Like block_image_open(), into `files`. An incomplete disk gets DISK.chunks instead of a base.
+// Returns 0 or -errno with a message.
 int block_incomplete_open(const char *path, const struct block_file_config *config,
                           struct block_files *files, struct error *err);
 

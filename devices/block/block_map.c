@@ -292,7 +292,7 @@ uint64_t block_map_run(const struct block_map *map, uint64_t offset, uint64_t le
     uint64_t last = (offset + length - 1) >> map->cluster_shift;
     *marked = map->bits[first / 64] >> first % 64 & 1;
     const uint64_t flip = *marked ? UINT64_MAX : 0; // turns clusters with the same state into zeros
-    uint64_t at = first + 1;                        // the first one may get its mark at this moment
+    uint64_t at = first + 1; // another thread may be setting the first block's bit right now
     while (at <= last) {
         uint64_t others = (map->bits[at / 64] ^ flip) >> at % 64;
         if (others) {

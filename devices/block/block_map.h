@@ -45,7 +45,7 @@ struct block_digest {
 };
 enum { BLOCK_DIGEST_SIZE = 76 }; // in a file
 void block_digest_encode(const struct block_digest *digest, uint8_t bytes[BLOCK_DIGEST_SIZE]);
-// Other bytes than a valid record give a digest that isn't known.
+// Bytes that aren't a valid record decode as an unknown digest.
 void block_digest_decode(const uint8_t bytes[BLOCK_DIGEST_SIZE], struct block_digest *digest);
 
 // Only `base_digest` ever changes.
@@ -114,7 +114,8 @@ void block_map_mark(struct block_map *map, uint64_t offset, uint64_t length);
 void block_map_stage(struct block_map *map);
 bool block_map_next(const struct block_map *map, struct iovec *data, uint64_t *file_offset);
 void block_map_written(struct block_map *map, const struct iovec *data);
-// Does all that, for a caller that may wait. It doesn't sync. Returns 0 or -errno.
+// Stages and writes all changed pages, for a caller that may wait. It doesn't sync. Returns 0 or
+// -errno.
 int block_map_save(struct block_map *map, int fd);
 // Whether the file lacks marks.
 static inline bool block_map_is_unsaved(const struct block_map *map)

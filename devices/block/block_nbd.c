@@ -39,7 +39,7 @@ static void want(struct block_nbd *n)
                   direction & LIBNBD_AIO_DIRECTION_WRITE);
 }
 
-// Closes the connection. What has no answer yet waits for the next one.
+// Closes the connection. Unanswered requests wait for the next connection.
 static void nbd_disconnect(struct block_nbd *n)
 {
     if (!n->handle)

@@ -48,7 +48,7 @@ struct block_nbd {
 
     enum nbd_phase phase;
     struct nbd_handle *handle; // NULL without a connection
-    int socket;                // a duplicate of the handle's, which libnbd closes at its own time
+    int socket;                // a duplicate of the handle's, which libnbd closes whenever it likes
     bool ending;               // the connection is unusable: to be closed outside of libnbd
     bool can_flush;
     bool only_reads; // this connection can't write, but another one may (block_nbd_place.fenced)
@@ -84,7 +84,7 @@ void nbd_requests_add(struct block_nbd *nbd, struct block_request *request);
 bool nbd_requests_serve(struct block_nbd *nbd);
 // Completes all requests that wait with this result.
 void nbd_requests_end(struct block_nbd *nbd, int result);
-// The connection was closed: what it has not answered waits for the next one.
+// The connection was closed: unanswered requests wait for the next connection.
 void nbd_requests_disconnected(struct block_nbd *nbd);
 // Sends the copied writes again. Returns whether all were answered.
 bool nbd_requests_repeat(struct block_nbd *nbd);

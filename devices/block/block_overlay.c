@@ -12,7 +12,7 @@
 enum {
     SECTOR = 512,
     PAGE = 4096,
-    // A request that concerns several files is split into pieces, so many at a time.
+    // A request that concerns several files is split into pieces, this many at a time.
     PIECES = 16,
     PIECE_IOVECS = 16,
 };
@@ -73,8 +73,8 @@ struct block_overlay {
     int save_error; // of the last round
     bool failed;    // after a failed sync nobody knows what is on the disk: no flush succeeds again
 
-    // As many as were ever in use at the same time. After a lost lease, some are when the disk
-    // ends.
+    // Grows to the most splits ever in use at once. After a lost lease, some are still in use when
+    // the disk is destroyed.
     struct overlay_split *splits, *spare;
 };
 
@@ -437,7 +437,7 @@ static void overlay_next_save(struct block_overlay *o, struct job *job)
     case SAVE_PAGE:
         if (block_map_next(&o->map, &job->iov, &offset)) {
             job->step = SAVE_PAGE_DONE;
-            o->saved_piece = job->iov; // the backend changes the other one
+            o->saved_piece = job->iov; // keep a copy, because the backend modifies the iovec
             overlay_submit_job(o, job, BLOCK_WRITE, BLOCK_IN_MAP, offset);
             break;
         }
@@ -563,8 +563,8 @@ static void overlay_kick(struct block_backend *backend)
     o->files->ops->kick(o->files);
 }
 
-// What the overlay has to do after a request, it does when that completes. So if the files have
-// nothing in flight, the overlay has not either.
+// The overlay does its follow-up work in each request's completion. So if the files have nothing in
+// flight, neither has the overlay.
 static void overlay_drain(struct block_backend *backend)
 {
     struct block_overlay *o = overlay_from_backend(backend);
@@ -617,7 +617,7 @@ static int overlay_refresh(struct block_backend *backend)
         return -EBUSY;
     int r = o->files->ops->refresh(o->files);
     if (r == 0 && o->files->size < backend->size)
-        r = -EIO; // the image has lost its end
+        r = -EIO; // the image was truncated
     if (r == 0 && o->files->size > backend->size)
         r = block_map_grow(&o->map, o->files->size);
     if (r == 0)

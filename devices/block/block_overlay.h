@@ -31,7 +31,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
 // with an unknown feature to the first sector, whose cluster must be unmarked. 0 or -errno.
 int block_overlay_write_warning(int fd);
 // Opens the base, locks it shared, and opens the map of an image. Refuses a base that has changed
-// since the disk was made. Fills the last two places of `files`. 0 or -errno.
+// since the disk was made. Fills the last two descriptors of `files`. 0 or -errno.
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,
                        struct block_files *files, struct error *err);
 // The same for only the base, by the header of the image's map. Returns a descriptor or -errno.
@@ -43,7 +43,7 @@ int block_overlay_open_base(const char *path, const char *base, struct block_map
 int block_overlay_create(struct block_backend **backend, const struct block_files *files,
                          const char *name, const struct block_file_config *config,
                          struct error *err);
-// The same above a backend that carries out requests to all places of the disk; for tests too.
-// `map_fd` belongs to that backend.
+// Like block_overlay_create(), on top of a backend that carries out requests to all files of the
+// disk; for tests too. `map_fd` belongs to that backend.
 int block_overlay_create_above(struct block_backend **backend, struct block_backend *files,
                                int map_fd, const char *name, struct error *err);

@@ -28,7 +28,7 @@ struct block_layer {
     uint64_t hole_begin, data_begin, data_end; // the last hole that was found, and the data behind
 };
 
-// Begins as {0}.
+// Initialise with {0}.
 struct block_reader {
     struct block_layer *layers; // the newest first
     size_t count, capacity;

@@ -20,8 +20,8 @@ void disk_right_encode(const struct disk_right_request *request, uint8_t bytes[D
     byte_writer_bytes(&w, request->name, DISK_RIGHT_NAME);
 }
 
-// The name is that of a file in the server's directory. Files with a dot in front, and those that
-// the server keeps for its disks, are none.
+// The name is that of a file in the server's directory. Dot files and the server's own files aren't
+// valid disk names.
 static bool name_is_good(const char *name)
 {
     static const char *const own[] = {".owner", ".epoch", ".map"};

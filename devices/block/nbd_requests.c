@@ -262,7 +262,7 @@ static void begin_own_flush(struct block_nbd *n)
     const nbd_completion_callback callback = {.callback = own_flush_ended, .user_data = n};
     if (n->flushing || !n->unflushed.first || !nbd_may_send(n) || n->only_reads)
         return;
-    if (!n->can_flush) { // another server than before: it stores what it has answered
+    if (!n->can_flush) { // the new server has no flush, so its answered writes are durable
         unflushed_drop(&n->unflushed, n->unflushed.answered);
         return;
     }
@@ -328,7 +328,7 @@ static void handle_ended(struct nbd_request *r)
         enqueue(r);
         return;
     }
-    if (r->covered) // also after an error, of which the guest learns
+    if (r->covered) // even after an error, which is reported to the guest
         unflushed_drop(&n->unflushed, r->covered);
     if (r->flush_after && r->error == 0) {
         r->flush_after = false;

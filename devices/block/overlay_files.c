@@ -33,7 +33,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
     r = block_base_describe(base_fd, base, &header, err);
     if (r < 0)
         return r;
-    // There may be one without an image, after a crash.
+    // After a crash, there may be a map without an image.
     if (unlink(name) < 0 && errno != ENOENT)
         return error_set_errno(err, errno, "'%s'", name);
     int fd = path_open(name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);

@@ -320,7 +320,8 @@ int rbd_image_claim(struct rbd_image *i, const struct uuid *uuid, uint64_t epoch
     int r = i->image ? block_rbd_image_claim(i, uuid, epoch, most, create, err) : BLOCKLISTED;
     if (r != BLOCKLISTED)
         return r;
-    // Another owner had the image in the meantime. As a new client this one can use it again.
+    // Another owner had the image in the meantime. This process can use it again by reconnecting as
+    // a new client.
     *err = (struct error){0};
     rbd_image_close(i);
     r = rbd_image_open(i, err);

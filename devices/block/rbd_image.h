@@ -15,8 +15,7 @@
 //
 // Data is not cached here: a write that has completed is on the OSDs, and the next owner reads it.
 //
-// The functions block, for a limited time where nothing else is said. One thread at a time calls
-// them.
+// The functions block, with a timeout unless stated otherwise. One thread at a time calls them.
 #pragma once
 
 #include <rbd/librbd.h>

@@ -3,8 +3,8 @@
 // The machine is sandboxed and can't use librbd, which opens sockets and starts threads. So a
 // process beside it does (vmm/helpers/helper_rbd.c), and the machine uses the disk like that of any
 // NBD server (block_nbd.h). That process is also the one that has the image's lock, because Ceph
-// keeps away those clients that don't have it. A server of others, such as qemu-nbd, would give the
-// lock to any client that asks for it.
+// keeps away those clients that don't have it. A third-party server, such as qemu-nbd, would give
+// the lock to any client that asks for it.
 //
 // One thread reads requests; librbd's threads send the answers. Reads are always served, other
 // requests only while writing is allowed.
@@ -37,11 +37,11 @@ struct rbd_server {
 void rbd_server_init(struct rbd_server *server, struct rbd_image *image);
 // Serves a connection until it ends and its requests have ended. Closes it.
 void rbd_server_run(struct rbd_server *server, int fd);
-// From now on the image is locked only when a guard is asked to.
+// From now on the image is locked only on request, through the lock helper's socket.
 void rbd_server_have_guard(struct rbd_server *server);
 // Keeps new requests waiting, and waits until none is in flight. Returns false if that takes more
 // than `limit_ms`.
 bool rbd_server_suspend(struct rbd_server *server, unsigned limit_ms);
-// Ends that. If the machine has closed its connection, nothing more is written for it: another
-// owner may use the image before the rest is read.
+// Resumes the server. If the machine has closed its connection, nothing more is written for it:
+// another owner may use the image before the rest is read.
 void rbd_server_continue(struct rbd_server *server, bool may_write);

@@ -44,7 +44,7 @@ void unflushed_drop(struct unflushed *list, uint64_t number);
 
 // Starts to repeat all writes, from the first one.
 void unflushed_repeat(struct unflushed *list);
-// Returns the next write to send. NULL if there is none now: writes to the same place are never
+// Returns the next write to send. NULL if there is none now: writes to the same range are never
 // under way at the same time, because a server may reorder them.
 struct unflushed_write *unflushed_next(struct unflushed *list);
 // The server has answered a repeated write.

@@ -55,5 +55,5 @@ struct net_backend {
     unsigned send_offloads;    // offloads that frames passed to send() may use (enum net_offload)
     unsigned receive_offloads; // offloads that set_receive_offloads() accepts
     uint16_t mtu;              // 0 = unknown
-    struct connection_state *connection; // NULL where it needs none
+    struct connection_state *connection; // NULL if the backend needs no connection
 };

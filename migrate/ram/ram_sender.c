@@ -344,7 +344,8 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
     s->first_round = s->round == 0;
     s->pages = pages;
     s->rate.capped = capped;
-    atomic_store(&s->pages_left, capped ? ram_sender_count_round(s) : 0); // not in the downtime
+    // don't spend downtime on counting.
+    atomic_store(&s->pages_left, capped ? ram_sender_count_round(s) : 0);
     atomic_store(&s->counted_round, round);
     if (s->disks)
         disk_sender_begin_round(s->disks);

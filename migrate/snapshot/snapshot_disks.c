@@ -33,7 +33,7 @@ static int find_unit(struct snapshot_file_copy *file, int map_fd, struct error *
     return r;
 }
 
-// A layer needs all marks since its point. A whole copy needs none of the past.
+// A layer needs all dirty bits since its point. A whole copy needs no earlier dirty bits.
 static int snapshot_disks_take_marks(struct snapshot_disks *d, struct snapshot_file_copy *file,
                                      struct error *err)
 {
@@ -110,7 +110,7 @@ void snapshot_disks_limit(struct snapshot_disks *d, uint64_t bytes_per_second)
 
 void snapshot_disks_end(struct snapshot_disks *d)
 {
-    snapshot_disks_limit(d, 0); // the marks go on, for the next snapshot
+    snapshot_disks_limit(d, 0); // dirty tracking continues, for the next snapshot
     for (unsigned i = 0; i < d->count; i++) {
         struct snapshot_file_copy *file = &d->files[i];
         file->changes = NULL;
@@ -170,7 +170,7 @@ static int copy_data(struct snapshot_disks *d, struct snapshot_output *output,
     return r;
 }
 
-// Copies what is marked, and takes the marks.
+// Copies the dirty blocks, and clears their bits.
 static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output,
                         struct snapshot_file_copy *file)
 {
@@ -199,7 +199,7 @@ static int snapshot_disks_round_of(struct snapshot_disks *d, struct snapshot_out
 {
     if (!first || file->map_fd >= 0)
         return copy_changes(d, output, file);
-    // Sharing takes the longer, the more pieces the file has. So it isn't done in the pause.
+    // A reflink takes longer the more extents the file has, so it isn't made during the pause.
     return ioctl(file->fd, FICLONE, file->from) == 0 ? 0 : copy_data(d, output, file);
 }
 

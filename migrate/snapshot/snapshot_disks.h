@@ -1,9 +1,9 @@
 // Copies the files that a machine writes to, for a snapshot, while the guest uses them.
 //
-// A whole copy of a disk begins with all that it has, or shares its blocks if the file system can
-// do that. A layer begins with what has changed since a point (snapshot_marks.h). Then both get
-// what the guest has written meanwhile, in rounds. The last round is in the pause. Small files are
-// copied in the pause: the maps of overlays and the UEFI variables.
+// A whole copy of a disk begins with all of the disk's data, or shares its blocks if the file
+// system can do that. A layer begins with what has changed since a point (snapshot_marks.h). Then
+// both get what the guest has written meanwhile, in rounds. The last round is in the pause. Small
+// files are copied in the pause: the maps of overlays and the UEFI variables.
 //
 // Threads: begin, limit and end on the main thread, while the machine is held.
 #pragma once

@@ -45,7 +45,7 @@ struct disk_marks *snapshot_marks_get(struct snapshot_marks *all, unsigned index
     struct disk_marks *marks = snapshot_marks_find(all, (int)index);
     if (marks && marks->size == size && !anew)
         return marks;
-    if (!marks) // there is a place for each disk
+    if (!marks) // there is a slot for each disk
         marks = snapshot_marks_find(all, -1);
     snapshot_marks_free(all, marks);
     marks->size = size;

@@ -1,9 +1,9 @@
 // What the guest has written to each disk since a point, such as the last snapshot. So the next
 // snapshot needs to read only that (docs/internals/disks.md).
 //
-// A point is a random text. The marks are in memory: they end with the process, and a migration
-// ends them, too. Whoever takes marks renews the point first. So a point that is still there proves
-// that no mark is missing.
+// A point is a random ID. The dirty bits are only in memory: they are lost when the process ends or
+// a migration starts. Code that clears dirty bits renews the point first. So an unchanged point
+// proves that no dirty bit is missing.
 //
 // Threads: the main thread.
 #pragma once
@@ -23,11 +23,11 @@ struct snapshot_marks {
     struct disk_marks disks[MACHINE_DISKS_LIMIT]; // in any order: disks come and go
 };
 
-// Returns the marks of the disk `index`, whose file has `size` bytes. They begin now, with a new
-// point, if it has none for this size, or if `anew` is set. Returns NULL with errno.
+// Returns the dirty map of the disk `index`, whose file has `size` bytes. Tracking starts now, with
+// a new point, if the disk has no map of this size, or if `anew` is set. Returns NULL with errno.
 struct disk_marks *snapshot_marks_get(struct snapshot_marks *marks, unsigned index, uint64_t size,
                                       bool anew);
 // Gives the marks a new point. Returns 0 or -errno.
 int snapshot_marks_renew(struct disk_marks *marks);
-// Ends all marks. No snapshot or migration is in progress.
+// Stops tracking all disks. No snapshot or migration is in progress.
 void snapshot_marks_end(struct snapshot_marks *marks);

@@ -109,7 +109,8 @@ static void snapshot_writer_freeze_on_main(void *opaque)
     s->frozen = s->code == 0;
     if (s->code == 0 && s->fd >= 0)
         s->code = machine_state_save(s->machine, &s->state, &s->err);
-    // Memory needs its disks after a power failure. Where they are copied, it has the copies.
+    // The saved memory is only usable with matching disks, so flush them, unless the snapshot has
+    // its own copies.
     for (uint32_t i = 0; i < s->layout.disk_count && s->code == 0; i++)
         s->code = machine_disk_fingerprint(
             s->machine, i, s->fd >= 0 && !snapshot_disks_have(&s->disks, i),
@@ -150,7 +151,7 @@ static void snapshot_writer_release_on_main(void *opaque)
 
 // ---- the file ----
 
-// The length of the metadata is known only in the pause. So there is space for any: a hole.
+// The length of the metadata is known only in the pause. So the maximum is reserved, as a hole.
 static void snapshot_writer_lay_out(struct snapshot_writer *s)
 {
     const struct guest_memory *memory = machine_memory(s->machine);
