@@ -42,11 +42,11 @@ TAILQ_HEAD(job_list, job);
 
 // The requests of the socket. Only the loop's thread uses the lists.
 struct api_jobs {
-    struct job_list waiting, limited; // (is_limited()) those that wait, and those that have begun
+    struct job_list waiting, limited; // limited jobs (is_limited()): waiting, and started
     struct change_waiters waiters;
     pthread_mutex_t lock; // guards `running`
-    pthread_cond_t ended; // one has ended
-    unsigned running;     // all that have begun, and whose method hasn't returned
+    pthread_cond_t ended; // signalled when a job ends
+    unsigned running;     // started jobs whose method hasn't returned
 };
 
 static void api_jobs_count(struct api_jobs *jobs, int change)
@@ -120,7 +120,7 @@ json_t *api_store_json(struct api_call *call, enum protocol_request kind)
     return ask_json(call->records.client, kind, &call->err);
 }
 
-// Uses a connection of its own, because that of the record client may go to the leader.
+// Uses a connection of its own, because the record client's connection may go to the leader.
 json_t *api_store_status(struct api_call *call)
 {
     struct store_client *client = NULL;
@@ -140,14 +140,13 @@ static int check_read(struct api_call *call, int r)
         return r;
     if (call->view.settings.mod)
         return 0;
-    return error_set(&call->err, EBUSY,
-                     "this cluster isn't set up yet: `ferry cluster init` does that");
+    return error_set(&call->err, EBUSY, "this cluster isn't set up yet: run `ferry cluster init`");
 }
 
 // Which machines a call copies, so that the shared view can change while it uses them.
 struct api_selection {
     const char *tenant; // NULL: all
-    const char *uuid;   // instead only this one; "": none
+    const char *uuid;   // if set, only this machine; "": none
 };
 
 static int api_copy_view(struct api_call *call, const struct record_view *all,
@@ -273,7 +272,8 @@ int api_read_machine(struct api_call *call)
     bool is_uuid = name && uuid_parse(name, &uuid) == 0;
     int r =
         record_client_read_machine(&call->records, is_uuid ? name : full, &call->view, &call->err);
-    if (!r && is_uuid && !call->view.machine_count) // of an older version, which allowed such names
+    // Older versions allowed names that look like UUIDs.
+    if (!r && is_uuid && !call->view.machine_count)
         r = record_client_read_machine(&call->records, full, &call->view, &call->err);
     strcpy(call->found, !r && call->view.machine_count ? call->view.machines[0].uuid : "");
     return check_read(call, r);
@@ -304,7 +304,7 @@ int api_check_texts(struct api_call *call, const struct machine_record *machine)
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
         if (texts[i] && strlen(texts[i]) > DESCRIPTION_LIMIT)
             return error_refuse(&call->err, "too-large", EFBIG,
-                                "a machine's description has at most %d KiB",
+                                "a machine's description can't be larger than %d KiB",
                                 DESCRIPTION_LIMIT >> 10);
     int r = origins_check_reach(machine, &call->err);
     if (r)
@@ -328,8 +328,8 @@ int api_check_revision(struct api_call *call, const struct machine_entry *entry)
 {
     if (!entry || api_number(call, "revision", entry->machine.mod) == entry->machine.mod)
         return 0;
-    return error_refuse(&call->err, "changed", EAGAIN, "'%s' was changed meanwhile: try again",
-                        entry->machine.name);
+    return error_refuse(&call->err, "changed", EAGAIN,
+                        "'%s' was changed by another request: try again", entry->machine.name);
 }
 
 int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct change *change))
@@ -373,7 +373,8 @@ int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct 
         if (outcome == CHANGE_UNKNOWN && i + 1 == TRIES)
             return -EAGAIN;
     }
-    return error_set(&call->err, EAGAIN, "others change it all the time: try again");
+    return error_set(&call->err, EAGAIN,
+                     "other requests keep changing the same records: try again");
 }
 
 // ---- requests of the socket ----
@@ -398,13 +399,13 @@ static bool is_remote(const struct job *job)
     return job->caller.role != API_LOCAL;
 }
 
-// A tenant counts as one, however many certificates it has.
+// A tenant counts as one caller, however many certificates it has.
 static bool is_same_caller(const struct api_caller *a, const struct api_caller *b)
 {
     return strcmp(a->tenant, b->tenant) == 0 && (a->tenant[0] || strcmp(a->name, b->name) == 0);
 }
 
-// Whether the request may have to wait for a thread. Quick ones of this host never do: slow methods
+// Whether the request may have to wait for a thread. Quick local requests never do: slow methods
 // run programs that ask this ferryd themselves.
 static bool is_limited(const struct job *job)
 {
@@ -436,7 +437,7 @@ static void begin_job(struct job *job)
     api_jobs_count(jobs, -1);
     if (is_limited(job))
         TAILQ_REMOVE(&jobs->limited, job, link);
-    control_request_fail(job->request, "failed", "can't start a thread for it");
+    control_request_fail(job->request, "failed", "can't start a thread for the request");
     free_job(job);
 }
 
@@ -530,7 +531,7 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     token_cache_init(api->tokens, &api->records);
     audit_init(api->audit);
     tenant_budgets_init(api->budgets);
-    // A client host follows only a part of the records, and a witness none.
+    // A client host has a filtered view, and a witness has no view.
     if (!api->client_host && api->shared->thread.running &&
         change_waiters_start(&api->jobs->waiters, loop, api->shared, err))
         return -err->code;
@@ -547,7 +548,8 @@ void api_stop(struct api *api)
         change_waiters_stop(&api->jobs->waiters);
     while (api->jobs && (job = TAILQ_FIRST(&api->jobs->waiting))) {
         TAILQ_REMOVE(&api->jobs->waiting, job, link);
-        control_request_fail(job->request, "busy", "this ferryd stops: ask another host");
+        control_request_fail(job->request, "busy",
+                             "this ferryd is shutting down: ask another host");
         free_job(job);
     }
 }

@@ -1,5 +1,5 @@
 // ferryd's API for clients: JSON lines over a Unix socket, or over TLS (remote.h).
-// docs/reference/cluster.md has the methods. The server code is that of the machines' control
+// docs/reference/cluster.md has the methods. The server code is shared with the machines' control
 // sockets.
 //
 // methods.h has the table of all methods, and runs them for the socket and for HTTPS. A thread of
@@ -20,14 +20,14 @@
 
 enum {
     API_CALLER_NAME_SIZE = TLS_NAME_SIZE + 32,
-    // Requests of the socket that run at a time, and may wait for the store or a machine's host:
-    // this many from other hosts. libuv gets twice as many threads, because the cluster itself
-    // needs some, for example to connect its members.
+    // The limit of concurrent requests from other hosts, which may wait for the store or a
+    // machine's host. libuv gets twice as many threads, because the cluster itself needs some, for
+    // example to connect its members.
     API_REMOTE_THREADS = 4,
     API_THREADS = 2 * API_REMOTE_THREADS,
 };
 
-// The warning of a host that listens at loopback without certificates.
+// The warning for a host that listens on loopback without certificates.
 #define API_UNPROTECTED                                                                            \
     "this cluster was made without certificates, so every user of this host can change it. To "    \
     "get "                                                                                         \
@@ -38,7 +38,7 @@ enum {
 enum api_role {
     API_VIEWER,   // read
     API_OPERATOR, // change machines and hosts, but not who has access
-    API_ADMIN,    // also give and take access over the network
+    API_ADMIN,    // also grant and revoke access over the network
     API_LOCAL,    // everything, for users of this host
 };
 
@@ -50,28 +50,28 @@ struct api_caller {
     enum api_role role;
     char name[API_CALLER_NAME_SIZE];      // "client 'alice'"; "" is a user of this host
     char origin[CONNECTION_ADDRESS_TEXT]; // its address, or ""
-    char tenant[NAME_LIMIT + 1];          // it sees only this tenant's machines; "" sees all
+    char tenant[NAME_LIMIT + 1];          // the caller only sees this tenant's machines; "": all
 };
 
 struct api {
     // Set before the start, and constant afterwards.
     const char *host;
     const struct runtime_dir *dir; // of this host's machines
-    const char *address;           // of its member, for clients on other hosts
+    const char *address;           // this host's address for remote clients
     struct record_client records;  // addresses and certificates for api_call.records
     struct shared_view *shared;
-    struct placement_cache *placement; // of that view
+    struct placement_cache *placement; // the placement of the shared view
     uint64_t election_max_ns;
     uint64_t started_at;                // CLOCK_BOOTTIME
     uint64_t drain_at_shutdown_ns;      // see `ferry cluster shutdown`
     bool client_host;                   // this host has no member of the store
     bool admins_add_hosts;              // an admin's token may make tokens with which hosts join
-    bool unprotected;                   // it listens at loopback without certificates
+    bool unprotected;                   // ferryd listens on loopback without certificates
     const struct control_service *more; // further methods for the Unix socket, or NULL
     struct sampler *sampler;            // live numbers of this host and its machines
     struct host_lease *_Atomic lease;   // this host's; NULL until it takes part in the cluster
     uv_loop_t *loop;
-    char socket[LOCAL_SOCKET_PATH_LIMIT]; // where ferryd itself reaches it
+    char socket[LOCAL_SOCKET_PATH_LIMIT]; // path of the API's own socket
     struct api_caller here;
     struct control_service service;
     struct control_server *server;
@@ -81,18 +81,18 @@ struct api {
     struct tenant_budgets *budgets; // (tenant_budget.h)
 };
 
-// Returns what the owner of a valid certificate may do, without its origin.
+// Returns the identity and rights of a valid certificate's owner. The peer address isn't set.
 struct api_caller api_caller_of(const struct api *api, const struct tls_subject *subject);
-// Fills in the service for a caller, which must outlive it.
+// Fills in the service for a caller, which must outlive the service.
 void api_service(struct api_caller *caller, struct control_service *service);
 
 // Listens at the Unix socket `path`. Returns 0, or a negative errno and the message in `err`.
 int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *err);
 // Accepts no further requests.
 void api_stop(struct api *api);
-// Waits until no method runs any more for the socket. Not for the loop's thread.
+// Waits until no method runs any more for the socket. Don't call this on the loop's thread.
 void api_await_end(const struct api *api);
-// Afterwards, when the loop has ended.
+// Frees the API, after the loop has ended.
 void api_free(struct api *api);
 
 // ---- for the methods ----
@@ -107,23 +107,23 @@ struct api_call {
     const json_t *params;
     struct record_client records;
     struct record_view view;
-    bool shares;                 // the view is that of api->shared, and must not be changed
+    bool shares;                 // the view belongs to api->shared, and must not be changed
     char found[UUID_TEXT_SIZE];  // the machine that api_read_machine() has found, or ""
-    bool holds_cache;            // it has the lock of api->placement
-    struct placement *placement; // its own, of a view that it doesn't share; or NULL
+    bool holds_cache;            // the call holds the lock of api->placement
+    struct placement *placement; // built for an unshared view; or NULL
     // How api_change() reads the view. NULL: api_read().
     int (*read)(struct api_call *call);
     const char *removed;            // the host that api_remove_host() removes
-    bool leaves;                    // that is this host, at its own request
-    struct machine_record *changed; // the texts of vm.set's change
-    struct usage_report disk_usage; // of a stopped machine whose disks it changes
+    bool leaves;                    // this host is removing itself
+    struct machine_record *changed; // owns the strings of vm.set's change
+    struct usage_report disk_usage; // for a stopped machine whose disks the call changes
     char disks[DISK_SIZES_SIZE];
-    const struct usage_report *usage;  // that, or NULL
+    const struct usage_report *usage;  // points to `disk_usage`, or NULL
     char *text;                        // a text that a change borrows; owned
-    char *addresses;                   // the same for a machine's addresses
+    char *addresses;                   // a machine's addresses, which a change borrows; owned
     char id[RECORD_NAME_SIZE];         // of the operation, or ""
-    struct operation_record operation; // its record; owns its texts
-    bool recorded;                     // the store has it
+    struct operation_record operation; // the operation's record; owns its strings
+    bool recorded;                     // the operation is in the store
     struct audit_record audit;         // (audit.h)
     char audit_id[AUDIT_ID_SIZE];      // "": the method only reads
     bool audit_written;
@@ -134,7 +134,7 @@ struct api_call {
 void api_call_open(struct api_call *call, const struct api *api, uint64_t timeout_ns);
 void api_call_close(struct api_call *call);
 
-// Reads the parameters of `cluster.init`, and checks whether they suit each other.
+// Reads the parameters of `cluster.init`, and checks whether they are consistent.
 int api_take_settings(const json_t *params, uint64_t election_max_ns,
                       struct settings_record *settings, struct error *err);
 // Returns a string parameter, or NULL if there is none. The table of methods says which there are.
@@ -157,7 +157,7 @@ struct host_sums {
 };
 // Returns the sums of all hosts, in the order of the view, in newly allocated memory.
 struct host_sums *api_host_sums(const struct record_view *view);
-// Fails if the other voters that are up are no majority without this host.
+// Fails if the other voters that are up aren't a majority without this host.
 int api_check_removal(struct api_call *call, const json_t *members, const char *name);
 // Fails if the host has the only disks of machines, unless it was declared dead.
 int api_check_disks(struct api_call *call, const struct host_entry *host);
@@ -177,7 +177,7 @@ int api_check_tenant(struct api_call *call, const char *tenant);
 // Writes the full name of a machine (record_name_of()). "web" is the caller's own machine, and
 // "acme/web" that of a tenant.
 void api_full_name(const struct api_call *call, const char *name, char out[RECORD_NAME_SIZE]);
-// Says that there is no such host.
+// Fails the call with "there is no host".
 int api_refuse_host(struct api_call *call, const char *name);
 // Finds a machine that the caller sees by its name or UUID. Returns NULL if there is none.
 const struct machine_entry *api_search_machine(const struct api_call *call, const char *name);
@@ -187,7 +187,7 @@ const struct machine_entry *api_find_machine(struct api_call *call);
 // Fails if the parameter `revision` isn't that of the machine's record. api_change() also does
 // this.
 int api_check_revision(struct api_call *call, const struct machine_entry *entry);
-// Returns the origin of what the caller names (origins.h).
+// Returns the trust level for paths that the caller adds (origins.h).
 enum origin api_origin(const struct api_call *call);
 // Fails if one of the machine's texts is too long for the store, or lets the guest reach what only
 // an administrator can allow.
@@ -199,21 +199,21 @@ int api_reserve(struct api_call *call, const char *uuid, const struct machine_re
 // Reads all records into call->view. Quick methods that change nothing share them, and must not
 // change the view. Fails if the cluster isn't initialised.
 int api_read(struct api_call *call);
-// The same, but a method that changes something needs no machines of other tenants.
+// Like api_read(), but for a method that makes changes, other tenants' machines are left out.
 int api_read_machines_of(struct api_call *call, const char *tenant);
-// The same for a method that needs no machines.
+// Like api_read(), for a method that needs no machines.
 int api_read_hosts(struct api_call *call);
 // Reads only the machine of the parameter `name`, and the hosts that its records name.
 int api_read_machine(struct api_call *call);
-// The same, and all machines of its tenant, because api_reserve() needs them.
+// Like api_read_machine(), plus all machines of its tenant, because api_reserve() needs them.
 int api_read_tenant(struct api_call *call);
-// The same as api_read_machine(), and all hosts.
+// Like api_read_machine(), plus all hosts.
 int api_read_machine_and_hosts(struct api_call *call);
 // Puts call->view aside into `own`, and reads all records, without a copy if possible. The caller
-// must not change them or wait for anything. It calls api_all_end(), also after an error.
+// must not change them or wait for anything. It must call api_all_end(), even after an error.
 int api_all_begin(struct api_call *call, struct record_view *own);
 void api_all_end(struct api_call *call, const struct record_view *own);
-// Returns the placement of call->view, which must have all records; or NULL without memory. If
+// Returns the placement of call->view, which must have all records; or NULL if out of memory. If
 // `tried` isn't NULL, it replaces the machine with its UUID. The placement is valid until the next
 // call of this function, or the next read.
 struct placement *api_placement(struct api_call *call, const struct machine_entry *tried);
@@ -230,7 +230,7 @@ int api_set_cpu_time(struct api_call *call);
 
 // ---- operations, for api_run() and api_change() ----
 
-// Chooses the ID: that of the request, or a new one if the method takes a while.
+// Chooses the operation's ID: the request's ID, or a new ID if the method is long-running.
 int api_operation_begin(struct api_call *call);
 // Finds the record of an earlier call with this ID, or of an earlier try with an unknown outcome.
 // Returns 1 with the result of that call, 0 if there is none, or an error.

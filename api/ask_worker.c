@@ -35,6 +35,6 @@ json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request,
     int code = (int)json_integer_value(json_object_get(answer, "code"));
     if (!result)
         error_set(&call->err, code > 0 ? code : EIO, "%s",
-                  text ? text : "the worker has sent no answer");
+                  text ? text : "the worker process sent no answer");
     return result;
 }

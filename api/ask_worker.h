@@ -1,4 +1,4 @@
-// Storage and the servers of images may not answer. So methods leave them to a process of its own
+// Storage and image servers can hang, so methods access them through a worker process
 // (cluster/worker/worker_program.h).
 #pragma once
 

@@ -23,7 +23,7 @@ void audit_init(struct audit *audit)
                          clock_monotonic_ns());
 }
 
-// IDs begin with the time in milliseconds, so that they are in this order.
+// IDs begin with the time in milliseconds, so that they sort by time.
 static void format_time_id(uint64_t ms, char id[AUDIT_ID_SIZE])
 {
     snprintf(id, AUDIT_ID_SIZE, "%012" PRIx64, ms & UINT64_C(0xffffffffffff));
@@ -38,7 +38,7 @@ static const char *find_target(const struct api_call *call)
     return "";
 }
 
-// Texts come from users. What isn't ASCII could be cut in the middle of a character, and then the
+// Texts come from users. Non-ASCII text could be cut in the middle of a character, and then the
 // entry couldn't be written.
 static void audit_copy_text(char *out, size_t size, const char *text)
 {
@@ -48,7 +48,7 @@ static void audit_copy_text(char *out, size_t size, const char *text)
     out[i] = 0;
 }
 
-// Users may name a token by its whole text. The secret, which follows its ID, isn't for others.
+// Users may name a token by its whole text. The secret, which follows its ID, must not be recorded.
 static void hide_secret(char *target)
 {
     const size_t public = sizeof(TOKEN_PREFIX) - 1 + TOKEN_ID_SIZE - 1;
@@ -67,7 +67,7 @@ static int write_entry(struct api_call *call, enum record_kind kind)
     change_put(&change, kind, call->audit_id)->audit = call->audit;
     if (record_client_commit(&call->records, &change, &revision, &err) == CHANGE_COMMITTED)
         return 0;
-    return error_set(&call->err, EAGAIN, "the audit can't be written: %.300s", err.message);
+    return error_set(&call->err, EAGAIN, "the audit log can't be written: %.300s", err.message);
 }
 
 static void set_result(struct api_call *call, const char *result, const char *reason)
@@ -126,7 +126,7 @@ void api_audit_add(struct api_call *call, struct change *change)
     change_put(change, RECORD_AUDIT, call->audit_id)->audit = call->audit;
 }
 
-// One caller's refused attempts don't hide those of others.
+// Rate-limits each caller, so that one caller's refused attempts can't push out those of others.
 static bool may_note_refusal(struct audit *audit, const struct api_caller *caller)
 {
     const char *who = caller->tenant[0] ? caller->tenant : caller->name;
@@ -141,7 +141,7 @@ static bool may_note_refusal(struct audit *audit, const struct api_caller *calle
 
 void api_audit_end(struct api_call *call, int r)
 {
-    const struct error err = call->err; // that of the method
+    const struct error err = call->err; // preserve the method's error
     const struct audit_record *audit = &call->audit;
     if (!call->audit_id[0])
         return;
@@ -171,7 +171,7 @@ int api_audit_write(struct api_call *call)
     char method[sizeof(audit->method)];
     snprintf(method, sizeof(method), "vm.%.36s", api_text(call, "method"));
     choose_id(call);
-    if (id) { // it keeps its time, with which the ID begins
+    if (id) { // the entry keeps its time, which is the ID's prefix
         snprintf(call->audit_id, sizeof(call->audit_id), "%s", id);
         audit->begun_ms = strtoull(id, NULL, 16);
     }

@@ -1,8 +1,9 @@
-// The audit: who changed what, when, from where, and with which result. Also refused attempts.
+// The audit log: who changed what, when, from where, and with which result. It includes refused
+// attempts.
 //
 // A change that is made by one transaction has its entry in the same transaction. Methods that
-// change something in several steps (api_method_entry.several_steps) write it before the first one.
-// So no change that was carried out is missing, whatever happens to ferryd meanwhile.
+// change something in several steps (api_method_entry.several_steps) write the entry before the
+// first step. So no change that was carried out is missing, whatever happens to ferryd meanwhile.
 //
 // The manager removes the oldest entries. Attempts that changed nothing have records of their own
 // (RECORD_REFUSAL), so that failed attempts can't push changes out of the audit. ferryd's log has
@@ -15,9 +16,10 @@
 #include "base/token_bucket.h"
 
 enum {
-    AUDIT_REFUSALS_RATE = 1, // a second, for one caller at one ferryd; others are only in its log
+    // Refusals recorded per second, caller and ferryd; the rest are only logged.
+    AUDIT_REFUSALS_RATE = 1,
     AUDIT_REFUSALS_BURST = 50,
-    AUDIT_CALLERS = 64, // by the checksum of their names, so that a few share a limit
+    AUDIT_CALLERS = 64, // rate limit buckets, by a hash of the caller's name
 };
 
 struct audit {

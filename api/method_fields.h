@@ -49,60 +49,65 @@ enum { OPTIONAL = true };
     }
 #define REVISION                                                                                   \
     {                                                                                              \
-        "revision", API_INTEGER, "from `vm.show`: `changed` if it isn't the present one", OPTIONAL \
+        "revision", API_INTEGER,                                                                   \
+            "the revision from `vm.show`; the call fails with `changed` if it is outdated",        \
+            OPTIONAL                                                                               \
     }
 #define TENANT                                                                                     \
     {                                                                                              \
         "tenant", API_STRING, "the tenant's name", .min = 1, .max = NAME_LIMIT                     \
     }
-// Of the result, if `operation` is set.
+// A field of the result of methods with `operation`.
 #define OPERATION                                                                                  \
     {                                                                                              \
-        "operation", API_STRING, "the ID of an [operation](#operationshow) that follows it"        \
+        "operation", API_STRING, "the ID of an [operation](#operationshow) that tracks the change" \
     }
 #define OPERATION_ID                                                                               \
     {                                                                                              \
-        "id", API_STRING, "of the operation", .min = 1, .max = RECORD_NAME_SIZE - 1                \
+        "id", API_STRING, "the operation's ID", .min = 1, .max = RECORD_NAME_SIZE - 1              \
     }
 #define SEEN_INCARNATION                                                                           \
     {                                                                                              \
-        "incarnation", API_INTEGER, "of the host, as the operator was shown"                       \
+        "incarnation", API_INTEGER, "the host's incarnation, as shown to the operator"             \
     }
 
 #define DEVICE                                                                                     \
     {                                                                                              \
-        "id", API_STRING, "of the device, such as `disk1`", .min = 1, .max = 10                    \
+        "id", API_STRING, "the device's ID, such as `disk1`", .min = 1, .max = 10                  \
     }
 
 #define STATES "pending|starting|running|paused|lease-lost|failed|stopped|lost|deleting|deleted"
 
-// Also of a deleted machine.
+// Fields that deleted machines have, too.
 #define MACHINE_BASICS                                                                             \
-    {"name", API_STRING, "its name"}, {"tenant", API_STRING, "to whom it belongs, or \"\""},       \
+    {"name", API_STRING, "its name"}, {"tenant", API_STRING, "the tenant that owns it, or \"\""},  \
         {"uuid", API_STRING, "its UUID"},                                                          \
         {"desired", API_STRING, "the desired state", .values = "running|stopped|deleted"},         \
-        {"state", API_STRING, "the present state", .values = STATES},                              \
-        {"host", API_STRING, "its host, or \"\""}, {"epoch", API_INTEGER, "of its owner record"},  \
+        {"state", API_STRING, "the current state", .values = STATES},                              \
+        {"host", API_STRING, "its host, or \"\""},                                                 \
+        {"epoch", API_INTEGER, "the epoch in its owner record"},                                   \
         {"reason", API_STRING, "why it is in this state, or \"\""},                                \
         {"waits", API_STRING, "what it waits for, or \"\""},                                       \
         {"leaves", API_STRING,                                                                     \
-         "the host that its disks are to leave while it doesn't run, or \"\"", OPTIONAL},          \
+         "the host from which the stopped machine's disks must be migrated, or \"\"", OPTIONAL},   \
     {                                                                                              \
-        "stuck", API_BOOLEAN, "an operator has to do something about it"                           \
+        "stuck", API_BOOLEAN, "the machine needs an operator's attention"                          \
     }
 #define MACHINE_DETAILS                                                                            \
     {"incarnation", API_INTEGER, "of its host", OPTIONAL},                                         \
-        {"since_ms", API_INTEGER,                                                                  \
-         "when a host has reported this state, in ms since 1970; 0: never", OPTIONAL},             \
+        {"since_ms", API_INTEGER, "when a host reported this state, in ms since 1970; 0: never",   \
+         OPTIONAL},                                                                                \
         {"cpus", API_INTEGER, "number of vCPUs", OPTIONAL},                                        \
         {"memory", API_INTEGER, "bytes", OPTIONAL},                                                \
-        {"restart", API_STRING, "what happens when it ends by itself", OPTIONAL,                   \
+        {"restart", API_STRING, "the restart policy", OPTIONAL,                                    \
          .values = "always|on-failure|never"},                                                     \
         {"deadline", API_BOOLEAN,                                                                  \
-         "it is paused when its host is cut off, so that another host can take over", OPTIONAL},   \
-        {"ha", API_BOOLEAN, "it starts elsewhere when its host is lost", OPTIONAL},                \
-        {"restarts", API_INTEGER, "after failures", OPTIONAL},                                     \
-        {"queue_position", API_INTEGER, "of its migration, from 1 on; 0: none waits", OPTIONAL},   \
+         "the machine is paused when its host is cut off, so that another host can take over",     \
+         OPTIONAL},                                                                                \
+        {"ha", API_BOOLEAN, "the machine starts elsewhere when its host is lost", OPTIONAL},       \
+        {"restarts", API_INTEGER, "number of restarts after failures", OPTIONAL},                  \
+        {"queue_position", API_INTEGER, "position in the migration queue, from 1; 0: not queued",  \
+         OPTIONAL},                                                                                \
     {                                                                                              \
         "pending_cleanup", API_STRINGS, "hosts that haven't cleaned up a deleted machine",         \
             OPTIONAL                                                                               \
@@ -121,22 +126,24 @@ static const struct api_field host_fields[] = {
     {"name", API_STRING, "its name"},
     {"state", API_STRING, "", .values = "alive|drained|unmanaged|dead|unreported|unknown"},
     {"role", API_STRING,
-     "in the store: leader, voter, learner, leaving, joining, client, witness or \"\"", OPTIONAL},
-    {"incarnation", API_INTEGER, "grows when the host registers again", OPTIONAL},
-    {"cpus", API_INTEGER, "for machines", OPTIONAL},
-    {"cpus_used", API_INTEGER, "by its machines", OPTIONAL},
-    {"memory", API_INTEGER, "bytes for machines", OPTIONAL},
-    {"memory_used", API_INTEGER, "by its machines", OPTIONAL},
-    {"memory_reserved", API_INTEGER, "for machines that migrate to it", OPTIONAL},
-    {"machines", API_INTEGER, "how many it has", OPTIONAL},
-    {"version", API_STRING, "of ferryd", OPTIONAL},
-    {"address", API_STRING, "for clients", OPTIONAL},
+     "role in the store: leader, voter, learner, leaving, joining, client, witness or \"\"",
+     OPTIONAL},
+    {"incarnation", API_INTEGER, "increases each time the host registers again", OPTIONAL},
+    {"cpus", API_INTEGER, "CPUs available for machines", OPTIONAL},
+    {"cpus_used", API_INTEGER, "used by the host's machines", OPTIONAL},
+    {"memory", API_INTEGER, "bytes available for machines", OPTIONAL},
+    {"memory_used", API_INTEGER, "used by the host's machines", OPTIONAL},
+    {"memory_reserved", API_INTEGER, "reserved for incoming migrations", OPTIONAL},
+    {"machines", API_INTEGER, "number of machines on the host", OPTIONAL},
+    {"version", API_STRING, "ferryd's version", OPTIONAL},
+    {"address", API_STRING, "the address for clients", OPTIONAL},
     {"labels", API_STRINGS, "", OPTIONAL},
     {"nets", API_STRINGS, "", OPTIONAL},
     {"pools", API_OBJECTS,
      "`name`, `path`, `shared`, `type`, `closed` (to clients), `size`, `free`, `error`", OPTIONAL},
-    {"directories", API_OBJECTS, "what clients may name: `role`, `path`, `read_only`", OPTIONAL},
-    {"cpu_level", API_INTEGER, "of the x86-64 psABI", OPTIONAL},
+    {"directories", API_OBJECTS, "directories that clients may use: `role`, `path`, `read_only`",
+     OPTIONAL},
+    {"cpu_level", API_INTEGER, "the x86-64 psABI level", OPTIONAL},
     {"cpu_id", API_STRING, "equal for CPUs of the same model", OPTIONAL},
     {"cpu_ratio", API_INTEGER, "overcommit in thousandths", OPTIONAL},
     {"memory_ratio", API_INTEGER, "overcommit in thousandths", OPTIONAL},
@@ -145,16 +152,16 @@ static const struct api_field host_fields[] = {
 
 static const struct api_field settings_fields[] = {
     {"cluster", API_STRING, "its ID"},
-    {"generation", API_INTEGER, "grows with each restore"},
+    {"generation", API_INTEGER, "increases with each restore"},
     {"held", API_BOOLEAN, "after a restore: machines don't start yet"},
-    {"lease_ns", API_INTEGER, "of a host"},
-    {"deadline_ns", API_INTEGER, "of its machines"},
-    {"renew_ns", API_INTEGER, "between renewals"},
-    {"stop_ns", API_INTEGER, "for a machine to stop"},
-    {"drift_ppm", API_INTEGER, "how much clocks may differ"},
-    {"next_lease_ns", API_INTEGER, "while the times change: the new lease; else 0"},
-    {"next_deadline_ns", API_INTEGER, "the same for the deadline"},
-    {"next_renew_ns", API_INTEGER, "the same for the time between renewals"},
+    {"lease_ns", API_INTEGER, "length of a host lease"},
+    {"deadline_ns", API_INTEGER, "length of a machine deadline"},
+    {"renew_ns", API_INTEGER, "time between lease renewals"},
+    {"stop_ns", API_INTEGER, "time allowed for a machine to stop"},
+    {"drift_ppm", API_INTEGER, "how much the rates of clocks may differ"},
+    {"next_lease_ns", API_INTEGER, "the new lease while the times are being changed; otherwise 0"},
+    {"next_deadline_ns", API_INTEGER, "the new deadline, likewise"},
+    {"next_renew_ns", API_INTEGER, "the new renewal interval, likewise"},
     {"failsafe", API_BOOLEAN, "machines may continue without the store"},
     {0},
 };
@@ -163,17 +170,17 @@ static const struct api_field member_fields[] = {
     {"id", API_STRING, ""},
     {"name", API_STRING, "of its host"},
     {"role", API_STRING, "", .values = "leader|voter|learner|leaving|joining"},
-    {"desired_role", API_STRING, "what an operator has requested, or \"auto\"", OPTIONAL},
+    {"desired_role", API_STRING, "the role that an operator has requested, or \"auto\"", OPTIONAL},
     {"peer", API_STRING, "its address for members"},
     {"client", API_STRING, "its address for clients"},
-    {"match", API_INTEGER, "the last entry of the log that it has stored", .nullable = true},
-    {"alive", API_BOOLEAN, "the leader has contact with it", OPTIONAL},
+    {"match", API_INTEGER, "the last log entry that the member has stored", .nullable = true},
+    {"alive", API_BOOLEAN, "the leader can reach the member", OPTIONAL},
     {0},
 };
 
 static const struct api_field client_fields[] = {
     {"name", API_STRING, ""},
-    {"tenant", API_STRING, "whose machines it sees; \"\": all"},
+    {"tenant", API_STRING, "the tenant to which access is limited; \"\": none"},
     {"id", API_STRING, ""},
     {"read_only", API_BOOLEAN, ""},
     {"revoked", API_BOOLEAN, ""},
@@ -193,29 +200,31 @@ static const struct api_field client_fields[] = {
 
 static const struct api_field limit_fields[] = {
     {"machines", API_INTEGER, "number", OPTIONAL, .nullable = true},
-    {"cpus", API_INTEGER, "of running machines", OPTIONAL, .nullable = true},
-    {"memory", API_INTEGER, "bytes, of running machines", OPTIONAL, .nullable = true},
+    {"cpus", API_INTEGER, "vCPUs of running machines", OPTIONAL, .nullable = true},
+    {"memory", API_INTEGER, "memory of running machines, in bytes", OPTIONAL, .nullable = true},
     {"disk", API_INTEGER, "bytes", OPTIONAL, .nullable = true},
-    {"labels", API_OBJECT, "for each label a number of running machines", OPTIONAL,
+    {"labels", API_OBJECT, "number of running machines, for each label", OPTIONAL,
      .nullable = true},
     {"networks", API_STRING,
-     "what its machines reach by `--net user`, such as `internet,10.1.0.0/16`; from their next "
-     "start on",
+     "networks that the tenant's machines can reach with `--net user`, such as "
+     "`internet,10.1.0.0/16`; applies from their next start",
      OPTIONAL, .nullable = true},
     {"accept_from", API_STRING, "the tenant's client that may offer machines of another cluster",
      OPTIONAL, .nullable = true},
-    {"accept_pool", API_STRING, "the pool for their disks", OPTIONAL, .nullable = true},
+    {"accept_pool", API_STRING, "the pool for the disks of those machines", OPTIONAL,
+     .nullable = true},
     {"accept_kernels", API_STRING,
-     "the directory where hosts find their kernels, for those that boot without firmware", OPTIONAL,
+     "the directory with the kernels of those machines, if they boot without firmware", OPTIONAL,
      .nullable = true},
     {0},
 };
 
 static const struct api_field tenant_fields[] = {
     {"name", API_STRING, ""},
-    {"limits", API_OBJECT, "what its machines may use together; without a member there is no limit",
+    {"limits", API_OBJECT,
+     "limits for all of the tenant's machines together; a missing field means no limit",
      .fields = limit_fields},
-    {"use", API_OBJECT, "what they use", .fields = limit_fields},
+    {"use", API_OBJECT, "what the tenant's machines use", .fields = limit_fields},
     {0},
 };
 
@@ -227,11 +236,11 @@ static const struct api_field tenant_fields[] = {
 static const struct api_field card_fields[] = {
     {"name", API_STRING, "of the machine"},
     {"uuid", API_STRING, "of the machine"},
-    {"id", API_STRING, "of the card, such as `net0`"},
+    {"id", API_STRING, "the card's ID, such as `net0`"},
     {"network", API_STRING, ""},
     {"mac", API_STRING, ""},
     {"ip", API_STRING, "its IPv4 address", OPTIONAL},
-    {"router", API_BOOLEAN, "it may use any address, and answer DHCP", OPTIONAL},
+    {"router", API_BOOLEAN, "the card may use any address, and answer DHCP", OPTIONAL},
     {"open", API_STRINGS, "the only ports that others reach", OPTIONAL},
     {"host", API_STRING, "of the machine, or \"\"; only in `network.show`", OPTIONAL},
     {0},
@@ -249,27 +258,30 @@ static const struct api_field network_failure_fields[] = {
         {"subnet", API_STRING, "\"\" if ferry gives no addresses"}, {"nat", API_BOOLEAN, ""},      \
         {"encrypted", API_BOOLEAN, ""}, {"uplink", API_STRING, "\"\" for a tunnel"},               \
         {"vlan", API_INTEGER, "or 0"}, {"mtu", API_INTEGER, "of the guests"},                      \
-        {"hosts", API_INTEGER, "how many accept it; tenants learn nothing about hosts"},           \
-        {"refusals", API_OBJECTS, "hosts that can't have it", .fields = network_failure_fields},   \
+        {"hosts", API_INTEGER,                                                                     \
+         "number of hosts that accept the network; tenants learn nothing about hosts"},            \
+        {"refusals", API_OBJECTS, "hosts that can't set up the network",                           \
+         .fields = network_failure_fields},                                                        \
     {                                                                                              \
-        "awaited", API_STRINGS, "hosts that haven't checked it yet"                                \
+        "awaited", API_STRINGS, "hosts that haven't checked the network yet"                       \
     }
 
 static const struct api_field usage_fields[] = {
     {"name", API_STRING, ""},
     {"uuid", API_STRING, ""},
     {"tenant", API_STRING, "or \"\""},
-    {"machine_hours", API_NUMBER, "in which it ran"},
-    {"vcpu_hours", API_NUMBER, "these hours, multiplied by its vCPUs"},
-    {"memory_gib_hours", API_NUMBER, "these hours, multiplied by its memory"},
-    {"disk_gib_hours", API_NUMBER, "the size of its disks times hours, also while it was stopped"},
+    {"machine_hours", API_NUMBER, "hours that the machine ran"},
+    {"vcpu_hours", API_NUMBER, "running hours multiplied by vCPUs"},
+    {"memory_gib_hours", API_NUMBER, "running hours multiplied by GiB of memory"},
+    {"disk_gib_hours", API_NUMBER,
+     "hours multiplied by GiB of disks, including the time while stopped"},
     {0},
 };
 
 #define TOKEN_BASICS                                                                               \
-    {"id", API_STRING, ""}, {"name", API_STRING, "for people"},                                    \
+    {"id", API_STRING, ""}, {"name", API_STRING, "a human-readable name"},                         \
         {"role", API_STRING, "", .values = "viewer|operator|admin"},                               \
-        {"tenant", API_STRING, "whose machines it sees; \"\": all"},                               \
+        {"tenant", API_STRING, "the tenant to which access is limited; \"\": none"},               \
     {                                                                                              \
         "ends", API_INTEGER, "seconds since 1970"                                                  \
     }
@@ -277,17 +289,17 @@ static const struct api_field token_fields[] = {
     TOKEN_BASICS, {"made", API_INTEGER, "seconds since 1970"}, {0}};
 
 static const struct api_field audit_fields[] = {
-    {"id", API_STRING, "begins with the time"},
+    {"id", API_STRING, "the entry's ID, which begins with the time"},
     {"time_ms", API_INTEGER, "since 1970, by the clock of `host`"},
     {"who", API_STRING, "a client, token or host, or `local user`"},
-    {"origin", API_STRING, "its address, or \"\""},
-    {"tenant", API_STRING, "to whom it belongs, or \"\""},
-    {"host", API_STRING, "that carried it out"},
+    {"origin", API_STRING, "the caller's address, or \"\""},
+    {"tenant", API_STRING, "the tenant that owns it, or \"\""},
+    {"host", API_STRING, "the host that handled the request"},
     {"method", API_STRING, ""},
     {"target", API_STRING, "the machine, host, tenant or token"},
-    {"result", API_STRING, "`begun`: ferryd has ended before it knew the result",
+    {"result", API_STRING, "`begun`: ferryd exited before it knew the result",
      .values = "begun|done|failed|refused"},
-    {"reason", API_STRING, "of a failure or refusal, or \"\""},
+    {"reason", API_STRING, "why the request failed or was refused, or \"\""},
     {0},
 };
 
@@ -295,7 +307,7 @@ static const struct api_field verdict_fields[] = {
     {"host", API_STRING, "its name"},
     {"reason", API_STRING, "one of [placement's reasons](../internals/placement.md)"},
     {"text", API_STRING, "the reason as a sentence"},
-    {"score", API_INTEGER, "the host with the highest one is the best"},
+    {"score", API_INTEGER, "the host with the highest score is chosen"},
     {0},
 };
 
@@ -303,7 +315,7 @@ static const struct api_field image_fields[] = {
     {"name", API_STRING, "such as `debian:12`"},
     {"title", API_STRING, "or \"\""},
     {"published", API_BOOLEAN, "hosts download it when they need it"},
-    {"stored", API_INTEGER, "bytes on the host that answers; 0: it isn't there"},
+    {"stored", API_INTEGER, "bytes stored on the answering host; 0: not stored there"},
     {0},
 };
 
@@ -316,20 +328,21 @@ static const struct api_field image_fields[] = {
 static const struct api_field image_fault_fields[] = {
     {"host", API_STRING, ""},
     {"kind", API_STRING, "", .values = "failed|dropped"},
-    {"text", API_STRING, "why its order has failed, or the hosts that have sent it wrong pieces"},
+    {"text", API_STRING, "why the host's image job failed, or which hosts sent it wrong pieces"},
     {0},
 };
 
 static const struct api_field image_copy_fields[] = {
     {"name", API_STRING, "or \"\""},
-    {"digest", API_STRING, "until its first download has ended: 64 digits of its checksum"},
+    {"digest", API_STRING,
+     "the image's digest; until its first download has finished, 64 digits of its checksum"},
     {"checksum_id", API_STRING, "the first 64 digits of its published checksum, or \"\""},
     {"size", API_INTEGER, "bytes, as the guest sees it"},
-    {"pieces", API_INTEGER, "of 256 KiB, without those that have only zeros"},
-    {"revision", API_INTEGER, "of its record"},
-    {"version", API_OBJECT, "how the description of a machine names it"},
-    {"holders", API_STRINGS, "hosts that have all of it"},
-    {"pending", API_STRINGS, "hosts that are getting or removing it"},
+    {"pieces", API_INTEGER, "number of 256 KiB pieces, not counting all-zero pieces"},
+    {"revision", API_INTEGER, "revision of the image's record"},
+    {"version", API_OBJECT, "how a machine's description refers to the image"},
+    {"holders", API_STRINGS, "hosts that have the complete image"},
+    {"pending", API_STRINGS, "hosts that are fetching or removing the image"},
     {"faults", API_OBJECTS, "", .fields = image_fault_fields},
     {0},
 };
@@ -337,27 +350,27 @@ static const struct api_field image_copy_fields[] = {
 static const struct api_field image_source_fields[] = {
     {"host", API_STRING, "the sender"},
     {"state", API_STRING,
-     "`choked`: it is the turn of others. `dropped`: it has sent a wrong piece",
+     "`choked`: the sender is serving other hosts. `dropped`: it has sent a wrong piece",
      .values = "idle|sending|choked|failed|dropped"},
-    {"bytes", API_INTEGER, "that it has sent"},
+    {"bytes", API_INTEGER, "bytes that this sender has sent"},
     {0},
 };
 
 static const struct api_field image_peer_fields[] = {
     {"host", API_STRING, ""},
-    {"role", API_STRING, "it has all pieces, receives them, or hasn't begun",
+    {"role", API_STRING, "whether the host has all pieces, is receiving them, or hasn't started",
      .values = "seed|leecher|waiting"},
-    {"pieces", API_INTEGER, "that it has"},
-    {"resumed", API_INTEGER, "of them from an earlier try"},
-    {"duration_ms", API_INTEGER, "for how long it has received; 0: it didn't"},
+    {"pieces", API_INTEGER, "number of pieces that the host has"},
+    {"resumed", API_INTEGER, "number of pieces kept from an earlier attempt"},
+    {"duration_ms", API_INTEGER, "time spent receiving; 0: nothing was received"},
     {"sources", API_OBJECTS, "", .fields = image_source_fields},
-    {"error", API_STRING, "why it didn't answer, or \"\""},
+    {"error", API_STRING, "why the host didn't answer, or \"\""},
     {0},
 };
 
 static const struct api_field copy_fields[] = {
     {"host", API_STRING, "its name"},
-    {"address", API_STRING, "of the other computer"},
+    {"address", API_STRING, "the other computer's address"},
     {"time_ms", API_INTEGER, "since 1970"},
     {0},
 };
@@ -370,7 +383,7 @@ static const struct api_field event_fields[] = {
     {"revision", API_INTEGER, "of the store"},
     {"uuid", API_STRING, "of the machine, or \"\""},
     {"name", API_STRING, "of the machine, or \"\""},
-    {"tenant", API_STRING, "of the machine, if it has one", OPTIONAL},
+    {"tenant", API_STRING, "the machine's tenant, if it has one", OPTIONAL},
     {"desired", API_STRING, "", OPTIONAL},
     {"migrate_to", API_STRING, "", OPTIONAL},
     {"stage", API_STRING, "", OPTIONAL},
@@ -387,16 +400,17 @@ static const struct api_field event_fields[] = {
 };
 
 #define OPERATION_FIELDS                                                                           \
-    {"id", API_STRING, ""}, {"method", API_STRING, "that began it"},                               \
-        {"name", API_STRING, "of its machine or host, or \"\""},                                   \
-        {"uuid", API_STRING, "of its machine, or \"\""},                                           \
-        {"state", API_STRING, "`cancelled` also if a later change has replaced it",                \
+    {"id", API_STRING, ""}, {"method", API_STRING, "the method that started the operation"},       \
+        {"name", API_STRING, "name of the machine or host, or \"\""},                              \
+        {"uuid", API_STRING, "the machine's UUID, or \"\""},                                       \
+        {"state", API_STRING,                                                                      \
+         "`cancelled` includes operations that a later change has superseded",                     \
          .values = OPERATION_STATES},                                                              \
-        {"message", API_STRING, "what it is doing, or why it has failed or was cancelled"},        \
-        {"percent", API_INTEGER, "of the work that is done, if known", OPTIONAL},                  \
+        {"message", API_STRING, "what the operation is doing, or why it failed or was cancelled"}, \
+        {"percent", API_INTEGER, "progress, if known", OPTIONAL},                                  \
         {"begun_ms", API_INTEGER, "since 1970"}, {"ended_ms", API_INTEGER, "since 1970, or 0"},    \
     {                                                                                              \
-        "result", API_OBJECT, "of the method", OPTIONAL                                            \
+        "result", API_OBJECT, "the method's result", OPTIONAL                                      \
     }
 #define OPERATION_STATES "running|done|failed|cancelled"
 
@@ -410,22 +424,23 @@ static const struct api_field operation_fields[] = {OPERATION_FIELDS, {0}};
     }
 #define INTERVAL                                                                                   \
     {                                                                                              \
-        "interval_ms", API_INTEGER, "between two samples"                                          \
+        "interval_ms", API_INTEGER, "time between two samples"                                     \
     }
 
 #define PERIOD                                                                                     \
     {                                                                                              \
-        "period", API_STRING, "a sample for each 5 minutes of a day, or for each 30 of a week",    \
+        "period", API_STRING,                                                                      \
+            "one sample every 5 minutes for a day, or every 30 minutes for a week",                \
             .values = "day|week"                                                                   \
     }
 
 // Each list has one value for each time.
 static const struct api_field host_samples[] = {
     {"time_ms", API_INTEGERS, "since 1970"},
-    {"cpu_user", API_INTEGERS, "thousandths of a CPU, of all CPUs together"},
-    {"cpu_system", API_INTEGERS, "the same"},
-    {"cpu_steal", API_INTEGERS, "the same: taken by the host's own hypervisor"},
-    {"cpu_idle", API_INTEGERS, "the same"},
+    {"cpu_user", API_INTEGERS, "thousandths of a CPU, summed over all CPUs"},
+    {"cpu_system", API_INTEGERS, "in the same unit"},
+    {"cpu_steal", API_INTEGERS, "in the same unit: time taken by the host's own hypervisor"},
+    {"cpu_idle", API_INTEGERS, "in the same unit"},
     {"memory_used", API_INTEGERS, "bytes"},
     {"disk_read", API_INTEGERS, "bytes per second"},
     {"disk_written", API_INTEGERS, "bytes per second"},
@@ -435,9 +450,9 @@ static const struct api_field host_samples[] = {
 };
 static const struct api_field machine_samples[] = {
     {"time_ms", API_INTEGERS, "since 1970"},
-    {"cpu", API_INTEGERS, "thousandths of a CPU, of all vCPUs together"},
-    {"cpu_steal", API_INTEGERS, "the same: vCPUs that were ready, but waited for a CPU"},
-    {"memory_used", API_INTEGERS, "bytes that the host holds for it"},
+    {"cpu", API_INTEGERS, "thousandths of a CPU, summed over all vCPUs"},
+    {"cpu_steal", API_INTEGERS, "in the same unit: time that runnable vCPUs waited for a CPU"},
+    {"memory_used", API_INTEGERS, "bytes of host memory that the machine uses"},
     {"disk", API_INTEGERS, "bytes per second"},
     {"net_received", API_INTEGERS, "bytes per second"},
     {"net_sent", API_INTEGERS, "bytes per second"},
@@ -447,7 +462,7 @@ static const struct api_field machine_samples[] = {
 static const struct api_field machine_now[] = {
     {"uuid", API_STRING, ""},
     {"name", API_STRING, ""},
-    {"state", API_STRING, "as its process reports it"},
+    {"state", API_STRING, "as reported by the machine's process"},
     {"cpu", API_INTEGER, "the last sample, as in the fields below", OPTIONAL},
     {"cpu_steal", API_INTEGER, "", OPTIONAL},
     {"memory_used", API_INTEGER, "", OPTIONAL},
@@ -458,36 +473,37 @@ static const struct api_field machine_now[] = {
 };
 #define SNAPSHOT                                                                                   \
     {                                                                                              \
-        "snapshot", API_STRING, "its name, without a dot", .min = 1, .max = NAME_LIMIT             \
+        "snapshot", API_STRING, "the snapshot's name, without a dot", .min = 1, .max = NAME_LIMIT  \
     }
 #define SNAPSHOTS_HERE                                                                             \
     {                                                                                              \
-        "here", API_BOOLEAN, "don't pass the call on to another host (false)", OPTIONAL            \
+        "here", API_BOOLEAN, "don't forward the call to another host (false)", OPTIONAL            \
     }
 #define SNAPSHOTS_DONE                                                                             \
     {                                                                                              \
         "done", API_BOOLEAN,                                                                       \
-            "false: it goes on; follow `busy` and `failure` of `vm.snapshot.list`"                 \
+            "false: still in progress; poll `busy` and `failure` of `vm.snapshot.list`"            \
     }
 static const struct api_field disk_file_fields[] = {
     {"name", API_STRING, "such as `web/disk0`, or its path if no machine has the disk"},
-    {"machine", API_STRING, "that has it or had it last, or \"\""},
-    {"uuid", API_STRING, "of the disk, or \"\""},
-    {"branch", API_INTEGER, "of [its history](../internals/cluster-disks.md)"},
-    {"epoch", API_INTEGER, "of its last use; 0: not known"},
+    {"machine", API_STRING, "the machine that has or last had the disk, or \"\""},
+    {"uuid", API_STRING, "the disk's UUID, or \"\""},
+    {"branch", API_INTEGER, "the branch of [the disk's history](../internals/cluster-disks.md)"},
+    {"epoch", API_INTEGER, "the epoch in which the disk was last used; 0: unknown"},
     {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|unknown"},
-    {"path", API_STRING, "as in descriptions"},
-    {"base", API_STRING, "of an overlay, or \"\""},
-    {"local", API_BOOLEAN, "only this host reaches the file"},
+    {"path", API_STRING, "the path as written in machine descriptions"},
+    {"base", API_STRING, "the base image of an overlay, or \"\""},
+    {"local", API_BOOLEAN, "only this host can access the file"},
     {"made_by", API_STRING, "", .values = "ferry|user"},
     {"read_only", API_BOOLEAN, ""},
-    {"missing", API_BOOLEAN, "the file isn't there"},
-    {"size_bytes", API_INTEGER, "0 if the disk is no file"},
-    {"stored_bytes", API_INTEGER, "the space that it takes"},
+    {"missing", API_BOOLEAN, "the file doesn't exist"},
+    {"size_bytes", API_INTEGER, "0 if the disk isn't a file"},
+    {"stored_bytes", API_INTEGER, "disk space used"},
     {"used_by", API_STRINGS, "the machines that need the file"},
     {"snapshots", API_STRINGS,
-     "their names, if this is a directory of snapshots that a machine has left behind", OPTIONAL},
-    {"moved_to", API_STRING, "the host that has the disk of which this is a copy, or \"\""},
+     "the snapshots' names, if this is a directory of snapshots that a machine has left behind",
+     OPTIONAL},
+    {"moved_to", API_STRING, "for a copy: the host that has the current disk, or \"\""},
     {"problem", API_STRING, "what is wrong, or \"\""},
     {0},
 };
@@ -495,15 +511,15 @@ static const struct api_field disk_file_fields[] = {
 static const struct api_field snapshot_fields[] = {
     {"name", API_STRING, ""},
     {"created", API_INTEGER, "seconds since 1970"},
-    {"created_ns", API_INTEGER, "the same in nanoseconds"},
-    {"bytes", API_INTEGER, "the space that it takes"},
-    {"memory", API_BOOLEAN, "it has the memory, too"},
-    {"parent", API_STRING, "the snapshot that its disks came from, or \"\""},
-    {"present", API_BOOLEAN, "the machine's disks come from this one"},
+    {"created_ns", API_INTEGER, "the creation time in nanoseconds"},
+    {"bytes", API_INTEGER, "disk space used"},
+    {"memory", API_BOOLEAN, "the snapshot includes the memory"},
+    {"parent", API_STRING, "the snapshot on which this snapshot's disks are based, or \"\""},
+    {"present", API_BOOLEAN, "the machine's current disks are based on this snapshot"},
     {0},
 };
 static const struct api_field finding_fields[] = {
-    {"kind", API_STRING, "what it is about, for programs"},
+    {"kind", API_STRING, "a machine-readable name of the cause"},
     {"weight", API_NUMBER, "how much it slows the machine down: from 0 (not at all) to 1"},
     {"text", API_STRING, "a sentence"},
     {"action", API_STRING, "what to do, or \"\""},
@@ -512,7 +528,7 @@ static const struct api_field finding_fields[] = {
 
 static const struct api_field etcd_fields[] = {
     {"endpoints", API_STRINGS, "http://HOST:PORT or https://HOST:PORT"},
-    {"prefix", API_STRING, "of all keys; ends with /", .min = 1, .max = 255},
+    {"prefix", API_STRING, "prefix of all keys; ends with /", .min = 1, .max = 255},
     {"user", API_STRING, "", OPTIONAL},
     {"password", API_STRING, "", OPTIONAL},
     {"ca", API_STRING, "certificate in PEM", OPTIONAL},
@@ -523,6 +539,6 @@ static const struct api_field etcd_fields[] = {
 
 #define ETCD                                                                                       \
     {                                                                                              \
-        "etcd", API_OBJECT, "where the cluster keeps its data (on its hosts)", OPTIONAL,           \
-            .fields = etcd_fields                                                                  \
+        "etcd", API_OBJECT, "the etcd that stores the cluster's data (none: the hosts store it)",  \
+            OPTIONAL, .fields = etcd_fields                                                        \
     }

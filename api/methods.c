@@ -85,14 +85,14 @@ static void explain_silence(struct api_call *call)
               "%.300s; %s%s. Nothing can be changed until a majority of the voters is back "
               "(docs/reference/cluster.md, \"the store has no majority\")",
               why.message,
-              call->api->client_host ? "this host reaches no member that knows who leads"
-              : names[0]             ? "this host's member knows of no leader: it doesn't hear "
+              call->api->client_host ? "this host can't reach any member that knows the leader"
+              : names[0]             ? "this host's member knows of no leader: it can't reach "
                                      : "this host's member knows of no leader: it is cut off, or a "
                                        "majority of the voters is down",
               names);
 }
 
-// Adds to an error of the store that machines continue all the same.
+// Adds a note to a store error that machines keep running in failsafe mode.
 static void explain_confirmations(struct api_call *call)
 {
     struct host_lease *lease = call->api->lease;
@@ -107,7 +107,8 @@ static void explain_confirmations(struct api_call *call)
 enum { BUDGET_NAME_SIZE = NAME_LIMIT + 32 };
 
 // Some methods have a budget of their own, which the tenant's other changes can't use up: a stolen
-// token must not prevent its revocation, and a guest is paused until its arrival is committed.
+// token must not prevent its revocation, and a guest is paused until its inbound migration is
+// committed.
 static const char *api_call_budget(const struct api_call *call, char name[BUDGET_NAME_SIZE])
 {
     const char *tenant = call->caller->tenant;
@@ -145,7 +146,7 @@ static int api_call_once(struct api_call *call)
     if (!r && api_text(call, "request"))
         r = api_operation_find(call);
     if (r > 0)
-        call->audit_id[0] = 0; // the earlier call has an entry
+        call->audit_id[0] = 0; // the earlier call has an audit entry
     if (r)
         return r > 0 ? 0 : r;
     r = api_call_admit(call);
@@ -155,8 +156,7 @@ static int api_call_once(struct api_call *call)
     return r ? r : api_operation_record(call);
 }
 
-// `refused` is an error in *err, because of which the method isn't called: then this only writes
-// the audit.
+// If `refused` is set, *err has the reason, and only the audit entry is written.
 static int call_method(const struct api_caller *caller, const struct api_method_entry *method,
                        const json_t *params, int refused, json_t **result, struct error *err)
 {

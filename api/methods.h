@@ -1,6 +1,6 @@
-// The methods of ferryd's API. One table has all that is known about them (method_table.h). The
-// checks of the socket and of HTTPS, the rights, the audit, the HTTP routes, /openapi.json, the
-// reference page, `ferry api` and what the relay passes on to machines come from it.
+// The methods of ferryd's API. One table has all that is known about them (method_table.h). It
+// drives the parameter checks of the socket and of HTTPS, the rights, the audit log, the HTTP
+// routes, /openapi.json, the reference page, `ferry api`, and the relay to machines.
 //
 // To add a method, add an entry to the table and write its function (api.h has what it needs).
 #pragma once
@@ -10,7 +10,7 @@
 enum api_type {
     API_STRING,
     API_INTEGER,
-    API_NUMBER, // also with a fraction
+    API_NUMBER, // may have a fraction
     API_BOOLEAN,
     API_OBJECT,
     API_STRINGS,  // a list
@@ -32,13 +32,13 @@ struct api_field {
     const struct api_field *fields; // of an object, or of the objects in a list; NULL: not listed
 };
 
-// Whether it counts nanoseconds. Then its name ends with "_ns".
+// Whether the field counts nanoseconds. Then its name ends with "_ns".
 bool api_field_is_time(const struct api_field *field);
 
 // What a client host may do with a method. Its certificate allows less than a member's.
 enum api_client_rule {
     API_ALLOWED,
-    API_OWN_HOST, // only if the parameter "host" names it
+    API_OWN_HOST, // only if the parameter "host" is the client host itself
     API_MEMBERS_ONLY,
 };
 
@@ -52,29 +52,30 @@ typedef void api_wait(const struct api *api, struct control_request *request, co
 
 struct api_method_entry {
     const char *name; // NULL ends the table
-    // NULL: ferryd's socket has it elsewhere (struct api, `more`), because it passes descriptors.
-    // Or only `machine` has it.
+    // NULL if the method passes descriptors, and so is served by `more` of struct api, or if only
+    // the machine's process implements it.
     api_method *call;
-    api_fill *change;   // instead, for a method that is one transaction
-    api_method *read;   // what that needs to know; NULL: api_read()
-    api_wait *wait;     // instead, for a method that waits without a thread: not for api_run()
-    enum api_role role; // that the caller needs
+    api_fill *change;   // instead of `call`, for a single transaction
+    api_method *read;   // reads the view for `change`; NULL: api_read()
+    api_wait *wait;     // instead of `call`: waits without a thread; not for api_run()
+    enum api_role role; // the role that the caller needs
     enum api_client_rule client_host; // what a client host may do
     bool slow;                        // it waits for programs or other hosts
-    bool reads;                       // it changes nothing, though it isn't for viewers
+    bool reads;                       // read-only, although viewers may not call it
     bool several_steps;               // its change isn't one transaction (audit.h)
-    bool for_tenants;                 // callers with a tenant may use it, and it shows only theirs
-    bool by_agreement;                // it changes something, though viewers may call it: another
-                                      // cluster, if its tenant accepts machines from there
-    bool operation;                   // its change takes a while after it has returned
-    const char *verb, *path;          // of HTTP: "POST", "/v1/hosts/{host}/drain"; NULL: none
-    const char *summary;              // a sentence for the reference page
+    bool for_tenants;                 // tenants may call it, and see only their own data
+    // Another cluster may make this change as a viewer, if its tenant accepts machines from that
+    // cluster.
+    bool by_agreement;
+    bool operation;          // the change continues after the method has returned
+    const char *verb, *path; // of HTTP: "POST", "/v1/hosts/{host}/drain"; NULL: none
+    const char *summary;     // a sentence for the reference page
     // The method of the machine's own process that does this (docs/reference/control.md). NULL:
     // none. The relay passes it on for callers on other hosts.
     const char *machine;
     const char *reads_without; // the machine's method changes nothing without this parameter
     const char *here_only;     // a parameter that only callers on the machine's host may use
-    bool is_frequent;          // one command calls it many times, so it isn't in the audit
+    bool is_frequent;          // called many times per command, so it isn't audited
     const struct api_field *params, *result; // NULL: none
 };
 
@@ -105,7 +106,8 @@ static inline bool api_may_call(const struct api_caller *caller,
     return method->role <= caller->role && (!caller->tenant[0] || method->for_tenants);
 }
 // Compares a path with a pattern, such as "/v1/machines/{name}/start". Returns the part that
-// matches "{...}", which is never empty, or "" if the pattern has none. There can be one.
+// matches "{...}", which is never empty, or "" if the pattern has none. A pattern has at most one
+// placeholder.
 bool api_match_path(const char *pattern, const char *path, const char **part, size_t *length);
 // Finds the method for an HTTP request, by its verb and decoded path, and adds the parameters in
 // the path to `params`. Returns NULL if there is none. Then `*allowed` is "" if nothing is at that
@@ -144,7 +146,7 @@ int api_run_stream(const struct api_caller *caller, const char *method, const ch
 // the audit. Takes ownership of `params`. The caller releases *result, also after an error.
 int api_step(struct api_call *call, const char *method, json_t *params, json_t **result);
 
-// Describes the methods that HTTP offers as an OpenAPI 3.1 document. NULL without memory.
+// Describes the methods that HTTP offers as an OpenAPI 3.1 document. NULL if out of memory.
 json_t *api_openapi(void);
 
 // Describes a new machine from the image that the parameters of vm.create name. The caller releases
@@ -153,14 +155,14 @@ int api_image_describe(struct api_call *call, json_t **description);
 
 // Finds the present version of an image, as "image" of a description. The caller releases it.
 int api_image_find_version(struct api_call *call, const char *name, json_t **version);
-// Fails if hosts that download this "image" of a description (may be NULL) would give a name of the
-// cluster or of the catalogue other contents.
+// Fails if downloading a description's "image" (may be NULL) would bind a name of the cluster or of
+// the catalogue to different contents.
 int api_image_check_version(struct api_call *call, const json_t *version);
 // Reads the list of image.copies. The caller releases it.
 int api_image_read_copies(struct api_call *call, json_t **images);
 // Replaces a description's CPU model by that of the cluster's hosts, if it is "common" or missing.
 int api_cpu_model_resolve(struct api_call *call, json_t *description);
-// Notes in a description with an image which hosts have that, for placement.
+// Records in a description which hosts have its image, for placement.
 void api_image_add_holders(struct api_call *call, json_t *description);
 
 // Fails if the machine has snapshots that it wouldn't find with the description `next` (JSON text,
@@ -168,7 +170,7 @@ void api_image_add_holders(struct api_call *call, json_t *description);
 int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
                                const char *next);
 
-// Fails if another machine needs a disk that would be deleted with this one.
+// Fails if another machine needs a disk that would be deleted with this machine.
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
                              bool all_disks);
 
@@ -210,7 +212,7 @@ api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migratio
 api_method api_host_history, api_vm_history;
 api_wait api_event_wait;
 enum { API_EVENT_WAIT_MS = 2000 }; // event.wait answers after this time at the latest
-enum { API_DEVICE_SECONDS = 60 };  // how long a method waits until a device has come or gone
+enum { API_DEVICE_SECONDS = 60 };  // how long a method waits for a hotplug or unplug
 api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set;
 api_method api_vm_cpu, api_vm_addresses;
 api_method api_vm_snapshot_list, api_vm_snapshot_create, api_vm_snapshot_remove;

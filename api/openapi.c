@@ -123,10 +123,12 @@ static json_t *operation_parameters(const struct api_method_entry *method, json_
         }
     }
     if (api_takes_request(method))
-        json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:{s:s}}", "name", "Idempotency-Key",
-                                              "in", "header", "description",
-                                              "an ID: a repeated request has no further effect",
-                                              "schema", "type", "string"));
+        json_array_append_new(
+            list,
+            json_pack("{s:s, s:s, s:s, s:{s:s}}", "name", "Idempotency-Key", "in", "header",
+                      "description",
+                      "a request ID; repeating a request with the same ID has no further effect",
+                      "schema", "type", "string"));
     if (json_object_size(properties))
         json_object_update_new(body, json_pack("{s:b, s:{s:{s:{s:s, s:O, s:O, s:b}}}}", "required",
                                                json_array_size(required) > 0, "content",

@@ -1,4 +1,5 @@
-// Finds methods in the table, checks their parameters by it, and takes these from HTTP requests.
+// Looks methods up in the table, checks their parameters, and extracts parameters from HTTP
+// requests.
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

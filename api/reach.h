@@ -11,7 +11,7 @@
 // Connects to a machine, which `question` describes as for `vm.stream` ("what", "tail", ...). Takes
 // ownership of `question`. Returns a stream socket, or -errno with call->err.
 int reach_machine(struct api_call *call, const struct machine_entry *entry, json_t *question);
-// The same for its logs, which the last host of a machine has after its end.
+// Like reach_machine(), for logs, which stay on a stopped machine's last host.
 int reach_logs(struct api_call *call, const struct machine_entry *entry, json_t *question);
 // Connects to the control socket of the machine in the parameter `name`, wherever it is. The caller
 // closes the client.

@@ -93,7 +93,7 @@ static int record_rules_parse(const json_t *members, bool is_whole, struct error
     json_auto_t *copy = json_copy((json_t *)(uintptr_t)members);
     if (!copy || machine_config_init(&config))
         return error_set(err, ENOMEM, "out of memory");
-    json_object_del(copy, "image"); // only the hosts know it
+    json_object_del(copy, "image"); // only hosts understand this field
     int r = machine_config_from_json(&config, copy, err);
     snprintf(config.name, sizeof(config.name), "machine"); // a description has none
     if (!r && is_whole)
@@ -112,8 +112,8 @@ static void record_rules_drop_ports(json_t *description)
         json_object_del(json_array_get(cards, i), "open");
 }
 
-// Each member that is added, changed or removed must be one for tenants. That excludes the network
-// cards, because an operator may have limited or removed them.
+// Each member that is added, changed or removed must be allowed for tenants. That excludes the
+// network cards, because an operator may have limited or removed them.
 static int record_rules_check_difference(struct api_call *call, const json_t *before,
                                          const json_t *after)
 {
@@ -142,13 +142,14 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
         length <= record_rules_length(before))
         return 0;
     return error_refuse(&call->err, "too-large", EFBIG,
-                        "the description of a tenant's machine has at most %d KiB",
+                        "the description of a tenant's machine can't be larger than %d KiB",
                         TENANT_TEXT_LIMIT >> 10);
 }
 
 // ---- one record ----
 
-// `before_text` is NULL for a new machine. ferryd has described that of a tenant itself.
+// `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
+// description itself.
 static int record_rules_check_description(struct api_call *call, const char *before_text,
                                           const char *after_text)
 {
@@ -178,7 +179,7 @@ static int record_rules_check_texts(struct api_call *call, const struct machine_
     if (!r)
         r = record_rules_check_description(call, record_rules_next(before),
                                            record_rules_next(after));
-    // On no host, the next description becomes the present one.
+    // If the machine has no host, the next description takes effect at once.
     if (!r && (entry->owner.stage != OWNER_NONE || after->next))
         r = record_rules_check_description(call, before->description, after->description);
     return r;
@@ -193,7 +194,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     const struct machine_record *before = &entry->machine, *after = &put->value.machine;
     if (!api_sees(call, after->tenant) ||
         (before->mod && strcmp(before->tenant, after->tenant) != 0))
-        return error_set(&call->err, EPERM, "a machine stays with its tenant");
+        return error_set(&call->err, EPERM, "a machine's tenant can't be changed");
     // A machine that breaks a newer rule can still be stopped and migrated.
     const bool is_edited = !record_rules_same_text(before->description, after->description) ||
                            !record_rules_same_text(before->next, after->next) ||
@@ -204,7 +205,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
         r = addressing_follow(call, before, put, change);
     if (r || !after->tenant[0] || (!is_edited && !starts))
         return r;
-    // The quota counts the tenant's other machines, which these two don't read.
+    // The quota counts the tenant's other machines, which these two functions don't read.
     assert(call->read != api_read_machine && call->read != api_read_machine_and_hosts);
     return api_reserve(call, put->key.name, after, change);
 }

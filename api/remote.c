@@ -15,7 +15,7 @@
 
 enum { CHECK_MS = 200 };
 
-// The bridge and the control server use it. It is freed when neither does any more.
+// Shared by the bridge and the control server, and freed when both are done with it.
 struct remote_client {
     LIST_ENTRY(remote_client) link;
     struct remote *remote;
@@ -59,7 +59,7 @@ static void remote_bridge_ended(void *context, const char *reason)
     LIST_REMOVE(client, link);
     client->remote->count--;
     client->bridge = NULL;
-    log_debug("%s at %s: gone: %s", client->caller.name, client->caller.origin, reason);
+    log_debug("%s at %s: disconnected: %s", client->caller.name, client->caller.origin, reason);
     remote_release(client);
 }
 
@@ -145,7 +145,7 @@ void remote_accept(struct remote *remote, struct connection *connection,
                     subject->client ? "client" : "host", subject->name,
                     connection_peer_address(connection));
         stream_refuse(connection, "refused", "busy",
-                      "there are too many connections of clients: try again later");
+                      "there are too many client connections: try again later");
         return;
     }
     struct remote_client *client = make_client(remote, connection, subject);
@@ -173,7 +173,7 @@ static void check_certificates(uv_timer_t *timer)
     LIST_FOREACH_SAFE (client, &remote->clients, link, next) {
         const char *fault = remote->fault(remote->context, &client->subject);
         if (fault) {
-            log_info("%s at %s: cut off: its certificate isn't accepted any more: %s",
+            log_info("%s at %s: disconnected: its certificate isn't accepted any more: %s",
                      client->caller.name, client->caller.origin, fault);
             bridge_end(client->bridge, fault);
         }
@@ -198,6 +198,6 @@ void remote_stop(struct remote *remote)
     uv_close((uv_handle_t *)&remote->timer, NULL);
     streams_stop(&remote->streams);
     LIST_FOREACH_SAFE (client, &remote->clients, link, next) {
-        bridge_end(client->bridge, "ferryd stops");
+        bridge_end(client->bridge, "ferryd is shutting down");
     }
 }

@@ -1,10 +1,10 @@
 // ferryd's API over the network. Clients that speak PROTOCOL_CONTROL inside TLS at the port for
 // clients use the same protocol as over the Unix socket, with the same limits.
 //
-// The certificate decides what a caller may do (cluster/member/member_access.c). That of a client
-// gives API_OPERATOR or API_VIEWER, and that of a host API_OPERATOR. A caller that is refused gets
-// one line with the reason instead of the hello: {"refused": {"code": "not-allowed", "message":
-// "..."}}.
+// The certificate decides what a caller may do (cluster/member/member_access.c). A client's
+// certificate gives API_OPERATOR or API_VIEWER, and a host's certificate API_OPERATOR. A caller
+// that is refused gets one line with the reason instead of the hello: {"refused": {"code":
+// "not-allowed", "message": "..."}}.
 //
 // All functions run on the loop's thread.
 #pragma once
@@ -16,8 +16,8 @@
 #include "base/tls/tls.h"
 #include "store/net/connection.h"
 
-// In all, and each tenant or certificate has its part. The rest of CONTROL_CLIENTS_LIMIT is for
-// this host's users.
+// The total, of which each tenant or certificate gets a share. The rest of CONTROL_CLIENTS_LIMIT is
+// for this host's users.
 enum { REMOTE_CLIENTS_MAX = 48 };
 
 struct remote_client;
@@ -36,7 +36,7 @@ struct remote {
 };
 
 void remote_start(struct remote *remote, uv_loop_t *loop);
-// Must be called before api_stop(). The loop must run on until the handles are closed.
+// Must be called before api_stop(). The loop must keep running until the handles are closed.
 void remote_stop(struct remote *remote);
 // The callback for member_options.remote. Refuses connections before the start and after the stop.
 void remote_accept(struct remote *remote, struct connection *connection,

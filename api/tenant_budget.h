@@ -11,9 +11,9 @@
 #include "base/error.h"
 
 enum {
-    BUDGET_CHANGES_RATE = 2, // a second
+    BUDGET_CHANGES_RATE = 2, // per second
     BUDGET_CHANGES_BURST = 500,
-    BUDGET_BYTES_RATE = 8 << 10, // a second
+    BUDGET_BYTES_RATE = 8 << 10, // per second
     BUDGET_BYTES_BURST = 16 << 20,
 };
 
@@ -29,6 +29,6 @@ void tenant_budgets_free(struct tenant_budgets *budgets);
 // -ENOMEM, or -EDQUOT with the code "busy" and a message that says how long to wait.
 int tenant_budget_check(struct tenant_budgets *budgets, const char *tenant, uint64_t now_ns,
                         struct error *err);
-// Counts what a tenant has written after that check. It may get into debt.
+// Charges what a tenant has written after tenant_budget_check(). The budget may become negative.
 void tenant_budget_charge(struct tenant_budgets *budgets, const char *tenant, unsigned changes,
                           uint64_t bytes);

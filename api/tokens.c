@@ -137,7 +137,7 @@ static void tokens_read_list(struct token_cache *cache)
 }
 
 // Waits until the list is recent enough for this token. Returns false if the store doesn't answer.
-// Only one thread waits for that, and the others have the answer at once.
+// Only one thread waits for an unresponsive store; the others return at once.
 static bool update_list(struct token_cache *cache, const char *id)
 {
     uint64_t begun_ns = clock_monotonic_ns();
@@ -216,12 +216,12 @@ int api_token_check(const struct api *api, const char *text, bool may_ask,
 
 // ---- cluster.token_create ----
 
-// Deletes some expired tokens in the same change, so that they don't gather.
+// Deletes some expired tokens in the same change, so that they don't accumulate.
 struct creation {
     char expired[4][TOKEN_ID_SIZE];
     unsigned expired_count, count;
     const char *tenant;
-    unsigned tenant_count; // of the tokens, those of this tenant
+    unsigned tenant_count; // tokens of this tenant
     uint64_t now;
 };
 
@@ -234,7 +234,7 @@ static int count_token(void *opaque, struct record *record, uint64_t written_ms)
                  record->key.name);
         return 0;
     }
-    creation->count++; // ferryd's list has no more places, also for expired ones
+    creation->count++; // expired tokens take a slot in ferryd's list, too
     creation->tenant_count += !expired && strcmp(record->value.token.tenant, creation->tenant) == 0;
     return 0;
 }
@@ -243,10 +243,10 @@ static int check_request(struct api_call *call, const char *name, const char *te
                          enum api_role role)
 {
     if (name && !name_is_free(name))
-        return error_set(&call->err, EINVAL, "'%.60s' is not a name for a token: it has " NAME_RULE,
-                         name);
+        return error_set(&call->err, EINVAL,
+                         "'%.60s' is not a name for a token: a name has " NAME_RULE, name);
     if (role > call->caller->role)
-        return error_set(&call->err, EPERM, "you can't give more rights than you have: you are %s",
+        return error_set(&call->err, EPERM, "you can't grant more rights than you have: you are %s",
                          api_role_name(call->caller->role));
     return tenant[0] ? api_check_tenant(call, tenant) : 0;
 }
@@ -273,10 +273,11 @@ static int commit_token(struct api_call *call, const char *id, const struct toke
     case CHANGE_COMMITTED:
         return 0;
     case CHANGE_REFUSED:
-        return error_set(&call->err, EAGAIN, "the tenant '%s' was changed meanwhile: try again",
+        return error_set(&call->err, EAGAIN,
+                         "the tenant '%s' was changed by another request: try again",
                          token->tenant);
     default:
-        return error_prefix(&call->err, "it isn't known whether there is a new token");
+        return error_prefix(&call->err, "it isn't known whether the token was created");
     }
 }
 
@@ -305,13 +306,13 @@ int api_cluster_token_create(struct api_call *call)
         r = error_set(&call->err, EDQUOT, "the tenant has %d tokens already: revoke some",
                       TOKENS_TENANT_LIMIT);
     if (!r && random_bytes(random, sizeof(random)))
-        r = error_set(&call->err, EIO, "this host gives no random bytes");
+        r = error_set(&call->err, EIO, "getrandom() failed");
     if (r)
         return r;
     hex_format(random, 8, id);
     hex_format(random + 8, SECRET_SIZE, secret);
     if (!secret_digest(secret, token.digest))
-        return error_set(&call->err, EIO, "no SHA-256");
+        return error_set(&call->err, EIO, "computing SHA-256 failed");
     snprintf(token.name, sizeof(token.name), "%s", name ? name : id);
     snprintf(token.role, sizeof(token.role), "%s", api_role_name(role));
     snprintf(token.tenant, sizeof(token.tenant), "%s", tenant);

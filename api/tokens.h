@@ -33,19 +33,19 @@ struct token_cache {
     struct record_client records;
     struct token_list *list;
     uint64_t read_ns;   // when the list was read; 0: never
-    uint64_t failed_ns; // when that has failed; 0: the last time it hasn't
+    uint64_t failed_ns; // when the last read failed; 0: it succeeded
 };
 
-// Checks a token, and fills in who its owner is, except for the origin. Returns 0, -EPERM if the
-// token isn't valid (any more), or -EAGAIN if the store doesn't answer. It may have to wait for the
-// store, so the loop's thread must not call it. Any other thread may. Without `may_ask`, a token
-// that is unknown here isn't valid.
+// Checks a token, and fills in who its owner is, except for the peer address. Returns 0, -EPERM if
+// the token isn't valid (any more), or -EAGAIN if the store doesn't answer. It may have to wait for
+// the store, so the loop's thread must not call it. Any other thread may. Without `may_ask`, a
+// token that is unknown here isn't valid.
 int api_token_check(const struct api *api, const char *token, bool may_ask,
                     struct api_caller *caller, struct error *err);
 
 const char *api_role_name(enum api_role role);
 
-// Calls `take` for all tokens, until one call returns something else than 0, and returns that.
+// Calls `take` for all tokens, until one call returns non-zero, and returns that.
 int api_each_token(struct record_client *records,
                    int (*take)(void *opaque, struct record *record, uint64_t written_ms),
                    void *opaque, struct error *err);

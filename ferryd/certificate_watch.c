@@ -9,7 +9,7 @@ void certificate_watch_check(struct certificate_watch *watch)
     struct error err = {0};
     if (!watch->running || !file_watch_changed(&watch->files))
         return;
-    if (watch->use(watch->context, &err)) // perhaps only one of the files is new yet
+    if (watch->use(watch->context, &err)) // perhaps only one file has been replaced so far
         log_warning("the new certificate in '%s' can't be used, so the old one stays: %s",
                     watch->files.paths[0], err.message);
     else

@@ -21,12 +21,12 @@
 
 enum {
     TICK_MS = 200,
-    DENIALS = 3, // in a row; a single denial may come from a member that is behind
+    DENIALS = 3, // consecutive denials; a single one may come from a lagging member
     HINT_BYTES = 512,
     PATIENCE_MAX = 5,
 };
 
-#define POLL_INTERVAL_NS NSEC_PER_SEC // at least
+#define POLL_INTERVAL_NS NSEC_PER_SEC // minimum time between polls
 #define POLL_IDLE_NS     (CLIENT_HOST_IDLE_SECONDS * NSEC_PER_SEC)
 #define DIAL_NS          NSEC_PER_SEC       // then the relay tries another member
 #define AVOID_NS         (2 * NSEC_PER_SEC) // time for which an unreachable member is tried last
@@ -57,10 +57,10 @@ struct client_host {
     const char *store;
     uv_loop_t *loop;
     struct client_host_file file;
-    uint64_t avoided[CLIENT_HOST_MEMBERS]; // until when, in the order of `file`
-    unsigned next;                         // the next member to try while the first one is avoided
-    // Doublings of DIAL_NS and RELAY_NS for a member that takes connections, but is slow with their
-    // handshakes. A new one would only wait at the end of its queue.
+    uint64_t avoided[CLIENT_HOST_MEMBERS]; // until when each member of `file` is avoided
+    unsigned next; // the next member to try while the first member is avoided
+    // Doublings of DIAL_NS and RELAY_NS for a member that accepts connections, but is slow with
+    // their handshakes. A new connection would only wait at the end of its queue.
     unsigned patience;
     struct tls_credentials *tls;
     struct retired_list retired;
@@ -98,7 +98,7 @@ static const char *foreign_fault(const struct client_host *host, const struct tl
     for (size_t i = 0; i < host->lists.refused_count; i++)
         if (strcmp(host->lists.refused[i], subject->digest) == 0)
             return "its host was removed from the cluster";
-    return NULL; // the CA that made it decides how long it is valid
+    return NULL; // an external CA decides how long the certificate is valid
 }
 
 const char *client_host_certificate_fault_later(struct client_host *host,
@@ -112,9 +112,9 @@ const char *client_host_certificate_fault_later(struct client_host *host,
     if (!host->options->own_tls)
         return foreign_fault(host, subject);
     if (!subject_id(subject, &id))
-        return "it wasn't made by this version of ferry, or for something else";
+        return "it wasn't issued by this version of ferry, or is for another purpose";
     if (subject->client)
-        return client_host_is_listed(&host->lists.revoked, id) ? "it was taken back" : NULL;
+        return client_host_is_listed(&host->lists.revoked, id) ? "it was revoked" : NULL;
     return client_host_is_listed(&host->lists.gone, id) ? "its host was removed from the cluster"
                                                         : NULL;
 }
@@ -126,7 +126,7 @@ const char *client_host_certificate_fault(struct client_host *host,
     if (subject->ends >= 0 && now > (uint64_t)subject->ends)
         return "it has expired";
     if (!host->heard)
-        return "this host hasn't heard yet which ones are good: try again";
+        return "this host hasn't received the list of valid certificates yet: try again";
     return client_host_certificate_fault_later(host, subject);
 }
 
@@ -134,7 +134,7 @@ const char *client_host_certificate_fault(struct client_host *host,
 
 static void client_host_tick(uv_timer_t *timer);
 
-// The timer rests while it has nothing to do.
+// The timer is stopped while there is nothing to do.
 static void client_host_resume_ticks(struct client_host *host)
 {
     if (!host->stopping && uv_timer_get_due_in(&host->timer) > TICK_MS)
@@ -173,7 +173,7 @@ static void client_host_await_news(struct client_host *host)
         client_host_poll_soon(host);
 }
 
-// Lets the timer rest until the next poll, unless connections are being made.
+// Stops the timer until the next poll, unless connections are being made.
 static void client_host_rest(struct client_host *host, uint64_t now)
 {
     const struct relayed *one;
@@ -366,7 +366,7 @@ static void caller_ready(void *owner, struct connection *connection)
     }
     if (!fault && subject_is_client_host(&subject) &&
         connection_speaks(connection, PROTOCOL_CONTROL))
-        fault = "a client host asks the store alone";
+        fault = "a client host may only access the store";
     if (fault)
         log_info("a client's certificate at %s was turned away: %s",
                  connection_peer_address(connection), fault);
@@ -375,7 +375,7 @@ static void caller_ready(void *owner, struct connection *connection)
 }
 
 // The store isn't here, so the answer is the address of a member. A host that has no certificate
-// yet may know it too, because it needs it to join.
+// yet may ask too, because it needs the address to join.
 static bool caller_frame(void *owner, struct connection *connection, uint16_t type,
                          const uint8_t *payload, size_t length)
 {
@@ -474,7 +474,7 @@ static void take_lists(struct client_host *host)
 static void report_contact(struct client_host *host, bool in_contact)
 {
     if (in_contact && !host->in_contact)
-        log_info("in contact with the cluster: %s leads", host->file.members[0]);
+        log_info("in contact with the cluster: %s is the leader", host->file.members[0]);
     else if (!in_contact && host->in_contact)
         log_warning("no contact with the cluster: %s", host->poll.err.message);
     host->in_contact = in_contact;
@@ -503,9 +503,9 @@ static void poll_done(uv_work_t *work, int status)
     if (poll->renewed && member_tls_load(host->options, &host->tls, &host->retired, &err))
         log_warning("renewing this host's certificate: %s", err.message);
     else if (poll->renewed)
-        log_info("this host's certificate is a new one");
+        log_info("this host's certificate was renewed");
     if (poll->other_cluster) {
-        log_error("at the members' addresses there is another cluster: this host stops");
+        log_error("the members' addresses now belong to another cluster: this host stops");
         client_host_end(host, EPROTO);
     } else if (host->denials >= DENIALS) {
         log_info("this host was removed from the cluster");
@@ -529,7 +529,7 @@ static void client_host_tick(uv_timer_t *timer)
         client_host_rest(host, now);
         return;
     }
-    client_host_poll_soon(host); // the poll has the connection for itself
+    client_host_poll_soon(host); // the poll needs the connection exclusively
     host->polled_at = now;
     host->poll.file = host->file;
     host->poll.known = host->heard ? host->lists.sum : 0;
@@ -624,7 +624,7 @@ void client_host_stop(struct client_host *host)
         caller_end(LIST_FIRST(&host->callers));
     LIST_FOREACH_SAFE (one, &host->relayed, link, next) {
         if (one->bridge)
-            bridge_end(one->bridge, "ferryd stops");
+            bridge_end(one->bridge, "ferryd is shutting down");
         else
             relayed_free(one);
     }

@@ -133,7 +133,7 @@ static void host_poll_ask(struct client_host_poll *poll)
     if (poll->status == STORE_OK && !host_poll_take_answer(poll, &answer)) {
         client_host_lists_free(&poll->lists);
         poll->has_lists = false;
-        error_set(&poll->err, EBADMSG, "the answer can't be understood");
+        error_set(&poll->err, EBADMSG, "the answer is malformed");
         poll->status = STORE_UNKNOWN;
     }
     // The next poll tries another member, because this one may have no leader for a long time.
@@ -143,7 +143,7 @@ static void host_poll_ask(struct client_host_poll *poll)
 
 // ---- the certificate ----
 
-// Whether the certificate has to be renewed in so many seconds.
+// Whether the certificate has to be renewed within this many seconds.
 static bool host_poll_is_due(const struct member_options *o, int64_t seconds)
 {
     struct tls_subject own;
@@ -178,7 +178,9 @@ static int request_certificate(struct client_host_poll *poll, char **certificate
         return 0;
     free(*certificate);
     *certificate = NULL;
-    return error_set(err, EBADMSG, "what came isn't one of the CA for its key");
+    return error_set(
+        err, EBADMSG,
+        "the new certificate isn't signed by the cluster's CA, or doesn't match the private key");
 }
 
 static void host_poll_renew(struct client_host_poll *poll)

@@ -1,5 +1,5 @@
 // A client host polls the leader for the members' addresses and for revoked certificates. It also
-// gets a new certificate for itself when a third of the old one's time is left.
+// gets a new certificate for itself when a third of the old certificate's lifetime is left.
 //
 // A poll blocks until the answers have arrived. Only one may run at a time.
 #pragma once
@@ -25,7 +25,7 @@ struct client_host_lists {
 
 struct client_host_poll {
     const struct member_options *options; // set once
-    struct store_route *route;            // the same
+    struct store_route *route;            // set once
     // The current members. An answer with other members changes this and the file in the directory.
     struct client_host_file file;
     uint32_t known; // checksum of the lists that the caller already has

@@ -19,7 +19,7 @@ static int add_client_address(void *values, const char *text, struct error *err)
 {
     struct member_options *o = &((struct command_line *)values)->member;
     if (o->listen_client_count == 4)
-        return error_set(err, EINVAL, "it can be given four times");
+        return error_set(err, EINVAL, "it can be given at most four times");
     o->listen_client[o->listen_client_count++] = text;
     return 0;
 }
@@ -28,7 +28,7 @@ static int add_peer(void *values, const char *text, struct error *err)
 {
     struct member_options *o = &((struct command_line *)values)->member;
     if (o->try_peer_count == MEMBER_TRY_PEERS_MAX)
-        return error_set(err, EINVAL, "it can be given %d times", MEMBER_TRY_PEERS_MAX);
+        return error_set(err, EINVAL, "it can be given at most %d times", MEMBER_TRY_PEERS_MAX);
     o->try_peers[o->try_peer_count++] = text;
     return 0;
 }
@@ -161,8 +161,8 @@ const struct option_spec command_line_options[] = {
     TEXT_OPTION("advertise-client", "HOST:PORT", struct command_line, member.advertise_client,
                 "address at which clients reach this host, if it differs from --listen-client"),
     CALL_OPTION("peer", "HOST:PORT", add_peer,
-                "check this address for another host; can be repeated. Needed when all hosts have "
-                "new addresses (docs/reference/cluster.md)",
+                "also look for another host at this address; can be repeated. Needed when all "
+                "hosts have new addresses (docs/reference/cluster.md)",
                 .repeats = true),
     TEXT_OPTION("runtime-dir", "DIR", struct command_line, host.runtime_dir,
                 "the directory of this host's running machines (or FERRY_RUNTIME_DIR)"),
@@ -173,7 +173,7 @@ const struct option_spec command_line_options[] = {
     TEXT_OPTION("listen-web", "ADDRESS:PORT", struct command_line, host.web,
                 "serve the API and the web page at this address, over HTTPS"),
     TEXT_OPTION("web-certificate", "FILE", struct command_line, host.web_certificate,
-                "certificate for --listen-web that browsers know, with --web-key (this host's)"),
+                "certificate for --listen-web that browsers trust, with --web-key (this host's)"),
     TEXT_OPTION("web-key", "FILE", struct command_line, host.web_key, "the certificate's key"),
     FLAG_OPTION("admins-add-hosts", struct command_line, host.admins_add_hosts,
                 "let admins make tokens for new hosts, on the web page and by the API. With such a "
@@ -182,7 +182,8 @@ const struct option_spec command_line_options[] = {
                 "read more options from this file, in lines NAME = VALUE (" CONFIGURATION_FILE
                 ", if it exists)",
                 .command_line_only = true),
-    FLAG_OPTION("check", struct command_line, check, "check the options and the file, and end",
+    FLAG_OPTION("check", struct command_line, check,
+                "check the options and the configuration file, and exit",
                 .command_line_only = true),
     FLAG_OPTION("version", struct command_line, version, "print the version",
                 .command_line_only = true),
@@ -204,8 +205,8 @@ const struct option_spec command_line_options[] = {
     SIZE_OPTION("host-memory", "SIZE", struct command_line, host.memory, "memory (three quarters)",
                 .live = true),
     CALL_OPTION("host-cpu-ratio", "N", set_cpu_ratio, "vCPUs per CPU (4)", .live = true),
-    CALL_OPTION("host-memory-ratio", "N", set_memory_ratio,
-                "memory of machines per memory of the host (1)", .live = true),
+    CALL_OPTION("host-memory-ratio", "N", set_memory_ratio, "memory overcommit ratio (1)",
+                .live = true),
     CALL_OPTION("host-label", "LABEL", add_label,
                 "a label that machines can ask for; can be repeated", .live = true,
                 .repeats = true),
@@ -222,15 +223,15 @@ const struct option_spec command_line_options[] = {
                 "their machines, or with ro only read them; can be repeated",
                 .live = true, .repeats = true),
     CALL_OPTION("migration-ports", "FIRST-LAST", set_migration_ports,
-                "ports at which machines arrive from other hosts; 0: any (" MIGRATION_PORTS ")"),
+                "ports for incoming migrations; 0: any (" MIGRATION_PORTS ")"),
     DURATION_OPTION("stop-timeout", "TIME", struct command_line, host.stop_timeout_ns,
                     "how long a machine may take to shut down before it is killed (30s)",
                     .live = true),
     NUMBER_OPTION("usage-months", "N", struct command_line, host.usage_months,
-                  "how many months to keep what machines have used (13)", .min = 1, .max = 1200),
+                  "how many months to keep usage records (13)", .min = 1, .max = 1200),
     DURATION_OPTION("drain-at-shutdown", "TIME", struct command_line, host.drain_at_shutdown_ns,
-                    "how long machines may migrate to other hosts before this one shuts down; the "
-                    "others are stopped, and start elsewhere (0: all are stopped)"),
+                    "how long to migrate machines away before this host shuts down; remaining "
+                    "machines are stopped, and start elsewhere (0: all are stopped)"),
 
     TEXT_OPTION("tls-cert", "FILE", struct command_line, member.tls_certificate,
                 "your own certificate, with --tls-key and --tls-ca. Without them, the cluster "
@@ -251,13 +252,14 @@ const struct option_spec command_line_options[] = {
     CALL_OPTION("election", "MIN-MAX", set_election,
                 "how long hosts wait for a heartbeat before they elect another leader (1s-2s)"),
     SIZE_OPTION("memory", "SIZE", struct command_line, member.memory_limit,
-                "limit of the store; beyond it, only deletes are accepted (1G)", .min = 1,
+                "size limit of the store; beyond it, only deletes are accepted (1G)", .min = 1,
                 .max = INT64_MAX),
     NUMBER_OPTION("history", "N", struct command_line, member.history,
                   "revisions to keep; 0: all, until `ferry store compact` (100000)", .min = 0,
                   .max = UINT64_MAX / 4),
     NUMBER_OPTION("snapshot-entries", "N", struct command_line, member.snapshot_entries,
-                  "log entries between snapshots, at least (50000)", .min = 1, .max = UINT32_MAX),
+                  "minimum number of log entries between snapshots (50000)", .min = 1,
+                  .max = UINT32_MAX),
     SIZE_OPTION("segment", "SIZE", struct command_line, member.segment_bytes,
                 "size of a log file (16M)", .min = SEGMENT_LEAST, .max = UINT32_MAX),
 

@@ -76,10 +76,10 @@ static int take_host_lock(struct host_daemon *daemon, struct error *err)
     if (daemon->lock_fd < 0)
         return error_set_errno(err, errno, "'%s/" RUNTIME_DAEMON_LOCK "'", dir->path);
     if (fcntl(daemon->lock_fd, F_OFD_SETLK, &lock) != 0)
-        return error_set(err, EBUSY,
-                         "another ferryd runs for '%s': a host has one (or give this one a "
-                         "--runtime-dir of its own)",
-                         dir->path);
+        return error_set(
+            err, EBUSY,
+            "another ferryd runs for '%s': stop it, or give this ferryd its own --runtime-dir",
+            dir->path);
     return 0;
 }
 
@@ -107,8 +107,8 @@ static int lock_identity(struct host_daemon *daemon, const char *path, struct er
              file.st_ino);
     if (fcntl(daemon->identity_fd, F_OFD_SETLK, &lock) != 0)
         return error_set(err, EBUSY,
-                         "another ferryd uses the data directory '%s': end it, or give this one a "
-                         "--data directory of its own",
+                         "another ferryd uses the data directory '%s': stop it, or give this "
+                         "ferryd its own --data directory",
                          daemon->options.data);
     return 0;
 }
@@ -126,14 +126,14 @@ static int obtain_identity(struct host_daemon *daemon, struct error *err)
     if (r != -ENOENT)
         return error_set(err, EINVAL, "'%s' doesn't hold this host's identity", path);
     if (uuid_generate_random(&uuid))
-        return error_set(err, EIO, "this host gives no random bytes");
+        return error_set(err, EIO, "getrandom() failed");
     uuid_format(&uuid, daemon->identity);
     snprintf(text, sizeof(text), "%s\n", daemon->identity);
     r = replace_file_in(daemon->options.data, HOST_IDENTITY_FILE, text, 0600);
     return r ? error_set_errno(err, -r, "writing '%s'", path) : lock_identity(daemon, path, err);
 }
 
-// Describes the processes that this one can see (struct owner_record).
+// Describes this process's boot and PID namespace (struct owner_record).
 static void describe_place(const char *boot_id, char out[RECORD_PLACE_SIZE])
 {
     char name[32];
@@ -159,7 +159,7 @@ static int take_facts(struct host_daemon *daemon, const json_t *given, struct er
         json_decref(facts);
         return r;
     }
-    // The cluster's own keys are in directories that are marked.
+    // The cluster's own keys are in directories with a private marker file.
     if (!daemon->options.own_tls)
         origins_protect(facts, daemon->options.key);
     origins_protect(facts, daemon->options.web_key);
@@ -168,7 +168,7 @@ static int take_facts(struct host_daemon *daemon, const json_t *given, struct er
     return 0;
 }
 
-// No machine that others describe can use a file in these directories.
+// Marks ferryd's directories as private, so that clients' machines can't use files in them.
 static void mark_own_directories(const struct host_daemon *daemon)
 {
     const char *images = getenv("FERRY_IMAGE_DIR");
@@ -189,7 +189,7 @@ static int daemon_set_up(struct host_daemon *daemon, struct error *err)
                     : daemon_read_word("/proc/sys/kernel/random/boot_id", daemon->boot_id,
                                        sizeof(daemon->boot_id));
     if (r)
-        return error_set_errno(err, -r, "finding out which boot this is");
+        return error_set_errno(err, -r, "reading the kernel's boot ID");
     if (boot_id)
         snprintf(daemon->boot_id, sizeof(daemon->boot_id), "%s", boot_id);
     r = local_open(&daemon->agent.local, o->runtime_dir, NULL, daemon->boot_id, err);
@@ -316,7 +316,7 @@ static void daemon_start_images(struct host_daemon *daemon)
     daemon->remote.streams.images =
         image_server_create(image_driver_host_migrates, &daemon->shared);
     if (image_driver_start(&daemon->images, cluster, &records, &daemon->shared, &err))
-        log_warning("other hosts don't learn of this host's images: %s", err.message);
+        log_warning("this host's images can't be announced to other hosts: %s", err.message);
 }
 
 static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
@@ -569,7 +569,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
         .methods = stream_methods, .features = stream_features, .opaque = &daemon->remote.streams};
     daemon->api.more = &daemon->streams;
     struct record_client records = daemon->api.records;
-    records.without_renewals = kind == HOST_CLIENT; // it has no manager
+    records.without_renewals = kind == HOST_CLIENT; // a client host has no manager
     daemon->route = records.route = kind == HOST_CLIENT ? daemon->options.route : NULL;
     if (kind == HOST_CLIENT)
         atomic_store(&daemon->shared.host, daemon->options.host);
@@ -611,8 +611,8 @@ static void join_threads(uv_work_t *work)
     front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
     image_server_destroy(daemon->remote.streams.images);
-    // Signals all threads before it waits for the first one, because each may be in the middle of a
-    // request.
+    // Signals all threads before it waits for the first thread, because each may be in the middle
+    // of a request.
     atomic_store(&daemon->cleaner.thread.stop, true);
     atomic_store(&daemon->manager.thread.stop, true);
     atomic_store(&daemon->agent.thread.stop, true);

@@ -26,15 +26,15 @@ struct host_daemon_options {
     json_t *facts;                         // of the host (cluster/records/facts.h), or NULL; copied
     const char *metrics;                   // HOST:PORT of the port for metrics; NULL: none
     const char *web;                       // ADDRESS:PORT of the web server; NULL: none
-    const char *web_certificate, *web_key; // its own; NULL: this host's
+    const char *web_certificate, *web_key; // the web server's own; NULL: this host's
     const char *trace;                     // NULL; for tests (docs/internals/leases.md)
     const char *address;         // the address of this host's member for clients on other hosts
-    const char *listen;          // the address at which it listens for them
+    const char *listen;          // the address at which the member listens for clients
     const char *migration_ports; // at which incoming migrations listen: "7100-7163", or "0"
     uint32_t cpus;               // 0: all CPUs of the host
     uint64_t memory;             // for machines; 0: three quarters of the host's memory
     uint64_t stop_timeout_ns, drain_at_shutdown_ns;
-    uint64_t usage_months; // for how many months usage is kept, with the present one
+    uint64_t usage_months; // months to keep usage records, including the current month
     uint64_t election_max_ns;
     const char *certificate, *key, *ca;
     bool admins_add_hosts;
@@ -73,7 +73,7 @@ void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, prom
 // Ends the heartbeat if the reason for the member's end also voids the host's lease: the host was
 // removed (`error` is 0) or is a copy, or etcd has lost changes.
 void host_daemon_member_ended(struct host_daemon *daemon, int error);
-// Takes over `facts`, `cpus`, `memory` and `stop_timeout_ns`, which may change while it runs.
+// Applies `facts`, `cpus`, `memory` and `stop_timeout_ns`, which may change while the daemon runs.
 int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_options *options,
                        struct error *err);
 // Writes this host's record again, which also describes its certificate.

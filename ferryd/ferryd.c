@@ -54,7 +54,7 @@ struct daemon {
     bool store_only, insecure, checks; // `checks`: with --check
     char tls[3][PATH_MAX];     // the cluster's own certificates: this host's, its key, the CA's
     struct files files;        // the files that `wrap` has changed
-    char name[NAME_LIMIT + 1]; // with which this host has joined
+    char name[NAME_LIMIT + 1]; // the name under which this host has joined
     int exit_code;
 };
 
@@ -98,7 +98,7 @@ static int check_security(struct daemon *daemon, struct member_options *o)
                   !host_file_exists(o->directory, HOST_LEFT_FILE);
     unsigned given = !!o->tls_certificate + !!o->tls_key + !!o->tls_ca;
     if (given != 0 && given != 3) {
-        fprintf(stderr, "ferryd: --tls-cert, --tls-key and --tls-ca belong together\n");
+        fprintf(stderr, "ferryd: --tls-cert, --tls-key and --tls-ca must be given together\n");
         return 2;
     }
     if (given || daemon->insecure)
@@ -167,7 +167,7 @@ static void start_stop_signals(struct daemon *daemon)
 static void report_ignored(int number)
 {
     static const char text[] =
-        "ferryd: SIGUSR1 and SIGUSR2 are ignored, and SIGHUP is until ferryd has started\n";
+        "ferryd: SIGUSR1 and SIGUSR2 are ignored, and so is SIGHUP until ferryd has started\n";
     int code = errno;
     ssize_t written = write(STDERR_FILENO, text, sizeof(text) - 1);
     (void)written; // if the log can't be written, there is no other place to report it
@@ -253,7 +253,7 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
         return error_set(err, EINVAL, "'%s' is not a host name: a name has " NAME_RULE,
                          options->name);
     if (options->listen_client_count == 4)
-        return error_set(err, EINVAL, "--listen-client can be given three times");
+        return error_set(err, EINVAL, "--listen-client can be given at most three times");
     o->host = options->name;
     o->data = options->directory;
     o->address = options->advertise_client ? options->advertise_client : options->listen_client[0];
@@ -287,7 +287,7 @@ static int mark_witness(const struct member_options *o, struct error *err)
 // Creates or joins a cluster.
 static int prepare_member(const struct member_options *o, struct error *err)
 {
-    // The mark comes first, so that a witness never starts as another host.
+    // Write the marker file first, so that a witness never starts as an ordinary host.
     int r = mark_witness(o, err);
     return r ? r : member_prepare(o, err);
 }
@@ -300,8 +300,8 @@ static int ferryd_prepare(void *context, bool bootstrap, const json_t *etcd, con
     options.etcd = etcd;
     options.join = join;
     if (role && !desired_role_parse(role, &options.desired_role))
-        return error_set(err, EINVAL, "'%s' is no role: auto, member, learner, client or witness",
-                         role);
+        return error_set(err, EINVAL,
+                         "'%s' is not a role: use auto, member, learner, client or witness", role);
     if (bootstrap && !options.listen_peer)
         return error_set(err, EINVAL, "without --listen-peer this host can only be a client");
     if (bootstrap)
@@ -327,8 +327,8 @@ static void ignore_connection(uv_stream_t *listener, int status)
 {
 }
 
-// Other hosts can't connect to "all addresses". Hosts that are in a cluster go on, because an older
-// version has accepted theirs.
+// Other hosts can't connect to a wildcard address. Hosts that are already in a cluster may
+// continue, because older versions accepted such addresses.
 static int ferryd_check_address(const char *option, const char *listens, const char *advertised,
                                 struct error *err)
 {
@@ -339,12 +339,12 @@ static int ferryd_check_address(const char *option, const char *listens, const c
         return 0;
     return error_set(err, EINVAL,
                      "--listen-%s %s: other hosts need an address to connect to: give one of this "
-                     "host's, or also --advertise-%s HOST:PORT",
+                     "host's addresses, or also --advertise-%s HOST:PORT",
                      option, listens, option);
 }
 
-// Checks whether the addresses are free. ferryd listens at them only later. Then `ferry cluster
-// init` would wait for a ferryd that has ended.
+// Checks whether the addresses are free. ferryd only binds them later, and a failure then would
+// leave `ferry cluster init` waiting for a ferryd that has exited.
 static int check_ports(struct daemon *daemon, const struct member_options *o, struct error *err)
 {
     const char *addresses[3 + sizeof(o->listen_client) / sizeof(o->listen_client[0])];
@@ -431,11 +431,11 @@ static int start_member(struct daemon *daemon, struct member_options *options, s
     bool client_host = client_host_file_exists(options->directory);
     if (member && client_host)
         return error_set(err, EINVAL,
-                         "'%s' holds both a member's log and a client host's file: which one this "
-                         "host is can't be known; let it join anew with an empty directory",
+                         "'%s' holds both a member's log and a client host's file, so this host's "
+                         "role is unclear: let it join again with an empty directory",
                          options->directory);
     if (client_host && daemon->store_only)
-        return error_set(err, EINVAL, "'%s' is a client host's: it has no store",
+        return error_set(err, EINVAL, "'%s' is a client host's directory, which has no store",
                          options->directory);
     if (client_host && options->try_peer_count)
         return error_set(err, EINVAL,
@@ -457,7 +457,7 @@ static int check_directory(const char *path, struct error *err)
     struct stat there;
     int r = data_dir_create(path);
     if (r)
-        return error_set_errno(err, -r, "directory '%s' can't be made", path);
+        return error_set_errno(err, -r, "directory '%s' can't be created", path);
     if (stat(path, &there) == 0 && !S_ISDIR(there.st_mode))
         return error_set(err, ENOTDIR, "--data: '%s' is not a directory", path);
     if (access(path, R_OK | W_OK | X_OK) < 0)
@@ -484,7 +484,7 @@ static int check_web(const struct daemon *daemon, const struct member_options *m
 }
 
 // Checks what needs no cluster. Otherwise, these errors would only appear at `ferry cluster init`
-// or `join`, perhaps days later. A host of a cluster may have machines, so it starts also if the
+// or `join`, perhaps days later. A host of a cluster may have machines, so it starts even if the
 // web server or the port for metrics can't (optional_parts.h).
 static int ferryd_check_options(const struct daemon *daemon, const struct member_options *o,
                                 struct error *err)

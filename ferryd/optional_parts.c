@@ -7,7 +7,7 @@
 
 enum { RETRY_MS = 3000 };
 
-// Returns whether the part's fault is another one than before.
+// Returns whether the service's fault has changed.
 static bool start_part(struct optional_parts *parts, unsigned i, bool again)
 {
     const struct optional_part *part = &parts->parts[i];
@@ -22,7 +22,7 @@ static bool start_part(struct optional_parts *parts, unsigned i, bool again)
         log_warning("%s doesn't run: %s. ferryd tries again every %d s", part->name, err.message,
                     RETRY_MS / 1000);
     else
-        log_info("%s runs now", part->name);
+        log_info("%s is running now", part->name);
     return true;
 }
 

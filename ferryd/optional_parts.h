@@ -1,8 +1,8 @@
-// The parts of ferryd that no machine depends on: the web server and the port for metrics.
+// The services of ferryd that no machine depends on: the web server and the port for metrics.
 //
-// If one can't start, because its port is in use or its key doesn't fit, ferryd runs on without it.
-// It tries again every few seconds, and reports the reason in its log and in the host's record,
-// which `ferry cluster status` shows.
+// If a service can't start, because its port is in use or its key doesn't match, ferryd continues
+// without it. It tries again every few seconds, and reports the reason in its log and in the host's
+// record, which `ferry cluster status` shows.
 #pragma once
 
 #include <stdbool.h>
@@ -12,7 +12,7 @@
 
 struct optional_part {
     const char *name; // "the web server"; NULL ends the table
-    // Starts it, or does nothing if no option asks for it.
+    // Starts the service, or does nothing if no option asks for it.
     int (*start)(void *context, struct error *err);
 };
 
@@ -21,17 +21,17 @@ enum { OPTIONAL_PARTS_MAX = 4 };
 struct optional_parts {
     // Set before the start, and constant afterwards.
     const struct optional_part *parts;
-    void (*changed)(void *context); // the faults are others than before
+    void (*changed)(void *context); // called when the faults have changed
     void *context;
 
-    struct error faults[OPTIONAL_PARTS_MAX]; // code 0: it runs
+    struct error faults[OPTIONAL_PARTS_MAX]; // code 0: the service is running
     uv_timer_t timer;
     bool running;
 };
 
-// Starts all parts, and those that fail again later.
+// Starts all services, and retries those that fail.
 void optional_parts_start(struct optional_parts *parts, uv_loop_t *loop);
-// Tries no more. The loop must run once more.
+// Stops retrying. The loop must run once more.
 void optional_parts_stop(struct optional_parts *parts);
 // Writes what doesn't run and why, or "".
 void optional_parts_describe(const struct optional_parts *parts, char *out, size_t size);

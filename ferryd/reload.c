@@ -37,7 +37,7 @@ static struct command_line *read_again(const struct reload *reload)
     return line;
 }
 
-// Writes the names of the options that have changed, and are live or not.
+// Lists the changed options: either those that apply at once, or those that need a restart.
 static const char *list_changes(const struct command_line *before, const struct command_line *now,
                                 bool live, char *out, size_t size)
 {
@@ -66,7 +66,7 @@ void reload_options(struct reload *reload, struct host_daemon *host)
     list_changes(last, line, true, names, sizeof(names));
     log_info("options read again: %s%s", *names ? "changed " : "nothing changed", names);
     if (*list_changes(reload->started, line, false, names, sizeof(names)))
-        log_warning("restart ferryd to change %s (machines run on)", names);
+        log_warning("restart ferryd to change %s (machines keep running)", names);
     reload_free(reload);
     reload->last = line;
 }

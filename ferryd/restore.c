@@ -67,7 +67,8 @@ static int restore_read_settings(struct restoring *restoring)
     struct settings_record *settings = &restoring->settings.settings;
     int r = restore_get(restoring, RECORD_SETTINGS, "", &restoring->settings);
     if (r == -ENOENT)
-        return error_set(restoring->err, ENOENT, "the backup is of no cluster that was set up");
+        return error_set(restoring->err, ENOENT,
+                         "the backup doesn't contain an initialised cluster");
     restoring->was_held = settings->held;
     settings->generation = next_generation(settings->generation);
     settings->held = true;

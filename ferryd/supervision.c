@@ -6,7 +6,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 
-// Signs of life within the time that the service manager allows between two of them.
+// Watchdog pings per watchdog timeout.
 enum { SIGNS_IN_TIME = 3 };
 
 void supervision_alive(const struct supervision *supervision)
@@ -39,7 +39,7 @@ void supervision_start(struct supervision *supervision, uv_loop_t *loop, const c
     if (supervision->manager.watchdog_ns)
         uv_timer_start(&supervision->watchdog, time_passed, 0, interval_ms ? interval_ms : 1);
     uv_signal_start(&supervision->hangup, hung_up, SIGHUP);
-    // The loop ends when its own work does.
+    // These handles must not keep the loop alive.
     uv_unref((uv_handle_t *)&supervision->watchdog);
     uv_unref((uv_handle_t *)&supervision->hangup);
     snprintf(lines, sizeof(lines), "READY=1\nSTATUS=%s", status);

@@ -34,7 +34,7 @@ static void waiting_prepare(struct waiting_server *server, struct control_reques
 {
     struct error err = {0};
     if (server->done) {
-        control_request_fail(request, "busy", "this host is just becoming a member");
+        control_request_fail(request, "busy", "this host is already becoming a member");
         return;
     }
     void *context = server->waiting->context;

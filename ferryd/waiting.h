@@ -13,8 +13,8 @@ struct supervision;
 struct waiting {
     struct supervision *supervision;
     const char *runtime_dir; // NULL: the default
-    // Why this host takes no part in its cluster. Then it only answers that, until it is restarted.
-    // NULL: it belongs to none.
+    // Why this host takes no part in its cluster. Every request gets this answer until ferryd is
+    // restarted. NULL: the host belongs to no cluster.
     const char *refusal;
     uint64_t election_max_ns;
     // Prepares the data directory: creates a cluster, or joins one with "TOKEN@ADDRESS". `role` is

@@ -30,10 +30,11 @@ void change_waiters_add(struct change_waiters *waiters, struct control_request *
                         uint64_t seen)
 {
     if (!waiters->shared || waiters->count == CHANGE_WAITERS_MAX) {
-        control_request_fail(request, "busy", "this host can't wait for you: ask again later");
+        control_request_fail(request, "busy",
+                             "this host can't wait for changes now: try again later");
         return;
     }
-    // Following comes first, so that no change falls between the two steps.
+    // Subscribe first, so that no change is missed between the two steps.
     shared_view_set_follower(waiters->shared, FOLLOWS_RECORDS, &waiters->sleeper);
     const uint64_t changed = atomic_load(&waiters->shared->changed_at);
     if (changed != seen) {

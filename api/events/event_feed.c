@@ -24,7 +24,7 @@ struct known_machine {
 
 // ---- machines ----
 
-// Returns where the machine is, or where it belongs.
+// Returns the machine's index, or the index at which to insert it.
 static size_t event_feed_place_of(const struct event_feed *feed, const char *uuid, bool *known)
 {
     size_t low = 0, high = feed->machine_count;
@@ -144,7 +144,7 @@ static int take_change(struct event_feed *feed, struct events *events, bool gone
     struct error err;
     if (record_key_parse(kv->key, &record.key) || !event_is_of_interest(record.key.kind) ||
         (!gone && record_decode(record.key.kind, kv->value, &record.value, &err)))
-        return 0; // perhaps of a later version
+        return 0; // the record may be from a later version
     const struct record_change change = {.record = &record,
                                          .gone = gone,
                                          .revision = kv->mod_revision,
@@ -176,7 +176,7 @@ static int event_feed_take_frame(struct event_feed *feed, struct watch_frame fra
     int error = 0;
     while (!error && watch_frame_next(&frame, &kv)) {
         // Deletions have no time of their own. The manager writes its record all the time, so the
-        // last change is close.
+        // last change's time is a good estimate.
         uint64_t written_ms = record_written_ms(kv.value);
         feed->written_ms = written_ms ? written_ms : feed->written_ms;
         error = take_change(feed, &events, frame.kind != STORE_PUT, &kv);
@@ -220,7 +220,7 @@ static int learn_one(void *opaque, const struct store_key_value *kv, struct erro
     struct record record = {0};
     if (record_key_parse(kv->key, &record.key) ||
         record_decode(record.key.kind, kv->value, &record.value, NULL))
-        return 0; // perhaps of a later version
+        return 0; // the record may be from a later version
     int r = learn_machine(opaque, &record);
     record_free(record.key.kind, &record.value);
     return r;
@@ -277,7 +277,8 @@ int event_feed_start(struct event_feed *feed, struct error *err)
     feed->log = event_log_create();
     if (!feed->log)
         return error_set(err, ENOMEM, "out of memory");
-    return sleeping_thread_start(&feed->thread, event_feed_run, feed, "a thread for events", err);
+    return sleeping_thread_start(&feed->thread, event_feed_run, feed, "starting the event thread",
+                                 err);
 }
 
 void event_feed_stop(struct event_feed *feed)

@@ -1,8 +1,7 @@
-// Fills the event log from a watch of the store: one for this ferryd, however many clients follow
-// the events.
+// Fills the event log from a single watch of the store, however many clients follow the events.
 //
 // The log begins with the oldest revision that the store has. So a client can continue on any host,
-// also if ferryd there has just started.
+// even if ferryd there has just started.
 #pragma once
 
 #include "api/events/event_log.h"

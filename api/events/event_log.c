@@ -79,7 +79,7 @@ void event_log_free(struct event_log *log)
     free(log);
 }
 
-// Makes place for one more at the end of the array.
+// Makes space for one more revision at the end of the array.
 static int event_log_make_place(struct event_log *log)
 {
     if (log->first + log->count < log->capacity)
@@ -148,12 +148,12 @@ bool event_log_range(struct event_log *log, uint64_t *oldest, uint64_t *newest)
     return ready;
 }
 
-// Text of which a part may have been written before. It is made again for each part, so that a
-// client needs no buffer of its own.
+// A text that is written in pieces. It is regenerated for each piece, so that clients need no
+// buffers.
 struct text {
     char *out;
-    size_t size, length; // of `out`, and what is written
-    size_t skip;         // what was written before
+    size_t size, length; // size of `out`, and bytes written to it
+    size_t skip;         // bytes already sent by earlier calls
     bool full;
 };
 
@@ -169,8 +169,8 @@ static void event_log_put(struct text *text, const char *bytes, size_t length)
     text->length += length;
 }
 
-// The number comes with the last event that the client sees, because the client then has all events
-// of the revision.
+// The revision number comes with the last event that the client sees, because the client then has
+// all events of the revision.
 static void put_revision(struct text *text, const struct revision *revision,
                          const struct event_filter *filter)
 {
@@ -190,7 +190,7 @@ static void put_revision(struct text *text, const struct revision *revision,
                       (size_t)snprintf(id, sizeof(id), "id: %" PRIu64 "\n\n", revision->number));
 }
 
-// Returns the place of the first revision after `after`.
+// Returns the index of the first revision after `after`.
 static size_t event_log_find(const struct event_log *log, uint64_t after)
 {
     size_t low = log->first, high = log->first + log->count;

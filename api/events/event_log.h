@@ -2,8 +2,9 @@
 //
 // One thread adds events, in the order of the store's revisions. Each client only has a cursor, so
 // its memory doesn't grow if it reads slowly: the oldest events are dropped, and a client that
-// still needed them is too late. All events of a revision are added together, and a client gets the
-// revision's number with the last one. If it continues after that number, it misses nothing.
+// still needed them gets an error. All events of a revision are added together, and a client gets
+// the revision's number with the last event. If the client continues after that number, it misses
+// nothing.
 //
 // The functions are safe to call from several threads.
 #pragma once
@@ -20,24 +21,24 @@ enum { EVENT_LOG_BYTES = 8 << 20 }; // of all events; at least the last revision
 struct logged_event {
     char tenant[NAME_LIMIT + 1]; // "": it isn't about a tenant's machine
     char uuid[UUID_TEXT_SIZE];   // of its machine, or ""
-    char name[RECORD_NAME_SIZE]; // the same, with its tenant: "acme/web"
+    char name[RECORD_NAME_SIZE]; // the machine's full name, "acme/web"; or ""
     char *text;                  // JSON on one line; owned by the log
     size_t length;
 };
 
 struct event_filter {
-    char tenant[NAME_LIMIT + 1]; // only events of its machines; "": all
+    char tenant[NAME_LIMIT + 1]; // only events of this tenant's machines; "": all
     // Only events of the machine with this name, as above, or with this UUID. "": all.
     char name[RECORD_NAME_SIZE], uuid[RECORD_NAME_SIZE];
 };
 
 struct event_cursor {
     uint64_t after; // the client has all events up to this revision
-    size_t sent;    // and so many bytes of the next one's text
+    size_t sent;    // bytes already sent of the next revision
 };
 
 struct event_log;
-// Returns NULL without memory. A new log isn't ready: clients wait for event_log_reset().
+// Returns NULL if out of memory. A new log isn't ready: clients wait for event_log_reset().
 struct event_log *event_log_create(void);
 void event_log_free(struct event_log *log);
 

@@ -19,5 +19,5 @@ struct record_change {
 // the time. So ask this before the record is decoded.
 bool event_is_of_interest(enum record_kind kind);
 // Describes a change as an event. `name` and `tenant` are those of the machine, or "". Returns NULL
-// if the change is of no interest, or without memory.
+// if the change is of no interest, or if out of memory.
 json_t *event_describe(const struct record_change *change, const char *name, const char *tenant);

@@ -15,7 +15,7 @@ enum {
     BACKLOG = 1024,
     CHANNEL_STACK_BYTES = 8 << 20, // as for the other threads that run methods
     SOCKETS_CHECK_MS = 500,
-    RESTART_MS = 1000, // at least from one start to the next
+    RESTART_MS = 1000, // minimum time between starts
     STOP_MS = 10000,   // for the answers to the last requests
     LOG_LINES_RATE = 10,
     LOG_LINES_BURST = 500,
@@ -34,7 +34,8 @@ static int front_resolve(const char *text, struct addrinfo **found, struct error
     return code ? error_set(err, EINVAL, "'%s': %s", text, gai_strerror(code)) : 0;
 }
 
-// Each process gets a new socket, because an attacker may have changed the options of the last one.
+// Each process gets a new socket, because an attacker may have changed the options of the previous
+// socket.
 static int front_listen(struct front *front, struct error *err)
 {
     struct addrinfo *found = NULL;
@@ -107,8 +108,9 @@ static int front_channel_open(struct front *front, int control)
     return r;
 }
 
-// The end of the process isn't enough. An attacker can send the process's sockets into a channel
-// whose thread doesn't read, where they would keep that thread and the port for ever.
+// Shuts the channels down, because the process's exit isn't enough. An attacker can send the
+// process's sockets into a channel whose thread doesn't read, where they would keep that thread and
+// the port for ever.
 static void front_channels_end(struct front *front)
 {
     const struct front_channel *channel;
@@ -148,12 +150,12 @@ static bool front_follow_log(struct front *front, int control, uint64_t until_ns
     return true;
 }
 
-// Returns when the process has ended, or has had its time to stop.
+// Returns when the process has ended, or its stop timeout has passed.
 static void front_follow_process(struct front *front, int control)
 {
     while (!front->supervisor.stop) {
         if (atomic_exchange(&front->has_events, false))
-            helper_send(control, "", 1, -1); // a full socket has enough of these
+            helper_send(control, "", 1, -1); // if the socket is full, a wake-up is already pending
         const uint64_t until_ns = front_sockets_check(front, false)
                                       ? clock_boottime_ns() + SOCKETS_CHECK_MS * NSEC_PER_MSEC
                                       : UINT64_MAX;
@@ -185,7 +187,7 @@ static int front_run_process(struct front *front, struct error *err)
     helper_child_close(&child);
     front_channels_end(front);
     front_sockets_check(front, true);
-    return r ? error_set_errno(err, -r, "connecting its process") : 0;
+    return r ? error_set_errno(err, -r, "connecting to the web server's process") : 0;
 }
 
 static void *front_supervise(void *opaque)
@@ -217,7 +219,7 @@ int front_check(const struct front_options *options, struct error *err)
         return r;
     freeaddrinfo(found);
     if (!options->certificate != !options->key)
-        return error_set(err, EINVAL, "--web-certificate and --web-key belong together");
+        return error_set(err, EINVAL, "--web-certificate and --web-key must be given together");
     r = options->certificate ? front_key_load(options, &key, err) : 0;
     front_key_free(key);
     return r;
@@ -256,7 +258,7 @@ int front_start(struct front **out, const struct front_options *options, struct 
         r = front_events_start(front, err);
     if (!r)
         r = sleeping_thread_start(&front->supervisor, front_supervise, front,
-                                  "the web server's supervisor", err);
+                                  "starting the web server's supervisor", err);
     front->is_started = !r;
     pthread_mutex_unlock(&front->lock);
     if (r) {

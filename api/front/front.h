@@ -1,6 +1,6 @@
 // ferryd's side of the web port and of the port for metrics. It keeps a front process (api/web/)
-// running for the port, and answers the requests of that process as it would answer an attacker's.
-// docs/internals/front.md has the design.
+// running for the port, and treats that process's requests as untrusted. docs/internals/front.md
+// has the design.
 //
 // Threads: a supervisor, and one thread for each channel. Nothing runs in ferryd's main loop.
 #pragma once

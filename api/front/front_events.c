@@ -41,12 +41,11 @@ static int front_events_await_log(struct front *front, uint64_t *oldest, uint64_
            wait_condition(&front->changed, &front->lock, end))
         continue;
     pthread_mutex_unlock(&front->lock);
-    return ready
-               ? 0
-               : error_set(err, EAGAIN, "the store has no leader now, and so there are no events");
+    return ready ? 0
+                 : error_set(err, EAGAIN, "events aren't available while the store has no leader");
 }
 
-// This host may be a little behind the revision that the client has seen on another one.
+// This host may be a little behind the revision that the client has seen on another host.
 static int front_events_check_future(struct front *front, uint64_t after, struct error *err)
 {
     struct record_client records = front->feed.records;
@@ -69,12 +68,11 @@ int front_events_begin(struct front_request *request)
     if (after == FRONT_FROM_NOW)
         after = newest;
     if (after < oldest)
-        return error_refuse(
-            err, "compacted", ENODATA,
-            "events after revision %" PRIu64 " aren't available any more: read the "
-            "present state, and continue with its revision. The oldest possible one "
-            "is %" PRIu64,
-            after, oldest);
+        return error_refuse(err, "compacted", ENODATA,
+                            "events after revision %" PRIu64
+                            " aren't available any more: read the current state, and continue with "
+                            "its revision. The oldest available revision is %" PRIu64,
+                            after, oldest);
     byte_writer_u64(&request->answer, after);
     return after > newest ? front_events_check_future(request->front, after, err) : 0;
 }
@@ -96,7 +94,8 @@ int front_events_read(struct front_request *request)
         record_name_of(strchr(filter.uuid, '/') ? "" : filter.tenant, filter.uuid, filter.name);
     ssize_t n = event_log_read(log, &filter, &cursor, piece, sizeof(piece));
     if (n < 0)
-        return error_refuse(&request->err, "compacted", ENODATA, "these events were dropped");
+        return error_refuse(&request->err, "compacted", ENODATA,
+                            "the requested events were dropped");
     byte_writer_u64(&request->answer, cursor.after);
     byte_writer_u64(&request->answer, cursor.sent);
     byte_writer_u8(&request->answer,

@@ -13,16 +13,16 @@
 
 // A console or screen that the front process has received.
 struct front_socket {
-    int fd; // the same socket, by which ferryd can end it
+    int fd; // a duplicate, with which ferryd can shut the socket down
     char token[TOKEN_SIZE];
 };
 
 struct front {
     struct front_options options;
     struct sleeping_thread supervisor;
-    int listener; // until a process has it, and then -1
+    int listener; // -1 once it is passed to a front process
     struct event_feed feed;
-    atomic_bool has_events;        // that the process doesn't know of yet
+    atomic_bool has_events;        // there are events that the process wasn't notified of
     struct token_bucket log_lines; // for the supervisor only
 
     pthread_mutex_t key_lock; // guards the next three
@@ -35,7 +35,7 @@ struct front {
     bool is_started;        // the supervisor can be woken
     LIST_HEAD(, front_channel) channels;
     unsigned socket_count;
-    struct front_socket sockets[FRONT_SOCKETS_MAX]; // only the supervisor removes one
+    struct front_socket sockets[FRONT_SOCKETS_MAX]; // only the supervisor removes entries
 };
 
 // One request of the front process.

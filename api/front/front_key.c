@@ -13,12 +13,12 @@ struct front_key {
     gnutls_pcert_st chain[FRONT_CHAIN_MAX];
     unsigned count;
     gnutls_privkey_t key;
-    bool is_of_host; // the cluster takes the owner of this key for a host
+    bool is_of_host; // this key also authenticates a host in the cluster
 };
 
 // ---- the files ----
 
-// Whether the chain leads to a CA in this file, at any time. In doubt, it does.
+// Whether the chain leads to a CA in this file, ignoring expiry. Returns true if in doubt.
 static bool front_key_is_certified(const gnutls_datum_t *pem, const char *ca)
 {
     gnutls_x509_crt_t chain[FRONT_CHAIN_MAX];
@@ -134,14 +134,15 @@ static void front_key_refresh(struct front *front)
     struct error err = {0};
     if (!file_watch_changed(&front->key_files))
         return;
-    if (front_key_load(&front->options, &fresh, &err)) { // perhaps only one file is new yet
-        log_warning("the web server keeps its certificate: %s", err.message);
+    // Perhaps only one file has been replaced so far.
+    if (front_key_load(&front->options, &fresh, &err)) {
+        log_warning("the web server keeps its old certificate: %s", err.message);
         return;
     }
     front_key_free(front->key);
     front->key = fresh;
     front->key_version++;
-    log_info("the web server shows the new certificate in '%s'", front->options.certificate);
+    log_info("the web server now uses the new certificate in '%s'", front->options.certificate);
 }
 
 // Sends the parsed certificates, because their file may contain the key, too.
@@ -222,7 +223,7 @@ int front_key_sign(struct front_request *request)
     int code = front_key_make_signature(front->key, &signing, &signature);
     pthread_mutex_unlock(&front->key_lock);
     if (code < 0)
-        return error_set(&request->err, EPERM, "ferryd doesn't sign this: %s",
+        return error_set(&request->err, EPERM, "ferryd refuses to sign the TLS handshake: %s",
                          gnutls_strerror(code));
     byte_writer_blob(&request->answer, signature.data, signature.size);
     gnutls_free(signature.data);

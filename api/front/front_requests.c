@@ -31,7 +31,7 @@ static int front_identify(struct front_request *request)
     return 0;
 }
 
-// Adds a text to the answer, and frees it. NULL means that memory was missing.
+// Adds a text to the answer, and frees it. NULL means out of memory.
 static int front_answer_text(struct front_request *request, char *text)
 {
     if (!text)
@@ -51,14 +51,16 @@ static int front_call(struct front_request *request)
         return -request->err.code;
     const struct api_method_entry *method = api_find_method(name);
     if (!method || !method->path)
-        return error_refuse(&request->err, "unknown-method", ENOSYS, "HTTP has no such method");
+        return error_refuse(&request->err, "unknown-method", ENOSYS,
+                            "this method isn't available over HTTP");
     json_auto_t *params = json_loadb(text, length, JSON_REJECT_DUPLICATES, NULL), *result = NULL;
     if (!json_is_object(params))
         return front_request_refuse(request);
     int r = api_run(&request->caller, name, params, &result, &request->err);
     if (r)
         return r;
-    // The front process needs these two for headers, and so doesn't have to parse the result.
+    // The front process needs these two fields for headers, and so doesn't have to parse the
+    // result.
     byte_writer_string(&request->answer, json_field_text(result, "operation"));
     byte_writer_u64(&request->answer, json_field_number(result, "revision"));
     return front_answer_text(request, json_dumps(result, JSON_COMPACT | JSON_SHORT_NUMBERS));
@@ -185,8 +187,9 @@ static int front_request_serve(struct front_request *request)
         origin[strspn(origin, "0123456789abcdef.:[]")] || kind >= FRONT_REQUEST_KINDS)
         return front_request_refuse(request);
     if (options->only_metrics)
-        return kind == FRONT_METRICS ? front_metrics(request)
-                                     : error_set(&request->err, EPERM, "here are only metrics");
+        return kind == FRONT_METRICS
+                   ? front_metrics(request)
+                   : error_set(&request->err, EPERM, "this port only serves metrics");
     if (kind != FRONT_CERTIFICATE && kind != FRONT_SIGN &&
         api_token_check(options->api, request->token, kind != FRONT_RECOGNIZE, &request->caller,
                         &request->err)) {

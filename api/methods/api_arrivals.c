@@ -1,6 +1,6 @@
-// arrival.offer, show, commit, withdraw: what another cluster may do here
-// (cluster/records/handover.h). It is hostile. It gets a machine of one tenant, and this cluster
-// chooses the host and all names of files.
+// arrival.offer, show, commit, withdraw: the methods for inbound migrations from another cluster
+// (cluster/records/handover.h). That cluster is untrusted. It only gets a machine of one tenant,
+// and this cluster chooses the host and all names of files.
 #include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,7 +18,7 @@
 #include "vmm/config/guest_hardware.h"
 #include "vmm/config/machine_config.h"
 
-#define DISK_LIMIT (INT64_C(1) << 50) // so that the sum of all can't overflow
+#define DISK_LIMIT (INT64_C(1) << 50) // so that the sum of all sizes can't overflow
 
 // ---- the agreement ----
 
@@ -56,7 +56,8 @@ static int arrival_refuse(struct api_call *call, const char *what)
     return error_set(&call->err, EPERM, "a machine from another cluster can't have %s", what);
 }
 
-// The files have the names of those of a machine from an image, so its deletion removes them.
+// The files are named like those of a machine from an image, so that deleting the machine removes
+// them.
 static int arrival_take_disks(struct api_call *call, const struct guest_hardware *hardware,
                               const json_t *offered, const char *directory, json_t *description)
 {
@@ -82,14 +83,14 @@ static int arrival_take_disks(struct api_call *call, const struct guest_hardware
         return arrival_refuse(call, "more than one read-only disk");
     bool has_vars = json_is_string(json_object_get(offered, "firmware_vars"));
     if ((read_only || has_vars) && !writable)
-        return arrival_refuse(call, "files, but no disk that it writes to");
+        return arrival_refuse(call, "files, but no writable disk");
     if (has_vars)
         json_object_set_new(description, "firmware_vars",
                             json_sprintf("%s/uefi-variables", directory));
     return 0;
 }
 
-// What the guest reaches is a limit of the tenant.
+// The tenant's limits decide which networks the guest can reach.
 static int arrival_take_nets(struct api_call *call, const struct guest_hardware *hardware,
                              const json_t *offered, json_t *description)
 {
@@ -129,7 +130,7 @@ static int arrival_take_image(struct api_call *call, const json_t *offered, cons
     return 0;
 }
 
-// Describes the machine anew, from those members that concern only the guest.
+// Builds a new description from only those fields that concern the guest.
 static int arrival_describe(struct api_call *call, struct machine_record *machine)
 {
     auto_hardware struct guest_hardware hardware = {0};
@@ -144,7 +145,7 @@ static int arrival_describe(struct api_call *call, struct machine_record *machin
     if (!pool && json_array_size(json_object_get(offered, "disks")))
         return arrival_refuse(call, "disks, unless its tenant has --accept-pool");
     if (random_bytes(&number, sizeof(number)))
-        return error_set(&call->err, EIO, "this host gives no random bytes");
+        return error_set(&call->err, EIO, "getrandom() failed");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
     if (guest_hardware_read(&hardware, offered, &call->err) ||
         guest_hardware_put_settings(&hardware, description, &call->err) ||
@@ -168,7 +169,8 @@ static int arrival_describe(struct api_call *call, struct machine_record *machin
 
 // ---- arrival.offer ----
 
-// Adds the machine to the view, as one without a host. Reasons would tell about the hosts.
+// Adds the machine to the view without a host. Placement's reasons aren't reported, because they
+// would reveal details of the hosts.
 static int arrival_choose_host(struct api_call *call, const char *uuid, char host[NAME_LIMIT + 1])
 {
     struct change waiting;
@@ -184,25 +186,28 @@ static int arrival_choose_host(struct api_call *call, const char *uuid, char hos
     else
         host[0] = 0;
     placement_destroy(placement);
-    return host[0] ? 0
-                   : error_set(&call->err, EBUSY,
-                               "no host there has the CPUs, the memory and the pool for it");
+    return host[0]
+               ? 0
+               : error_set(&call->err, EBUSY,
+                           "no host there has enough CPUs, memory and pool space for the machine");
 }
 
-// This cluster has records of the UUID.
+// Handles an offer for a UUID that this cluster already has records of.
 static int arrival_fill_repetition(struct api_call *call, const struct machine_entry *entry,
                                    struct change *change)
 {
     bool is_own = arrival_is_of_caller(call, entry);
     if (entry->tombstone.mod || owner_is_handed_over(&entry->owner))
         return error_refuse(&call->err, "busy", EBUSY,
-                            "its last stay there isn't cleaned up yet: try again later");
+                            "the target cluster is still cleaning up an earlier copy of the "
+                            "machine: try again later");
     if (!is_own)
         return error_refuse(&call->err, "exists", EEXIST, "a machine there has its UUID");
     if (strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0) {
         if (!arrival_is_replaced(entry, call->changed->migrate_revision))
             return error_refuse(&call->err, "exists", EEXIST,
-                                "it has a later offer there (`ferry vm delete` there removes it)");
+                                "the target cluster has a newer offer of this machine (`ferry vm "
+                                "delete` there removes it)");
         change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
         return 0;
     }
@@ -258,7 +263,7 @@ int api_arrival_offer(struct api_call *call)
         !arrival_is_uuid(api_text(call, "migration")))
         return error_set(&call->err, EINVAL, "the name, the UUID or the migration's ID is invalid");
     if (uuid_generate_random(&ticket))
-        return error_set(&call->err, EIO, "this host gives no random bytes");
+        return error_set(&call->err, EIO, "getrandom() failed");
     uuid_format(&ticket, machine.ticket);
     snprintf(machine.name, sizeof(machine.name), "%s", api_text(call, "name"));
     memcpy(machine.tenant, call->caller->tenant, sizeof(machine.tenant));
@@ -291,8 +296,8 @@ int api_arrival_show(struct api_call *call)
     const struct migration_record *migration = &entry->owner.migration;
     const struct host_entry *host = record_view_host(&call->view, migration->target);
     if (!owner_is_arriving(&entry->owner) || !migration_is_under_way(&entry->owner) || !host)
-        return error_set(&call->err, EBUSY, "its host there can't receive it: %s",
-                         migration->reason[0] ? migration->reason : "it has given up");
+        return error_set(&call->err, EBUSY, "the target host can't receive the machine: %s",
+                         migration->reason[0] ? migration->reason : "the migration was aborted");
     if (migration->stage == MIGRATION_INCOMING)
         call->result =
             json_pack("{s:s, s:s}", "address", host->host.address, "token", migration->token);
@@ -336,7 +341,7 @@ int api_arrival_commit(struct api_call *call)
     return api_change(call, arrival_fill_decision);
 }
 
-// It needs no agreement, so that the end of one leaves nothing behind.
+// A withdrawal needs no agreement, so that offers can be cleaned up after an agreement has ended.
 int api_arrival_withdraw(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);

@@ -7,7 +7,7 @@
 #include "base/text/base64.h"
 #include "store/client/store_backup.h"
 
-enum { BACKUP_LIMIT = 16 << 20 }; // bytes. The answer is in memory, several times
+enum { BACKUP_LIMIT = 16 << 20 }; // bytes; several copies of the answer are held in memory
 
 int api_cluster_backup(struct api_call *call)
 {

@@ -16,8 +16,8 @@ static int api_clients_failed(struct api_call *call, enum store_status status)
         return -call->err.code;
     if (status == STORE_NO_CA)
         return error_set(&call->err, ENOTSUP,
-                         "this cluster makes no certificates: it was created with --tls-cert (make "
-                         "one with that CA, for client authentication alone) or without TLS");
+                         "this cluster issues no certificates: it was created with --tls-cert (use "
+                         "that CA to issue one for client authentication only) or without TLS");
     return error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
 }
 

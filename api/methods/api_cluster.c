@@ -51,7 +51,7 @@ int api_cluster_init(struct api_call *call)
     uint64_t revision;
     int r = api_take_settings(call->params, call->api->election_max_ns, &settings, &call->err);
     if (!r && uuid_generate_random(&uuid))
-        r = error_set(&call->err, EIO, "this host gives no random bytes");
+        r = error_set(&call->err, EIO, "getrandom() failed");
     if (r)
         return r;
     uuid_format(&uuid, settings.cluster);
@@ -204,8 +204,8 @@ static json_t *host_json(const struct host_entry *host, const struct host_sums *
     return object;
 }
 
-// Adds the witnesses: voters that run no machines, and so have no record of a host. One that has
-// just joined has no record yet, either, but the cluster chooses whether it votes.
+// Adds the witnesses: voters that run no machines, and so have no record of a host. An ordinary
+// host that has just joined has no record yet, either, but the cluster chooses whether it votes.
 static void add_witnesses(json_t *list, const struct record_view *view, const json_t *members)
 {
     const json_t *member;
@@ -225,7 +225,8 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
     }
 }
 
-// What a tenant needs for its own machines. What hosts are, and who uses them, isn't its business.
+// Returns only what a tenant needs to know about a host: nothing about its hardware or its other
+// users.
 static json_t *host_for_tenants(const struct host_entry *host)
 {
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
@@ -268,16 +269,15 @@ int api_cluster_join(struct api_call *call)
 {
     return error_set(&call->err, EBUSY,
                      "this host is a %s of a cluster already (`ferry cluster status`). To join "
-                     "another one, stop ferryd, empty its data directory, and start it again",
+                     "another cluster, stop ferryd, empty its data directory, and start it again",
                      call->api->client_host ? "client" : "member");
 }
 
 int api_cluster_restore(struct api_call *call)
 {
-    return error_set(
-        &call->err, EBUSY,
-        "this host belongs to a cluster: restore on one whose ferryd has an empty data "
-        "directory");
+    return error_set(&call->err, EBUSY,
+                     "this host belongs to a cluster: restore on a host whose ferryd has an empty "
+                     "data directory");
 }
 
 // Reads the members of the store. While machines run on confirmations, etcd doesn't answer. Then
@@ -307,7 +307,7 @@ static bool api_cluster_may_be_installed_anew(const struct host_entry *host)
     return host->status.fenced && !host->status.declared_dead;
 }
 
-// Warns before a new installation can destroy disks, and afterwards.
+// Warns of local disks that reinstalling a host would destroy, or has destroyed.
 static void api_cluster_warn_of_disks(const struct record_view *view, json_t *endangered,
                                       json_t *list)
 {
@@ -321,13 +321,13 @@ static void api_cluster_warn_of_disks(const struct record_view *view, json_t *en
     for (size_t i = 0; names && i < view->host_count; i++)
         if (names[i][0])
             json_array_append_new(
-                list, json_sprintf(api_cluster_may_be_installed_anew(&view->hosts[i])
-                                       ? "host '%s' is dead, and has the only disks of %s: keep "
-                                         "its local pools if you install it anew"
-                                       : "host '%s' was installed anew, and had the only disks of "
-                                         "%s: put them back and start these machines, or delete "
-                                         "them",
-                                   view->hosts[i].name, names[i]));
+                list,
+                json_sprintf(api_cluster_may_be_installed_anew(&view->hosts[i])
+                                 ? "host '%s' is dead, and has the only disks of %s: keep its "
+                                   "local pools if you reinstall it"
+                                 : "host '%s' was installed anew, and had the only disks of %s: "
+                                   "restore the disks and start these machines, or delete them",
+                             view->hosts[i].name, names[i]));
 }
 
 static void api_cluster_warn_of_hold(const struct record_view *view, json_t *list)
@@ -336,8 +336,8 @@ static void api_cluster_warn_of_hold(const struct record_view *view, json_t *lis
         const struct host_entry *host = &view->hosts[i];
         if (host->status.awaited && !host->status.fenced)
             json_array_append_new(
-                list, json_sprintf("'%s' has joined, but still ends old processes, or isn't the "
-                                   "computer that had this name (its log says which). If that "
+                list, json_sprintf("'%s' has joined, but is still stopping old processes, or isn't "
+                                   "the computer that had this name (its log says which). If that "
                                    "computer runs no machines: `ferry cluster declare-dead %s`",
                                    host->name, host->name));
     }
@@ -354,7 +354,7 @@ static json_t *api_cluster_describe_brake(struct api_call *call)
 {
     static const char *const reasons[] = {
         [BRAKE_OUTAGE] = "the cluster has just had an outage, so they get more time",
-        [BRAKE_MANY] = "they fell silent together, so they get more time",
+        [BRAKE_MANY] = "they stopped responding at the same time, so they get more time",
         [BRAKE_MAJORITY] = "they are the majority, so the network has probably failed",
     };
     const struct record_view *view = &call->view;
@@ -368,8 +368,8 @@ static json_t *api_cluster_describe_brake(struct api_call *call)
         view->manager.overdue, names[0] ? ": " : "", names, reasons[view->manager.brake]);
 }
 
-// Lists what makes the cluster weaker than its settings promise, and what doesn't run on hosts,
-// though their machines do.
+// Lists conditions that reduce the cluster's fault tolerance, and optional services that have
+// failed on hosts.
 static json_t *warnings_json(struct api_call *call, const json_t *members,
                              const struct machine_counts *counts)
 {
@@ -472,7 +472,7 @@ static int fill_release(struct api_call *call, struct change *change)
 }
 
 // An operator confirms that no host of the old cluster runs any machine. The old cluster's last
-// leases must be over as well. This ferryd was started after it had ended.
+// leases must be over as well. This ferryd was started after the old cluster had ended.
 int api_cluster_release(struct api_call *call)
 {
     int r = api_read(call);
@@ -495,11 +495,12 @@ int api_cluster_token(struct api_call *call)
     uint64_t ttl = api_number(call, "ttl_ns", 3600 * NSEC_PER_SEC);
     struct record none;
     if (call->caller->role != API_LOCAL && !call->api->admins_add_hosts)
-        return error_set(&call->err, EPERM,
-                         "a new host can change everything in the cluster, so only users of a host "
-                         "make such tokens: run `ferry cluster token` on '%s'. To allow it here, "
-                         "write `admins-add-hosts = yes` into its ferryd.conf, and restart ferryd",
-                         call->api->host);
+        return error_set(
+            &call->err, EPERM,
+            "a new host can change everything in the cluster, so only users of a host can create "
+            "join tokens: run `ferry cluster token` on '%s'. To allow it here, write "
+            "`admins-add-hosts = yes` into its ferryd.conf, and restart ferryd",
+            call->api->host);
     int r = record_client_get(&call->records, RECORD_SETTINGS, "", &none, &call->err);
     if (r)
         return r;
@@ -513,7 +514,7 @@ int api_cluster_token(struct api_call *call)
     return 0;
 }
 
-// What the machines of a host have to copy when they leave it.
+// Sums the sizes of the local disks that must be copied when a host is drained.
 static uint64_t sum_own_disks(const struct record_view *view, const struct host_entry *host,
                               bool with_stopped)
 {
@@ -605,13 +606,13 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
     const char *host = entry->owner.host, *name = entry->machine.name;
     if (owner_is_handed_over(&entry->owner))
         return error_set(&call->err, EBUSY,
-                         "host '%s' may get '%s' back from '%s': decide that first (`ferry vm "
-                         "migrate %s --cancel` says how)",
+                         "host '%s' may get '%s' back from '%s': resolve that migration first "
+                         "(`ferry vm migrate %s --cancel` says how)",
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
         return error_set(&call->err, EBUSY,
-                         "host '%s' may still run '%s', which has no deadline: `ferry vm "
-                         "declare-dead %s` if it certainly doesn't",
+                         "host '%s' may still run '%s', which has no deadline: run `ferry vm "
+                         "declare-dead %s` if you are sure that the machine has stopped",
                          host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,
@@ -647,14 +648,14 @@ static int fill_removal(struct api_call *call, struct change *change)
         return 1;
     if (restored_host_is_missing(&call->view, host))
         return error_set(&call->err, EBUSY,
-                         "host '%s' hasn't joined since the restore: `ferry cluster declare-dead "
-                         "%s` says that it never will",
+                         "host '%s' hasn't joined since the restore: if it never will, run `ferry "
+                         "cluster declare-dead %s`",
                          name, name);
     if (host->status.mod && !host->status.fenced && !(call->leaves && host->host.draining))
-        return error_set(&call->err, EBUSY,
-                         "host '%s' is alive: drain it, switch its ferryd off, and wait until it "
-                         "counts as dead",
-                         name);
+        return error_set(
+            &call->err, EBUSY,
+            "host '%s' is alive: drain it, stop its ferryd, and wait until it counts as dead",
+            name);
     if (call->leaves && api_leave_check(call, change))
         return -call->err.code;
     for (size_t i = 0; i < call->view.machine_count; i++) {
@@ -679,7 +680,7 @@ int api_remove_host(struct api_call *call, const char *name)
 {
     call->removed = name;
     int r = api_change(call, fill_removal);
-    // Records that remain only make other hosts ask this one in vain.
+    // Remaining image records are harmless: other hosts just ask the removed host in vain.
     if (!r)
         image_records_forget_host(&call->records, name, &(struct error){0});
     return r;
@@ -727,7 +728,8 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
     if (!members)
         return -call->err.code;
     const struct host_entry *host = record_view_host(&call->view, name);
-    // A client host writes its own record, so that is no proof. No other host can have its name.
+    // A client host writes its own record, so the record proves nothing. No other host can have its
+    // name.
     unsigned count = ids_of(json_object_get(members, "client_hosts"), NULL, name, ids);
     if (!count)
         count = ids_of(json_object_get(members, "members"), host, name, ids);
@@ -741,7 +743,7 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
     const struct error why = call->err;
     return error_set(
         &call->err, EAGAIN,
-        "the host is removed, but its member of the store isn't until you repeat this command: %s",
+        "the host is removed, but is still a member of the store (repeat this command): %s",
         why.message);
 }
 

@@ -21,7 +21,8 @@ static int api_cpu_model_collect(void *models, const struct record *record, stru
                : 0;
 }
 
-// If the hosts have no common model, the result is "host", with which each can start the machine.
+// If the hosts have no common model, the result is "host", with which every host can start the
+// machine.
 static int api_cpu_model_find(struct api_call *call, struct cpu_model *common)
 {
     json_auto_t *texts = json_object();

@@ -6,7 +6,7 @@
 #include "api/record_rules.h"
 #include "cluster/records/constraints.h"
 
-// A machine for a host that doesn't exist would wait without an end.
+// A machine for a host that doesn't exist would wait forever.
 static int check_host(struct api_call *call, const char *name)
 {
     struct record record;
@@ -61,7 +61,7 @@ static int api_create_read_request(struct api_call *call, const json_t *descript
                : error_set(&call->err, ENOMEM, "out of memory");
 }
 
-// A tenant's machines begin as an image in a pool. Any other disk could belong to another tenant.
+// A tenant's machines begin from an image in a pool. Any other disk could belong to another tenant.
 static int check_tenant_request(struct api_call *call)
 {
     const char *pool = api_text(call, "pool");
@@ -101,7 +101,7 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
     return r;
 }
 
-// A machine of a tenant also needs room in its quotas, and hosts that know tenants.
+// A machine of a tenant also needs free quota, and hosts that know tenants.
 static int read_view(struct api_call *call)
 {
     const char *tenant = call->changed->tenant;
@@ -143,7 +143,7 @@ int api_vm_create(struct api_call *call)
         r = -call->err.code;
     snprintf(machine.tenant, sizeof(machine.tenant), "%s", tenant ? tenant : "");
     if (!r && uuid_generate_random(&random))
-        r = error_set(&call->err, EIO, "this host gives no random bytes");
+        r = error_set(&call->err, EIO, "getrandom() failed");
     if (!r) {
         uuid_format(&random, call->operation.uuid);
         snprintf(call->operation.name, sizeof(call->operation.name), "%s", machine.name);

@@ -12,7 +12,7 @@ static const char *departure_find_obstacle(const struct api_call *call,
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     if (json_is_true(json_object_get(call->params, "offline")))
-        return "that isn't possible offline";
+        return "offline migration between clusters isn't supported";
     if (entry->tombstone.mod || machine->desired != DESIRED_RUNNING ||
         owner->stage != OWNER_STARTED || !owner->ran || owner->offline ||
         record_view_owner_is_over(&call->view, owner))
@@ -41,7 +41,7 @@ int api_departure_begin(struct api_call *call, const struct machine_entry *entry
         return error_set(&call->err, EBUSY, "'%s' can't migrate to another cluster: %s",
                          entry->machine.name, obstacle);
     if (uuid_generate_random(&random))
-        return error_set(&call->err, EIO, "this host gives no random bytes");
+        return error_set(&call->err, EIO, "getrandom() failed");
     departure_begin(&call->view, entry, to, uuid_format(&random, id), change);
     snprintf(call->operation.host, sizeof(call->operation.host), "%s", to);
     json_decref(call->result);
@@ -55,12 +55,12 @@ int api_departure_take_back(struct api_call *call, const struct machine_entry *e
     const char *name = entry->machine.name, *other = entry->owner.host;
     if (!owner_is_handed_over(&entry->owner) || entry->tombstone.mod)
         return error_set(&call->err, EBUSY,
-                         "'%s' belongs to '%s': `ferry vm delete` removes what is here", name,
-                         other);
+                         "'%s' belongs to '%s': `ferry vm delete` removes this cluster's copy",
+                         name, other);
     if (!json_is_true(json_object_get(call->params, "force")))
         return error_set(&call->err, EBUSY,
-                         "'%s' may run in '%s' already, which hasn't answered yet. Only if it "
-                         "doesn't, and you have deleted it there: --cancel --force",
+                         "'%s' may already be running in '%s', which hasn't answered yet. Use "
+                         "--cancel --force only after you have deleted the machine there",
                          name, other);
     log_warning("an operator takes machine '%s' back from '%s'", name, other);
     departure_settle(entry, HANDOVER_TO_SOURCE, "an operator has taken the machine back", change);

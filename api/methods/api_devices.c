@@ -1,5 +1,5 @@
-// vm.device.add, remove and set. A device comes or goes in three steps, so that no step can be
-// lost: first in the description of the next start, then in the running machine, then in its
+// vm.device.add, remove and set. A device is added or removed in three steps, so that no step can
+// be lost: first in the description of the next start, then in the running machine, then in its
 // present description, which the target of a migration uses.
 #include <stdio.h>
 #include <string.h>
@@ -18,7 +18,7 @@ enum { TRIES = 20 };
 
 struct device_change {
     char id[MACHINE_ID_SIZE];
-    bool running; // as the last change of the record has found it
+    bool running; // the machine's state at the last change of the record
 };
 
 // Fills in `now` and `next` of vm.set. `machine` is the result of vm.show.
@@ -32,7 +32,7 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
     json_auto_t *machine = NULL, *result = NULL, *now = json_object(), *next = json_object();
     int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
     if (!r && !json_object_get(machine, "description"))
-        r = error_set(&call->err, EBUSY, "it is being deleted");
+        r = error_set(&call->err, EBUSY, "the machine is being deleted");
     if (!r)
         r = edit(call, change, machine, now, next);
     if (!r)
@@ -58,9 +58,9 @@ static int device_edit_record(struct api_call *call, struct device_change *chang
 static int device_read_next(const json_t *machine, struct machine_config *config, struct error *err)
 {
     json_auto_t *description = json_deep_copy(record_next_description(machine));
-    json_object_del(description, "image"); // only the hosts know it
+    json_object_del(description, "image"); // only hosts understand this field
     int r = machine_config_from_json(config, description, err);
-    snprintf(config->name, sizeof(config->name), "machine"); // the description has none
+    snprintf(config->name, sizeof(config->name), "machine"); // the description has no name
     return r;
 }
 
@@ -76,7 +76,7 @@ static int device_add_to(struct api_call *call, struct device_change *change, co
     int r = disk ? machine_config_add_disk_json(config, device, &call->err)
                  : machine_config_add_net_json(config, device, &call->err);
     if (!r && strcmp(json_field_text(device, "kind"), "none") == 0)
-        r = error_set(&call->err, EINVAL, "'none' is no network that can be added");
+        r = error_set(&call->err, EINVAL, "the network 'none' can't be added");
     if (r)
         return r;
     snprintf(change->id, sizeof(change->id), "%s%u", disk ? "disk" : "net",
@@ -123,7 +123,7 @@ static int device_edit_remove(struct api_call *call, struct device_change *chang
     return device_edit_next(call, change, machine, next, false);
 }
 
-// Makes the present description of a running machine follow the next one in this device.
+// Copies this device's state from the next description to a running machine's current description.
 static int device_edit_follow(struct api_call *call, struct device_change *change,
                               const json_t *machine, json_t *now, json_t *next)
 {
@@ -175,7 +175,7 @@ static int device_follow(struct api_call *call, struct device_change *change)
 {
     if (device_edit_record(call, change, device_edit_follow) == 0)
         return 0;
-    return error_prefix(&call->err, "'%s' has changed, but its record hasn't yet",
+    return error_prefix(&call->err, "'%s' was changed, but its record wasn't updated",
                         api_text(call, "name"));
 }
 
@@ -241,8 +241,9 @@ int api_vm_device_remove(struct api_call *call)
     if (r || !change.running || waited)
         return r;
     if (device_unplug(call, change.id))
-        return error_prefix(&call->err, "'%s' loses %s at its next start, but not yet now", name,
-                            change.id);
+        return error_prefix(&call->err,
+                            "'%s' loses %s at its next start, but still has the device for now",
+                            name, change.id);
     return device_follow(call, &change);
 }
 

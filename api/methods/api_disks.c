@@ -13,7 +13,7 @@
 struct disk_request {
     const json_t *facts; // of this host
     json_t *machines, *uses;
-    bool is_incomplete; // memory was short, so a needed file could pass for unused
+    bool is_incomplete; // memory was short, so a needed file could be mistaken for unused
 };
 
 // Returns the new use, or NULL if this host doesn't give the machine such a file.
@@ -151,7 +151,7 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
             tombstone_deletes_disk_of(entry, &other->machine))
             r = error_set(&call->err, EBUSY,
                           "'%s' needs a disk that would be deleted with '%s': remove it from that "
-                          "machine, or say --keep-disks",
+                          "machine, or use --keep-disks",
                           api_sees(call, other->machine.tenant) ? other->machine.name
                                                                 : "another machine",
                           entry->machine.name);

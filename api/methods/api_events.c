@@ -13,14 +13,14 @@ struct history {
     const char *uuid; // only events of this machine; NULL: of all
     json_t *events;
     uint64_t through; // the answer has all events up to this revision
-    // Only events since this time (CLOCK_REALTIME), from the oldest on that the store has; 0: all.
+    // Only events since this time (CLOCK_REALTIME), searching the store's whole history; 0: all.
     uint64_t since_ms;
-    uint64_t now_ms; // when the record before was written; 0: unknown
-    json_t *own;     // UUIDs of machines of the caller's tenant, as members
+    uint64_t now_ms; // when the previous record was written; 0: unknown
+    json_t *own;     // set of UUIDs of the caller's tenant's machines
 };
 
-// Events of hosts are for callers who see all tenants. Most records of a machine don't say whose it
-// is, but its own record came before them.
+// Events of hosts are for callers who see all tenants. Most records of a machine don't say which
+// tenant owns it, but the machine record does, and comes first.
 static bool is_seen(struct history *history, const struct record *record)
 {
     const struct api_call *call = history->call;
@@ -69,7 +69,7 @@ static int api_events_add_event(struct history *history, bool gone,
     struct record record = {0};
     struct error err;
     // Deletions have no time of their own. The manager writes its record all the time, so the last
-    // change is close.
+    // change's time is a good estimate.
     uint64_t written_ms = record_written_ms(kv->value);
     history->now_ms = written_ms ? written_ms : history->now_ms;
     if (history->now_ms && history->now_ms < history->since_ms)
@@ -97,12 +97,12 @@ static int api_events_take_frame(struct history *history, struct watch_frame fra
     struct store_key_value kv;
     if (frame.status == STORE_COMPACTED && history->since_ms) {
         history->through = frame.oldest - 1;
-        return -ENODATA; // the caller begins there
+        return -ENODATA; // the caller retries from the oldest revision
     }
     if (frame.status == STORE_COMPACTED)
         return error_refuse(&call->err, "compacted", ENODATA,
                             "the store has no events since that revision any more: its history "
-                            "begins with %lu",
+                            "begins at revision %lu",
                             frame.oldest);
     if (frame.status != STORE_OK)
         return error_set(&call->err, EAGAIN, "store: %s", store_status_text(frame.status));
@@ -122,8 +122,8 @@ static int api_events_watch(struct history *history)
     return store_client_watch(call->records.client, &watch, &call->err);
 }
 
-// Reads all events up to the revision of the view. A pause also ends it, because the request
-// occupies one of few threads. The client then asks again.
+// Reads all events up to the revision of the view. It also stops if the watch pauses, because the
+// request occupies one of few threads. The client then asks again.
 static int read_history(struct history *history)
 {
     struct api_call *call = history->call;
@@ -157,7 +157,8 @@ static const char *uuid_of(struct api_call *call, const char *name)
         return name; // perhaps of a deleted machine
     error_refuse(
         &call->err, "not-found", ENOENT,
-        "there is no machine '%s' (`ferry vm ls` lists them; what was deleted has its UUID)", name);
+        "there is no machine '%s' (`ferry vm ls` lists them; for a deleted machine, give its UUID)",
+        name);
     return NULL;
 }
 

@@ -16,7 +16,7 @@
 #include "host/images/verify/checksum_file.h"
 
 enum {
-    NEAR_LIMIT = 32, // holders that placement prefers. With more, the image is near to all hosts
+    NEAR_LIMIT = 32, // most holders that placement prefers; with more, all hosts are equally good
     PEERS_SECONDS = 8,
 };
 
@@ -25,7 +25,7 @@ enum {
 struct image_listing {
     json_t *images; // by digest, or by the digits that stand for it during a download
     json_t *ids;    // the same objects by these digits
-    json_t *names;  // of each name the image that has it
+    json_t *names;  // maps each name to the image that has it
 };
 
 static json_t *image_listing_add(struct image_listing *listing, const char *digest,
@@ -213,7 +213,7 @@ void api_image_add_holders(struct api_call *call, json_t *description)
 
 // ---- orders ----
 
-// Gives each host the order, several in each transaction. `version` is NULL for a removal.
+// Writes an image job for each host, several in each transaction. `version` is NULL for a removal.
 static int api_image_order(struct api_call *call, const json_t *hosts, const char *id,
                            const json_t *version)
 {
@@ -250,7 +250,8 @@ static bool api_image_host_has_labels(const struct host_entry *host, const json_
     return true;
 }
 
-// Chooses the hosts that the parameters name. Without names, these are all that are alive and can.
+// Chooses the hosts that the parameters name. Without names, chooses all live hosts that support
+// image jobs.
 static int api_image_choose_hosts(struct api_call *call, json_t *chosen)
 {
     const json_t *named = json_object_get(call->params, "hosts"), *name;
@@ -279,8 +280,8 @@ static int api_image_check_tls(struct api_call *call)
 {
     return call->api->records.ca ? 0
                                  : error_set(&call->err, ENOTSUP,
-                                             "this cluster has no certificates, so its hosts don't "
-                                             "pass images on: use `ferry image pull` on each one");
+                                             "this cluster has no certificates, so its hosts can't "
+                                             "share images: use `ferry image pull` on each host");
 }
 
 int api_image_spread(struct api_call *call)
@@ -307,15 +308,18 @@ static int api_image_check_address(const char *url, bool *is_http, struct error 
         return error_set(err, EINVAL, "\"url\" must begin with https:// or http://");
     const char *server = strstr(url, "//") + 2;
     if (memchr(server, '@', strcspn(server, "/")))
-        return error_set(err, EINVAL, "\"url\" may have no password, because others can read it");
+        return error_set(
+            err, EINVAL,
+            "\"url\" must not contain a password, because other users can see the URL");
     for (const char *at = url; *at; at++)
         if (*at <= ' ' || *at > '~')
             return error_set(err, EINVAL,
-                             "\"url\" has a blank or a special character: write it as %%XX");
+                             "\"url\" contains a space or a special character: write it as %%XX");
     return 0;
 }
 
-// The checksum is required. So a caller gets nothing from a host's network that it doesn't know.
+// The checksum is required, so that a caller can't use a host to fetch unknown data from that
+// host's network.
 static int api_image_read_import(struct api_call *call, struct image_version *version)
 {
     const char *name = api_text(call, "name"), *url = api_text(call, "url");
@@ -336,8 +340,8 @@ static int api_image_read_import(struct api_call *call, struct image_version *ve
     return api_image_check_address(url, &version->http, &call->err);
 }
 
-// An import changes no name: tenants would get other contents by it, and an image that has a name
-// doesn't take a second one. An import that has failed doesn't count.
+// An import never reassigns a name: tenants would get different contents under that name, and an
+// image that has a name can't get a second name. An import that has failed doesn't count.
 static int api_image_check_name(struct api_call *call, const char *name, const char *id)
 {
     json_auto_t *images = NULL;
@@ -386,8 +390,7 @@ int api_image_check_version(struct api_call *call, const json_t *version)
 {
     const char *name = json_field_text(version, "name");
     char id[IMAGE_DIGEST_SIZE], published[IMAGE_NAME_SIZE];
-    // Hosts name only images that have an address. With "image", ferryd has found the version
-    // itself.
+    // Hosts name only images that have a URL. With "image", ferryd has found the version itself.
     if (!json_field_text(version, "url")[0] || api_text(call, "image"))
         return 0;
     if (!image_checksum_id(json_field_text(version, "checksum"), id))
@@ -454,7 +457,7 @@ int api_image_remove(struct api_call *call)
                                 json_string_value(host));
     }
     const char *id = json_string_value(json_object_get(image, "checksum_id"));
-    // An order to get it may be under its published checksum.
+    // A job to fetch the image may be keyed by its published checksum.
     bool has_id = id[0] && strcmp(id, digest) != 0;
     json_array_foreach (all, i, host) {
         if (r || (json_array_size(named) && !json_list_has(named, json_string_value(host))))
@@ -487,7 +490,7 @@ static void api_image_take_transfer(json_t *peer, const json_t *transfer)
     }
 }
 
-// Asks a host how it has received the image. Without `tls` there is no time left for that.
+// Asks a host how it has received the image. `tls` is NULL if there is no time left to ask.
 static json_t *api_image_ask_peer(const struct api_call *call, const struct tls_credentials *tls,
                                   const json_t *image, const char *name)
 {
@@ -498,7 +501,8 @@ static json_t *api_image_ask_peer(const struct api_call *call, const struct tls_
     if (!host || host->status.fenced)
         error_set(&err, EHOSTDOWN, "the host is dead");
     else if (!tls)
-        error_set(&err, ETIMEDOUT, "other hosts have taken too long: ask for this one by its name");
+        error_set(&err, ETIMEDOUT,
+                  "not queried, because other hosts took too long: ask for this host by name");
     else
         status = image_wire_ask_status(tls, name, host->host.address,
                                        json_string_value(json_object_get(image, "digest")), &err);

@@ -1,5 +1,5 @@
 // image.list, and new machines from an image. Storage and servers of images may not answer, so a
-// worker does it (cluster/worker/worker_program.h).
+// worker accesses them (cluster/worker/worker_program.h).
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +19,8 @@ static json_t *api_images_ask_worker(struct api_call *call, const char *task, js
     return result;
 }
 
-// Adds the images of the cluster to a worker's request. Without them, it knows those of this host.
+// Adds the images of the cluster to a worker's request. Without them, the worker only knows this
+// host's images.
 static json_t *api_images_add_copies(struct api_call *call, json_t *request)
 {
     json_t *images;
@@ -45,8 +46,8 @@ int api_image_list(struct api_call *call)
     return images ? 0 : -call->err.code;
 }
 
-// Tenants see the images that have a name. Any other one could be found by guessing some digits.
-// The answer is the same whether there is such an image or not.
+// Tenants may only use named images. Otherwise they could find any image by guessing a few digits
+// of its digest. The answer is the same whether there is such an image or not.
 static int api_images_check_tenant(struct api_call *call, const json_t *images)
 {
     const char *reference = api_text(call, "image");

@@ -7,7 +7,7 @@
 #include "cluster/manager/lease_upkeep.h"
 #include "cluster/records/known_hosts.h"
 
-enum { HOSTS_NAMED = 5 }; // in warnings of one kind
+enum { HOSTS_NAMED = 5 }; // most hosts listed in warnings of one kind
 
 static int api_lease_set_times(struct api_call *call, struct settings_record *settings)
 {
@@ -32,7 +32,7 @@ int api_cluster_set(struct api_call *call, struct change *change)
     if (!failsafe && !api_number(call, "lease_ns", 0) && !api_number(call, "deadline_ns", 0) &&
         !api_number(call, "renew_ns", 0))
         return error_set(&call->err, EINVAL,
-                         "say what to change: --failsafe, --lease, --deadline or --renew");
+                         "specify what to change: --failsafe, --lease, --deadline or --renew");
     int r = api_lease_set_times(call, &settings);
     if (failsafe)
         settings.failsafe = json_is_true(failsafe) ? FAILSAFE_ON : FAILSAFE_OFF;
@@ -68,9 +68,9 @@ static void api_lease_warn_of_times(struct api_call *call, bool in_etcd, json_t 
     if (settings_propose(&settings, call->view.host_count, in_etcd, took, &proposed))
         json_array_append_new(
             list, json_sprintf(
-                      "the store is too slow for these settings: it has %zu hosts, and has "
-                      "answered after %lu ms. If that lasts, use longer times: `ferry "
-                      "cluster set --lease %lus --deadline %lus --renew %lus`",
+                      "the store is too slow for these settings: it has %zu hosts, and took %lu ms "
+                      "to answer. If this persists, use longer times: `ferry cluster set --lease "
+                      "%lus --deadline %lus --renew %lus`",
                       call->view.host_count, took / NSEC_PER_MSEC, proposed.lease_ns / NSEC_PER_SEC,
                       proposed.deadline_ns / NSEC_PER_SEC, proposed.renew_ns / NSEC_PER_SEC));
 }
@@ -82,12 +82,14 @@ static json_t *api_lease_describe_unattended(const struct record_view *view,
         return json_sprintf("the lease of host '%s' is revoked: its machines stop, and start "
                             "elsewhere when the lease is over",
                             host->name);
-    return json_sprintf("ferryd on host '%s' is dead or hangs. Its machines run on, but can't be "
-                        "managed, and it gets no new ones%s. Restart ferryd there, or let them "
-                        "reboot elsewhere: `ferry cluster revoke-lease %s`",
-                        host->name,
-                        view->settings.next_lease_ns ? "; the lease's new times wait for it" : "",
-                        host->name);
+    return json_sprintf(
+        "ferryd on host '%s' is dead or hangs. Its machines keep running, but can't be managed, "
+        "and the host gets no new machines%s. Restart ferryd there, or let the machines reboot "
+        "elsewhere: `ferry cluster revoke-lease %s`",
+        host->name,
+        view->settings.next_lease_ns ? "; the change of the lease times is waiting for this host"
+                                     : "",
+        host->name);
 }
 
 static json_t *api_lease_describe_boot(const struct record_view *view,

@@ -57,7 +57,7 @@ static int api_leave_fill_drain(struct api_call *call, struct change *change)
     return 0;
 }
 
-// The store may refuse to let this host's member go. That must show before anything is changed.
+// The store may refuse to remove this host's member. Find that out before changing anything.
 static int api_leave_prepare(struct api_call *call)
 {
     struct change unused;

@@ -23,7 +23,7 @@ enum {
     LOG_LINES = 100,
     WHY_MS = 3000,
     AGENT_MS = 2000,    // a guest may be slow or hostile, or have no agent
-    HISTORY_HOSTS = 16, // that are asked for their parts of a machine's history
+    HISTORY_HOSTS = 16, // most hosts that are asked for a machine's history
     HISTORY_MS = 3000,  // after this time no more hosts are asked
 };
 
@@ -55,7 +55,7 @@ int api_vm_forward(struct api_call *call)
     return call_machine(call, call->method->machine, params);
 }
 
-// The running machine comes first, because it checks the settings. The record keeps them over
+// The running machine comes first, because it checks the settings. The record keeps them across
 // migrations and failures.
 int api_vm_cpu(struct api_call *call)
 {
@@ -87,7 +87,7 @@ int api_vm_addresses(struct api_call *call)
         return r;
     json_t *addresses = agent_client_addresses(agent, AGENT_MS, &call->err);
     agent_client_close(agent);
-    if (!addresses) // what the guest has answered isn't for messages
+    if (!addresses) // keep the guest's untrusted answer out of messages
         return error_set(&call->err, EBUSY, "the guest agent of '%s' doesn't report addresses",
                          api_find_machine(call)->machine.name);
     call->result = json_pack("{s:o}", "addresses", addresses);
@@ -157,7 +157,8 @@ int api_vm_log(struct api_call *call)
     if (!entry)
         return -call->err.code;
     if (vmm && call->caller->tenant[0])
-        return error_set(&call->err, EPERM, "this log tells about the host, and isn't for tenants");
+        return error_set(&call->err, EPERM,
+                         "tenants can't read this log, because it contains details of the host");
     int fd = reach_logs(call, entry,
                         json_pack("{s:s, s:I}", "what", vmm ? "vmm-log" : "log", "tail",
                                   (json_int_t)api_number(call, "tail", LOG_LINES)));
@@ -191,7 +192,7 @@ int api_vm_why(struct api_call *call)
     call->result = json_loadb(text, length, 0, NULL);
     if (!json_is_object(call->result))
         return error_set(&call->err, EPROTO, "host '%s' has sent no result", entry->owner.host);
-    // Its host only knows it by its UUID.
+    // The machine's host only knows it by its UUID.
     json_object_set_new(call->result, "name", json_string(entry->machine.name));
     json_object_del(call->result, "seconds");
     return 0;
@@ -221,7 +222,7 @@ int api_host_stats(struct api_call *call)
         return ask_host(call, host, "host.stats", json_deep_copy(call->params));
     uint64_t since_ms = api_number(call, "since_ms", 0);
     call->result = sampler_host(call->api->sampler, since_ms);
-    if (call->result && !since_ms) // those who continue know it
+    if (call->result && !since_ms) // clients that poll already have this value
         json_object_set_new(
             call->result, "certificate_ends",
             json_integer((json_int_t)metrics_certificate_end(call->api->records.certificate)));
@@ -235,7 +236,7 @@ int api_vm_stats(struct api_call *call)
         return -call->err.code;
     const char *host = entry->owner.host;
     if (entry->owner.stage != OWNER_STARTED || entry->owner.offline)
-        return reach_machine(call, entry, json_object()); // says that it is on no host
+        return reach_machine(call, entry, json_object()); // reports that the machine is on no host
     if (strcmp(host, call->api->host) != 0)
         return reach_host(call, host, "vm.stats",
                           json_pack("{s:s, s:I}", "name", entry->uuid, "since_ms",
@@ -268,7 +269,7 @@ int api_host_history(struct api_call *call)
     return reach_host(call, name, "host.history", json_deep_copy(call->params));
 }
 
-// Adds what another host has measured of a machine. One that doesn't answer leaves a gap.
+// Adds what another host has measured of a machine. A host that doesn't answer leaves a gap.
 static void add_history_of(struct api_call *call, const struct host_entry *host, const char *uuid,
                            json_t *history)
 {
@@ -323,7 +324,8 @@ int api_vm_history(struct api_call *call)
 
 // ---- migrations ----
 
-// The process that has sent a machine has ended. What it reported last is on its host.
+// The source process of a finished migration has exited. Its last report is stored on the source
+// host.
 static int read_ended_migration(struct api_call *call, const char *uuid)
 {
     json_auto_t *end = runtime_dir_read_exit(call->api->dir, uuid);

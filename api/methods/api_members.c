@@ -34,16 +34,16 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
         if (json_list_find(members, "name", name))
             continue;
         if (!json_list_find(json_object_get(answer, "client_hosts"), "name", name))
-            return error_refuse(&call->err, "not-found", ENOENT,
-                                "there is no host '%s' with a member of the store (`ferry cluster "
-                                "hosts`)",
-                                name);
+            return error_refuse(
+                &call->err, "not-found", ENOENT,
+                "there is no host '%s' among the members of the store (`ferry cluster hosts`)",
+                name);
         if (strcmp(what, "remove") == 0)
-            return error_set(&call->err, EBUSY, "'%s' is a client host, and no voter", name);
+            return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
         return error_set(&call->err, EBUSY,
                          "'%s' is a client host, which has no log: drain it, stop its ferryd, "
                          "`ferry cluster remove %s` when it counts as dead, empty its data "
-                         "directory, and join it anew with --role member",
+                         "directory, and join it again with --role member",
                          name, name);
     }
     return 0;
@@ -125,13 +125,13 @@ int api_cluster_voter(struct api_call *call)
         return r;
     unsigned count = api_members_plan(call, members, roles, &voters, &alive);
     if (count == 0)
-        return error_set(&call->err, EINVAL, "no host is named");
+        return error_set(&call->err, EINVAL, "no host was given");
     if (voters == 0)
         return error_set(&call->err, EINVAL, "at least one host must stay a voter");
     if (voters % 2 == 0 || voters > MEMBER_VOTERS_AUTO)
         return error_set(&call->err, EINVAL,
                          "that would make %u voters: a cluster has 1, 3, 5 or 7 (an even number "
-                         "survives no more losses than one less; add or remove two at once)",
+                         "adds no fault tolerance; add or remove two at once)",
                          voters);
     if (alive <= voters / 2)
         return error_set(&call->err, EBUSY,

@@ -49,7 +49,7 @@ struct network_check {
     char id[UUID_TEXT_SIZE];
     uint64_t begun_ns, mtu;
     uint64_t ready_ms; // the age at which a host was last found without the network
-    unsigned rounds;   // that have begun since
+    unsigned rounds;   // rounds started since then
     json_t *reports;   // by host: the last result of network.probe, or its "error"
 };
 
@@ -154,7 +154,7 @@ static int network_check_begin(struct api_call *call, struct network_check *chec
     struct uuid id;
     size_t i;
     if (uuid_generate_random(&id))
-        return error_set(&call->err, EIO, "this host gives no random bytes");
+        return error_set(&call->err, EIO, "getrandom() failed");
     uuid_format(&id, check->id);
     call->read = api_read_hosts;
     int r = api_change(call, network_check_fill);

@@ -11,7 +11,7 @@
 #include "host/networks/wireguard.h"
 
 enum {
-    FIRST_ID = 1 << 23, // smaller numbers are left to the tunnels of others
+    FIRST_ID = 1 << 23, // smaller numbers are left to other software's tunnels
     ROUTES_LIMIT = 2048,
 };
 
@@ -175,7 +175,7 @@ static int api_network_read_request(struct api_call *call, struct network_record
     int r = api_network_check_request(call);
     // A host that has missed the removal of a network must not reach its successor.
     if (!r && random_bytes(&network->id, sizeof(network->id)))
-        r = error_set(&call->err, EIO, "this host gives no random bytes");
+        r = error_set(&call->err, EIO, "getrandom() failed");
     network->id = FIRST_ID + network->id % (FIRST_ID / 2);
     return r || network->uplink[0] ? r : api_network_check_tunnel(call, network);
 }

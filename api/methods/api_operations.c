@@ -19,18 +19,18 @@ static const char *key_of(const struct api_call *call, const char *id, char out[
 
 // ---- writing ----
 
-// Every operation of `operation` has an ID, and other changes only if the client gave them one.
+// Methods with `operation` always get an ID. Other changes only have an ID if the client gave one.
 int api_operation_begin(struct api_call *call)
 {
     const char *request = api_text(call, "request");
     struct uuid uuid;
     if (request && strchr(request, '/'))
-        return error_set(&call->err, EINVAL, "\"request\" must have no slash");
+        return error_set(&call->err, EINVAL, "\"request\" must not contain a slash");
     if (request) {
         snprintf(call->id, sizeof(call->id), "%s", request);
     } else if (call->method->operation) {
         if (uuid_generate_random(&uuid))
-            return error_set(&call->err, EIO, "this host gives no random bytes");
+            return error_set(&call->err, EIO, "getrandom() failed");
         uuid_format(&uuid, call->id);
     }
     return 0;
@@ -78,8 +78,10 @@ int api_operation_find(struct api_call *call)
         r = 1;
     } else {
         r = error_refuse(&call->err, "exists", EEXIST,
-                         "the request '%s' was another one (%s of '%s'): use another ID", call->id,
-                         operation->method[0] ? operation->method : "vm.create", operation->name);
+                         "the request ID '%s' was already used for a different request (%s of "
+                         "'%s'): use another ID",
+                         call->id, operation->method[0] ? operation->method : "vm.create",
+                         operation->name);
     }
     record_free(RECORD_OPERATION, &record.value);
     return r;
@@ -94,7 +96,7 @@ void api_operation_note(struct api_call *call, const struct machine_entry *entry
     operation->desired_version = entry->machine.desired_version;
 }
 
-// Completes the record by what the change does with its machine.
+// Adds the change's effect on the machine to the operation's record.
 static void read_change(struct operation_record *operation, const struct change *change)
 {
     for (unsigned i = 0; i < change->put_count; i++) {
@@ -179,9 +181,9 @@ static json_t *operation_json(const struct api_call *call, const struct record *
     return object;
 }
 
-// Tells what has become of an operation. If it has ended, this writes it, so that no later answer
-// contradicts this one. Only the manager writes failures, because hosts report the reason a moment
-// later. Returns 1 if the record has changed meanwhile.
+// Computes an operation's status. If the operation has ended, the result is stored, so that no
+// later answer contradicts it. Only the manager writes failures, because hosts report the reason a
+// moment later. Returns 1 if the record has changed meanwhile.
 static int api_operations_check(struct api_call *call, struct record *record,
                                 struct operation_status *status)
 {
@@ -212,7 +214,7 @@ static int try_to_read(struct api_call *call, const char *key, struct record *re
     const struct operation_record *operation = &record->value.operation;
     if (!r && !operation->mod)
         return error_refuse(&call->err, "not-found", ENOENT,
-                            "there is no operation '%s': they are kept for %d hours",
+                            "there is no operation '%s': operations are kept for %d hours",
                             api_text(call, "id"), OPERATIONS_KEPT_HOURS);
     if (!r && operation->state == OPERATION_RUNNING)
         r = operation->uuid[0] ? record_client_read_machine(&call->records, operation->uuid,
@@ -234,8 +236,7 @@ static int read_operation(struct api_call *call, struct record *record,
     key_of(call, api_text(call, "id"), key);
     for (int tries = 0; tries < TRIES && r > 0; tries++)
         r = try_to_read(call, key, record, status);
-    return r > 0 ? error_set(&call->err, EAGAIN, "the operation changes all the time: try again")
-                 : r;
+    return r > 0 ? error_set(&call->err, EAGAIN, "the operation keeps changing: try again") : r;
 }
 
 int api_operation_show(struct api_call *call)
@@ -254,7 +255,7 @@ struct list {
     const char *prefix; // of the caller's tenant
     struct record *records;
     size_t count;
-    bool over; // the others belong to other tenants
+    bool over; // the remaining records belong to other tenants
 };
 
 static int api_operations_take(void *context, struct record *record, uint64_t written_ms)
@@ -303,7 +304,7 @@ int api_operation_list(struct api_call *call)
 
 // ---- cancelling ----
 
-// Returns the method that cancels this one, or NULL.
+// Returns the method that cancels this method, or NULL.
 static const char *opposite_of(const char *method)
 {
     static const char *const opposites[][2] = {

@@ -1,7 +1,7 @@
 // vm.set: changes a machine's description. CPU time and the limits of devices can change while it
-// runs. Everything else becomes valid with its next start, because its host and the target of a
-// migration must use what it was started with. Devices that have come or gone meanwhile are an
-// exception: the next start's description has that change first, then the present one follows.
+// runs. Everything else takes effect with its next start, because its host and the target of a
+// migration must use what it was started with. Hotplugged devices are an exception: the next
+// start's description has that change first, then the current description follows.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,7 +25,7 @@ static json_t *fixed_devices(const json_t *description, const char *kind)
     return devices;
 }
 
-// Whether each device that comes is in `next`, and each one that goes isn't.
+// Whether each added device is in `next`, and each removed device isn't.
 static bool devices_follow(const json_t *before, const json_t *now, const json_t *next)
 {
     const json_t *device;
@@ -41,8 +41,8 @@ static bool devices_follow(const json_t *before, const json_t *now, const json_t
     return follow;
 }
 
-// Whether a running machine can change from `before` to `now`. *devices returns whether devices
-// come or go.
+// Whether a running machine can change from `before` to `now`. *devices returns whether devices are
+// added or removed.
 static bool may_become(const json_t *before, const json_t *now, const json_t *next, bool *devices)
 {
     json_auto_t *rest = json_copy((json_t *)(uintptr_t)before);
@@ -96,8 +96,8 @@ static json_t *change_members(const char *text, const json_t *changes)
     return object;
 }
 
-// Whether some host could start the machine as `record` describes it, if it ended now. Its own host
-// counts as free of it. call->view has all records.
+// Whether some host could start the machine as `record` describes it, if it ended now. The
+// machine's current resources count as free. call->view has all records.
 static bool can_start(struct api_call *call, const struct machine_entry *entry,
                       const struct machine_record *record, char reason[RECORD_TEXT_SIZE])
 {
@@ -113,8 +113,8 @@ static bool can_start(struct api_call *call, const struct machine_entry *entry,
     return false;
 }
 
-// A machine that runs must not become one that no host can start. It is left alone if that is so
-// already.
+// Refuses a change after which no host could restart a running machine, unless no host could before
+// the change either.
 static int api_set_check_start(struct api_call *call, const struct machine_entry *entry,
                                const struct machine_record *after)
 {
@@ -128,7 +128,8 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
         r = error_set(&call->err, EBUSY, "'%s' runs, and couldn't start again with this change: %s",
                       after->name,
                       call->caller->tenant[0] ? "no host fits"
-                                              : reason); // it tells what hosts have
+                                              // The reason would reveal details of the hosts.
+                                              : reason);
     api_all_end(call, &own);
     return r;
 }
@@ -138,12 +139,12 @@ static int api_set_check(struct api_call *call, const struct machine_entry *entr
 {
     const json_t *cpus = json_object_get(next, "cpus"), *memory = json_object_get(next, "memory");
     if (entry->tombstone.mod)
-        return error_set(&call->err, EBUSY, "it is being deleted");
+        return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (api_check_revision(call, entry) || check_now(call, entry, now))
         return -call->err.code;
     if (!json_is_integer(cpus) || json_integer_value(cpus) < 1 || json_integer_value(cpus) > 1024 ||
         !json_is_integer(memory) || json_integer_value(memory) < 1)
-        return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be numbers from 1 on");
+        return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
     json_auto_t *placement =
         entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
     return constraints_check(placement, next, &call->err);
@@ -151,7 +152,7 @@ static int api_set_check(struct api_call *call, const struct machine_entry *entr
 
 static char *api_set_text_of(const json_t *object)
 {
-    return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // as records have it
+    return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // the same encoding as in records
 }
 
 static void api_set_free_texts(struct machine_record *machine)
@@ -190,7 +191,7 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     uint32_t new_disks = machine_record_new_disks(&after, entry->owner.new_disks);
     if (entry->owner.stage == OWNER_NONE)
         machine_record_advance(&after);
-    // The last try may have done it, with an unknown outcome.
+    // The previous attempt, whose outcome was unknown, may have made the change.
     if (equal(after.description, before->description) && equal(after.next, before->next))
         return 1;
     int r = api_set_check(call, entry, now, next);
@@ -300,7 +301,7 @@ int api_vm_set(struct api_call *call)
 
 // ---- vm.ports ----
 
-// Returns the description with the new rules of `card`, or NULL without memory.
+// Returns the description with the new rules of `card`, or NULL if out of memory.
 static char *api_ports_change_text(const char *text, const json_t *card, const json_t *open)
 {
     json_auto_t *description = json_loads(text, 0, NULL);
@@ -361,7 +362,7 @@ static int fill_rules(struct api_call *call, struct change *change)
     if (!entry)
         return -call->err.code;
     if (entry->tombstone.mod)
-        return error_set(&call->err, EBUSY, "it is being deleted");
+        return error_set(&call->err, EBUSY, "the machine is being deleted");
     struct record status;
     if (host && host[0] &&
         record_client_get(&call->records, RECORD_HOST_STATUS, host, &status, &call->err))

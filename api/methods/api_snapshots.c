@@ -1,6 +1,6 @@
 // vm.snapshot.list, create and remove. The snapshots are beside the machine's disks
-// (cluster/worker/cluster_snapshots.h), so a host that has these answers. vm.restore is a change of
-// the machine's record, which the agent carries out.
+// (cluster/worker/cluster_snapshots.h), so a host that has those disks answers. vm.restore is a
+// change of the machine's record, which the agent carries out.
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -30,7 +30,7 @@ static const char *api_snapshots_find_host(struct api_call *call, const struct m
         return NULL;
     const struct host_entry *host = record_view_host(&call->view, last);
     if (entry->tombstone.mod)
-        error_set(&call->err, EBUSY, "it is being deleted");
+        error_set(&call->err, EBUSY, "the machine is being deleted");
     else if (host && host->host.mod && !host->status.fenced)
         return last;
     else if (owner->stage == OWNER_NONE && !owner->holder.host[0])
@@ -161,7 +161,7 @@ static int api_snapshots_call(struct api_call *call, const char *action)
     if (strcmp(host, call->api->host) == 0)
         return api_snapshots_ask_worker(call, entry, action);
     if (json_is_true(json_object_get(call->params, "here")))
-        return error_set(&call->err, EAGAIN, "'%s' has changed its host: try again",
+        return error_set(&call->err, EAGAIN, "'%s' is now on another host: try again",
                          entry->machine.name);
     json_t *params = json_copy((json_t *)(uintptr_t)call->params);
     json_object_del(params, "request");

@@ -93,7 +93,7 @@ int api_cluster_tenant_set(struct api_call *call, struct change *change)
     const json_t *changes = json_object_get(call->params, "limits");
     if (!name_is_free(name) && !record_view_tenant(&call->view, name))
         return error_set(&call->err, EINVAL,
-                         "'%.60s' is not a name for a tenant: it has " NAME_RULE, name);
+                         "'%.60s' is not a name for a tenant: a name has " NAME_RULE, name);
     if (quota_check_limits(changes, &call->err))
         return -call->err.code;
     const struct tenant_entry *entry = record_view_tenant(&call->view, name);
@@ -127,7 +127,7 @@ static int api_tenants_find_token(void *opaque, struct record *record, uint64_t 
                : 0;
 }
 
-// Whoever belongs to a tenant would also belong to a new one of that name.
+// A removed tenant's tokens and certificates would be valid for a new tenant of the same name.
 static int check_access(struct api_call *call)
 {
     json_auto_t *answer = api_store_json(call, REQUEST_CLIENTS);
@@ -138,7 +138,7 @@ static int check_access(struct api_call *call)
         const char *tenant = json_string_value(json_object_get(client, "tenant"));
         if (!r && tenant && strcmp(tenant, api_text(call, "tenant")) == 0 &&
             !json_is_true(json_object_get(client, "revoked")))
-            r = refuse_removal(call, "certificates of clients",
+            r = refuse_removal(call, "client certificates",
                                json_string_value(json_object_get(client, "name")));
     }
     return r ? r : api_each_token(&call->records, api_tenants_find_token, call, &call->err);

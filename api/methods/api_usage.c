@@ -7,7 +7,7 @@
 #include "base/array.h"
 #include "cluster/records/usage.h"
 
-enum { ROWS_LIMIT = 1000 }; // of one answer, which is a line
+enum { ROWS_LIMIT = 1000 }; // rows per answer, which must fit into one line
 
 struct row {
     char uuid[UUID_TEXT_SIZE];
@@ -23,7 +23,7 @@ struct page {
     const char *tenant; // NULL: all
     const char *after;
     unsigned limit;
-    char last[UUID_TEXT_SIZE]; // a machine of `tenant`, because the caller learns it
+    char last[UUID_TEXT_SIZE]; // must be a machine of `tenant`, because the caller sees it
     bool more;
     struct row *rows;
     size_t count, capacity;
@@ -67,7 +67,8 @@ static int api_usage_add_interval(void *opaque, const struct record *record, str
     return api_usage_add_row(page, record->key.name, interval->name, interval->tenant, &sum, err);
 }
 
-// In names of records, '.' follows a UUID. '/' comes after it, and after nothing else.
+// In record names, '.' follows the UUID. '/' is the next character, so "UUID/" sorts just after all
+// of that UUID's records.
 static int read_sums(struct page *page)
 {
     struct api_call *call = page->call;
@@ -122,7 +123,7 @@ static int compare_rows(const void *a, const void *b)
     return strcmp(((const struct row *)a)->uuid, ((const struct row *)b)->uuid);
 }
 
-// Returns hours, exactly to a millionth. `amount` is in milliseconds, times `unit`.
+// Returns hours, rounded to a millionth. `amount` is in milliseconds, times `unit`.
 static json_t *hours(uint64_t amount, uint64_t unit)
 {
     uint64_t whole = amount / (3600000 * unit), rest = amount % (3600000 * unit);

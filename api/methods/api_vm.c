@@ -20,7 +20,7 @@
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
 
-enum { LIST_LIMIT = 1000 }; // of one answer, which is a line
+enum { LIST_LIMIT = 1000 }; // rows per answer, which must fit into one line
 
 // ---- finding ----
 
@@ -47,7 +47,7 @@ static bool api_vm_has_name(const struct api_call *call, const struct machine_en
 const struct machine_entry *api_search_machine(const struct api_call *call, const char *name)
 {
     char full[RECORD_NAME_SIZE];
-    // A machine of an older version may be named like another one's UUID.
+    // A machine of an older version may be named like another machine's UUID.
     const struct machine_entry *exact = record_view_machine(&call->view, name);
     if (exact && exact->machine.mod && api_sees(call, exact->machine.tenant))
         return exact;
@@ -123,7 +123,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     });
 }
 
-// The machine is deleted, but a lost host may still have something of it.
+// The machine is deleted, but a lost host may still have its process or files.
 static bool is_deleted(const struct machine_entry *entry)
 {
     return entry->tombstone.mod && !entry->machine.mod;
@@ -282,7 +282,8 @@ int api_vm_list(struct api_call *call)
     struct byte_writer rows;
     byte_writer_init(&rows);
     int r = api_read(call);
-    json_auto_t *list = r ? NULL : list_page(call, &page, &waits, &rows); // sets what follows
+    // Also sets the page's fields used below.
+    json_auto_t *list = r ? NULL : list_page(call, &page, &waits, &rows);
     byte_writer_u8(&rows, 0);
     if (!r && rows.failed)
         r = error_set(&call->err, ENOMEM, "out of memory");
@@ -296,14 +297,14 @@ int api_vm_list(struct api_call *call)
     return r;
 }
 
-// A deleted machine is found only by its UUID, because another one may have its name.
+// A deleted machine is found only by its UUID, because another machine may have its name.
 static const struct machine_entry *find_deleted(struct api_call *call)
 {
     const struct machine_entry *entry = record_view_machine(&call->view, api_text(call, "name"));
     return entry && is_deleted(entry) && api_sees(call, entry->tombstone.tenant) ? entry : NULL;
 }
 
-// Leaves out what a file for cloud-init says: it can have passwords.
+// Leaves out cloud-init's user data, which can contain passwords.
 static json_t *readable_description(const char *text)
 {
     json_t *description = json_loads(text, 0, NULL);
@@ -383,7 +384,7 @@ static int change_desired_state(struct api_call *call, struct change *change,
     if (!entry)
         return -call->err.code;
     if (entry->tombstone.mod)
-        return error_set(&call->err, EBUSY, "it is being deleted");
+        return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (entry->machine.desired == desired)
         return 1;
     struct machine_record *machine = api_vm_edit(entry, change);
@@ -391,12 +392,12 @@ static int change_desired_state(struct api_call *call, struct change *change,
     machine->desired_version++;
     if (desired == DESIRED_RUNNING)
         return 0;
-    // Else the next start would do what was asked for before.
+    // Otherwise the next start would carry out an outdated request.
     machine->migrate_to[0] = machine->restore[0] = 0;
     return 0;
 }
 
-// A forced start that was given up must not force the next one.
+// A forced start that was abandoned must not force the next start.
 static int api_vm_force_start(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);
@@ -409,7 +410,7 @@ static int api_vm_force_start(struct api_call *call, struct change *change)
         return error_set(&call->err, EPERM, "only an operator of the cluster can force a start");
     if (force && !is_stopped)
         return error_set(&call->err, EBUSY,
-                         "'%s' isn't stopped: `ferry vm stop %s --wait` does that",
+                         "'%s' isn't stopped: run `ferry vm stop %s --wait` first",
                          entry->machine.name, entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
         return 0;
@@ -439,7 +440,7 @@ int api_vm_delete(struct api_call *call, struct change *change)
     if (!entry)
         return -call->err.code;
     if (keeps_disks && all_disks)
-        return error_set(&call->err, EINVAL, "say either --keep-disks or --all-disks");
+        return error_set(&call->err, EINVAL, "give either --keep-disks or --all-disks");
     if (call->caller->tenant[0] && keeps_disks)
         return error_set(&call->err, EPERM,
                          "a tenant can't keep the disk of a deleted machine, because no limit "
@@ -460,11 +461,10 @@ static int api_vm_check_restore(struct api_call *call, const char *snapshot, con
     if (!snapshot == !file)
         return error_set(&call->err, EINVAL, "give either \"snapshot\" or \"file\"");
     if (snapshot && !snapshot_name_is_valid(snapshot))
-        return error_set(&call->err, EINVAL, "'%s' is not a name of a snapshot", snapshot);
+        return error_set(&call->err, EINVAL, "'%s' is not a name for a snapshot", snapshot);
     if (file && (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file))))
         return error_set(&call->err, EINVAL,
-                         "'%.60s': hosts find the snapshot by an absolute path, or as POOL:FILE",
-                         file);
+                         "'%.60s': give the snapshot as an absolute path, or as POOL:FILE", file);
     return 0;
 }
 
@@ -479,7 +479,7 @@ int api_vm_restore(struct api_call *call, struct change *change)
                          entry->machine.name);
     if (entry->tombstone.mod || entry->owner.stage != OWNER_NONE)
         return error_set(&call->err, EBUSY,
-                         "'%s' isn't stopped: `ferry vm stop %s --wait` does that",
+                         "'%s' isn't stopped: run `ferry vm stop %s --wait` first",
                          entry->machine.name, entry->machine.name);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     struct machine_record *machine = api_vm_edit(entry, change);
@@ -532,7 +532,7 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     bool wanted = entry->machine.desired == DESIRED_RUNNING;
     bool has_disks = holder && own_disks_are_on(&call->view, entry, holder);
     if (entry->tombstone.mod)
-        return error_set(&call->err, EBUSY, "it is being deleted");
+        return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (owner->offline)
         return error_set(&call->err, EBUSY, "'%s' is migrating offline", name);
     if (!offline && (!wanted || owner->stage != OWNER_STARTED))
@@ -547,14 +547,13 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
             "vm stop %s --wait`)",
             name, name);
     if (!has_disks)
-        return error_set(&call->err, EBUSY,
-                         "'%s' has no disks that only one host has, so it needs no migration",
+        return error_set(&call->err, EBUSY, "'%s' has no local disks, so it needs no migration",
                          name);
     if (holder->status.fenced || owner->restored ||
         own_disks_holder_is_replaced(&call->view, owner))
         return error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but %s", from, name,
                          holder->status.fenced ? "is dead"
-                                               : "only a start of the machine can confirm that");
+                                               : "the machine must start once to confirm that");
     return 0;
 }
 
@@ -562,7 +561,7 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
 static int api_vm_ask_placement(struct api_call *call, const struct machine_entry *entry,
                                 const char *to, char chosen[NAME_LIMIT + 1])
 {
-    // Placement knows the copies of a stopped machine only if that waits for its migration.
+    // Placement only considers copying a stopped machine's disks if a migration is requested.
     struct machine_entry requested = *entry;
     strcpy(requested.machine.migrate_to, "?");
     struct placement *placement = api_placement(call, &requested);
@@ -577,8 +576,8 @@ static int api_vm_ask_placement(struct api_call *call, const struct machine_entr
         error_set_errno(&call->err, -r, "placement");
     } else if (to && verdict.reason != PLACEMENT_FITS) {
         waits_name_machine(&call->view, verdict.text, sizeof(verdict.text));
-        r = error_set(&call->err, EBUSY, "'%s' can't go to host '%s': %s", entry->machine.name, to,
-                      verdict.text);
+        r = error_set(&call->err, EBUSY, "'%s' can't migrate to host '%s': %s", entry->machine.name,
+                      to, verdict.text);
     } else if (!to && !decision.host) {
         r = error_set(&call->err, EBUSY, "'%s' can't migrate: %s", entry->machine.name,
                       placement_summary(&decision, summary, sizeof(summary)));
@@ -605,7 +604,7 @@ static int fill_stay(const struct machine_entry *entry, struct change *change)
     return 0;
 }
 
-// Every request replaces the options, so that those of an earlier one don't apply to it.
+// Every request replaces the options, so that an earlier request's options don't carry over.
 static struct machine_record *api_vm_edit_migration(const struct api_call *call,
                                                     const struct machine_entry *entry,
                                                     struct change *change)
@@ -629,7 +628,7 @@ int api_vm_migrate(struct api_call *call, struct change *change)
     if (!entry)
         return -call->err.code;
     if (host_is_cluster(entry->owner.host))
-        return error_set(&call->err, EBUSY, "'%s' is between this cluster and '%s'",
+        return error_set(&call->err, EBUSY, "'%s' is migrating between this cluster and '%s'",
                          entry->machine.name, entry->owner.host);
     if (to && host_is_cluster(to)) {
         int r = api_departure_begin(call, entry, to, change);
@@ -706,7 +705,7 @@ int api_vm_explain(struct api_call *call)
 {
     struct placement_decision decision;
     char summary[RECORD_TEXT_SIZE] = "";
-    int r = api_read_machine(call); // finds it without a visit of all machines
+    int r = api_read_machine(call); // finds the machine without visiting all machines
     if (!r && call->found[0])
         r = api_read(call);
     const struct machine_entry *entry = r ? NULL : api_find_machine(call);
@@ -729,7 +728,7 @@ int api_vm_explain(struct api_call *call)
         placement_summary(&decision, summary, sizeof(summary));
     struct waits waits = {.call = call, .placement = placement};
     char text[RECORD_TEXT_SIZE] = "";
-    bool hidden = call->caller->tenant[0]; // what hosts have, and who else uses them
+    bool hidden = call->caller->tenant[0]; // hide the hosts' resources and other users
     if (!hidden)
         waits_text(&waits, entry, text);
     waits_free(&waits);

@@ -60,7 +60,7 @@ static void describe_queued(struct waits *waits, const struct machine_entry *ent
         return;
     size_t place = migration_queue_position(&waits->queue, view, entry);
     if (waits->queue.waiting_count > 1 && place)
-        snprintf(turn, sizeof(turn), " (%u of %u that wait)", (unsigned)place,
+        snprintf(turn, sizeof(turn), " (%u of %u in the queue)", (unsigned)place,
                  (unsigned)waits->queue.waiting_count);
     if (!migration_may_begin(&waits->queue, view, migration_source_of(&entry->owner), to, reason))
         snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %.90s", to, turn, reason);
@@ -117,8 +117,9 @@ static bool describe_handover(const struct owner_record *owner, char text[RECORD
         return true;
     }
     snprintf(text, RECORD_TEXT_SIZE,
-             owner_is_handed_over(owner) ? "for '%s' to say whether it has taken the machine"
-             : failed ? "for '%s' to withdraw it, because it hasn't arrived (or `ferry vm delete`)"
+             owner_is_handed_over(owner)
+                 ? "for '%s' to report whether it has taken over the machine"
+             : failed ? "for '%s' to withdraw the incomplete migration (or `ferry vm delete`)"
                       : "for its migration from '%s'",
              owner->host);
     return failed;
@@ -160,8 +161,8 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
         return describe_handover(owner, text);
     if (entry->tombstone.mod && owner->unbounded && record_view_owner_is_over(view, owner)) {
         snprintf(text, RECORD_TEXT_SIZE,
-                 "for its lost host, where it may still run: `ferry vm declare-dead` if it "
-                 "certainly doesn't");
+                 "for its lost host, where it may still run: run `ferry vm declare-dead` if you "
+                 "are sure that it has stopped");
         return true;
     }
     if (!waits->hidden && describe_stranded_disks(view, entry, text))

@@ -12,7 +12,7 @@ struct waits {
     struct migration_queue queue;
     bool has_queue;
     struct placement *placement; // belongs to the call
-    bool hidden; // for tenants, because the reasons tell about hosts and about other machines
+    bool hidden; // for tenants, because the reasons reveal details of hosts and other machines
 };
 
 void waits_free(struct waits *waits);

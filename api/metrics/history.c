@@ -72,7 +72,7 @@ static int history_write(int fd, const uint8_t *bytes, size_t length, off_t offs
     return n < 0 ? -errno : (size_t)n < length ? -ENOSPC : 0;
 }
 
-// Graphs aren't worth an error, so a damaged file or one of another version begins anew.
+// Graphs aren't worth an error, so a damaged file or one of another version is reset.
 static int history_begin(int fd, unsigned width)
 {
     uint8_t head[HEAD_SIZE];
@@ -109,7 +109,7 @@ static uint64_t history_value(const uint8_t *slot, unsigned column)
 
 // ---- writing ----
 
-// A slot has the average of its measurements, each with the weight of its length.
+// A slot has the average of its measurements, weighted by their durations.
 static int history_add_to_ring(int fd, const struct history_ring *ring, unsigned width,
                                const struct measurement *rates, uint64_t span_ms)
 {

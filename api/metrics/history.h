@@ -1,4 +1,4 @@
-// The numbers of the last week, in one file of a fixed size for each machine and for the host.
+// The statistics of the last week, in one file of a fixed size for each machine and for the host.
 //
 // A file has a ring of slots for each period. A time always belongs to the same slot, and a slot
 // says which time it has. So nothing has to be moved or cleared, and a gap is a slot with an older
@@ -19,11 +19,11 @@ enum {
 int history_add(const char *directory, const char *name, const struct series_column *columns,
                 const struct measurement *rates, uint64_t span_ms);
 // Returns `interval_ms` and the `samples` of the period "day" or "week" before `now_ms`, as
-// series_json() has them. A missing or foreign file has no samples. NULL without memory.
+// series_json() has them. A missing or foreign file has no samples. NULL if out of memory.
 json_t *history_read(const char *directory, const char *name, const struct series_column *columns,
                      const char *period, uint64_t now_ms);
 // Adds those samples of `other` to `history` whose times it lacks. Both are results of
 // history_read(), but `other` comes from another host, and may be anything.
 void history_merge(json_t *history, const json_t *other);
-// Removes the files that have nothing of the last week.
+// Removes the files that have no samples from the last week.
 void history_remove_old(const char *directory, uint64_t now_ms);

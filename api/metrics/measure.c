@@ -97,7 +97,7 @@ static void measure_disks(const char *proc, const char *sys, uint64_t *values)
         }
 }
 
-// Whether what the interface transfers leaves the host, and isn't counted at another one.
+// Whether the interface's traffic leaves the host, and isn't also counted on another interface.
 static bool is_outer(const char *sys, const char *interface)
 {
     static const char *const inner[] = {"bridge", "brport", "tun_flags", "bonding"};

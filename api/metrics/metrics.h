@@ -19,9 +19,9 @@ struct metrics {
     char *text;            // the last answer, which the owner frees
 };
 
-// Reads the store and returns the metrics, which the caller frees, or NULL without memory. All who
-// wait for them get the same answer: it was begun after `since_ns` (CLOCK_MONOTONIC), when the
-// request arrived.
+// Reads the store and returns the metrics, which the caller frees, or NULL if out of memory.
+// Concurrent callers share one result, whose collection began after `since_ns` (CLOCK_MONOTONIC),
+// the time when the request arrived.
 char *metrics_collect(struct metrics *metrics, uint64_t since_ns);
 // Returns when a certificate expires, in seconds since 1970, or 0 if it can't be read. `path` may
 // be NULL.
@@ -37,7 +37,7 @@ struct metrics_own {
     uint64_t clock_difference;                           // in seconds (common_clock.error_ms)
 };
 
-// Returns the text, which the caller frees, or NULL without memory. `view` is NULL if the store
+// Returns the text, which the caller frees, or NULL if out of memory. `view` is NULL if the store
 // couldn't be read, and `member`, the status of this host's member, may be NULL.
 char *metrics_text(const struct metrics_own *own, const struct record_view *view,
                    const json_t *member);

@@ -69,7 +69,7 @@ static void put_hosts(FILE *out, const struct record_view *view)
         {"ferry_host_up", "Whether the host counts as alive."},
         {"ferry_host_draining", "Whether the host is drained."},
         {"ferry_host_unmanaged", "Whether the host is alive, but its ferryd is dead or hangs."},
-        {"ferry_host_incarnation", "How often the host has registered."},
+        {"ferry_host_incarnation", "How many times the host has registered."},
         {"ferry_host_cpus", "CPUs that the host has for machines."},
         {"ferry_host_memory_bytes", "Memory that the host has for machines."},
         {"ferry_host_promised_cpus", "Virtual CPUs of the machines on the host."},
@@ -116,7 +116,7 @@ static void put_machines(FILE *out, const struct record_view *view)
     } series[] = {
         {"ferry_machine_running", "Whether the machine runs, and where it is."},
         {"ferry_machine_desired_running", "Whether the machine's desired state is running."},
-        {"ferry_machine_failures", "How often in a row the machine has failed on its host."},
+        {"ferry_machine_failures", "Consecutive failures of the machine on its host."},
     };
     for (unsigned k = 0; k < sizeof(series) / sizeof(series[0]); k++) {
         head(out, series[k].name, "gauge", series[k].help);
@@ -161,18 +161,19 @@ static void put_member(FILE *out, const json_t *member)
     } series[] = {
         {"term", "ferry_raft_term", "gauge", "Raft's term, as this member knows it."},
         {"commit", "ferry_raft_commit_index", "gauge", "Last entry known to be committed."},
-        {"applied", "ferry_raft_applied_index", "gauge", "Last entry applied here."},
-        {"durable", "ferry_raft_durable_index", "gauge", "Last entry durable here."},
-        {"snapshot", "ferry_raft_snapshot_index", "gauge", "Last entry in the snapshot here."},
+        {"applied", "ferry_raft_applied_index", "gauge", "Last entry applied by this member."},
+        {"durable", "ferry_raft_durable_index", "gauge", "Last entry on this member's disk."},
+        {"snapshot", "ferry_raft_snapshot_index", "gauge", "Last entry in this member's snapshot."},
         {"elections", "ferry_raft_elections_total", "counter", "Elections that this member began."},
-        {"revision", "ferry_store_revision", "gauge", "Revision of the store here."},
+        {"revision", "ferry_store_revision", "gauge", "Revision of the store on this member."},
         {"keys", "ferry_store_keys", "gauge", "Keys in the store."},
         {"bytes", "ferry_store_bytes", "gauge", "Memory that the store's contents take."},
         {"bytes_limit", "ferry_store_limit_bytes", "gauge",
-         "Above this the store accepts only deletions."},
+         "Size above which the store accepts only deletions."},
         {"copied_at", "ferry_store_copied_timestamp_seconds", "gauge",
          "When this member last sent a complete copy, for a backup; 0: not since its start."},
-        {"log_segments", "ferry_wal_segments", "gauge", "Files of the log here."},
+        {"log_segments", "ferry_wal_segments", "gauge",
+         "Number of write-ahead log files on this member."},
     };
     const char *role = json_string_value(json_object_get(member, "role"));
     for (size_t i = 0; i < sizeof(series) / sizeof(series[0]); i++) {
@@ -181,7 +182,7 @@ static void put_member(FILE *out, const json_t *member)
             put_plain(out, series[i].name, series[i].type, series[i].help,
                       (uint64_t)json_integer_value(value));
     }
-    put_plain(out, "ferry_raft_is_leader", "gauge", "Whether this member leads.",
+    put_plain(out, "ferry_raft_is_leader", "gauge", "Whether this member is the leader.",
               role && strcmp(role, "leader") == 0);
     put_plain(out, "ferry_raft_has_leader", "gauge", "Whether this member knows a leader.",
               json_is_string(json_object_get(member, "leader")));
@@ -205,14 +206,14 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
     FILE *out = open_memstream(&text, &length);
     if (!out)
         return NULL;
-    head(out, "ferry_info", "gauge", "Always 1: what answers.");
+    head(out, "ferry_info", "gauge", "Always 1; the labels identify this ferryd.");
     fputs("ferry_info{", out);
     put_label(out, "host", own->host);
     fputc(',', out);
     put_label(out, "version", FERRY_VERSION);
     fputs("} 1\n", out);
     put_plain(out, "ferry_store_reachable", "gauge",
-              "Whether the store answered; without it hosts and machines are left out.",
+              "Whether the store answered; if not, the metrics of hosts and machines are left out.",
               view != NULL);
     put_plain(out, "ferry_manager", "gauge", "Whether this host manages the cluster.",
               own->manages);

@@ -24,10 +24,10 @@
 enum {
     INTERVAL_MS = 2000,
     FIRST_MS = 300,       // from the first measurement, which has no rates, to the second one
-    LINGER_SECONDS = 300, // after the last question
-    WAIT_MS = 3000,       // for the first sample
-    ANSWER_MS = 500,      // of a machine
-    SILENT_ROUNDS = 10,   // without a machine that didn't answer
+    LINGER_SECONDS = 300, // keep sampling this long after the last query
+    WAIT_MS = 3000,       // longest wait for the first sample
+    ANSWER_MS = 500,      // timeout for a machine's answer
+    SILENT_ROUNDS = 10,   // rounds to skip a machine that didn't answer
     DAY_MS = 24 * 3600 * 1000,
     RECORD_ROUNDS = 30, // between two entries of the history, while clients ask
 };
@@ -35,10 +35,10 @@ enum {
 struct machine {
     LIST_ENTRY(machine) link;
     char uuid[UUID_TEXT_SIZE], name[NAME_LIMIT + 1], state[24];
-    struct control_client *client; // for the thread only, as the next ones
+    struct control_client *client; // this and the next fields are for the thread only
     unsigned silent;               // rounds until it is asked again
     bool seen;
-    struct measurement recorded; // the last one that the history has
+    struct measurement recorded; // the last measurement written to the history
     struct series series;
 };
 
@@ -47,13 +47,13 @@ struct sampler {
     char history[PATH_MAX]; // the directory
     pthread_t thread;
     // For the thread only.
-    struct measurement recorded; // the host's last one that the history has
-    bool records;                // in this round
-    bool warned;                 // that the history can't be written
+    struct measurement recorded; // the host's last measurement written to the history
+    bool records;                // this round writes to the history
+    bool warned;                 // a failure to write the history was logged
     pthread_mutex_t lock;        // guards all below, except what is for the thread only
     pthread_cond_t changed;
     bool stop;
-    uint64_t wanted_ns; // when the last question came; 0: never
+    uint64_t wanted_ns; // when the last query came; 0: never
     unsigned rounds;    // since the thread last began to measure
     struct series host;
     LIST_HEAD(, machine) machines; // only the thread changes the list
@@ -119,7 +119,7 @@ static void sample_machine(struct sampler *sampler, struct machine *machine)
     int r = machine->client ? 0 : sampler_connect_machine(sampler, machine);
     if (!r)
         r = sampler_call(machine, "stats", &stats);
-    if (r) { // it hangs, ends, or has only begun to start
+    if (r) { // the machine hangs, is exiting, or is still starting
         sampler_disconnect(machine);
         machine->silent = r == -ETIMEDOUT ? SILENT_ROUNDS : 0;
         return;
@@ -218,8 +218,8 @@ static bool sampler_is_wanted(const struct sampler *sampler)
            clock_monotonic_ns() - sampler->wanted_ns < LINGER_SECONDS * NSEC_PER_SEC;
 }
 
-// No client asks, so the live numbers end. Waits for a client, or for the history's next step.
-// Call it with the lock.
+// Stops live sampling, because no client is asking. Waits for a client, or for the history's next
+// step. Call it with the lock held.
 static void sampler_rest(struct sampler *sampler)
 {
     struct machine *machine;
@@ -237,7 +237,7 @@ static void sampler_rest(struct sampler *sampler)
         ;
 }
 
-// Call it with the lock.
+// The caller holds the lock.
 static void sampler_pause(struct sampler *sampler)
 {
     uint64_t next = in_ms(sampler->rounds == 1 ? FIRST_MS : INTERVAL_MS);
@@ -281,7 +281,7 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
     int r = pthread_create(&sampler->thread, NULL, sampler_run, sampler);
     if (r) {
         free(sampler);
-        return error_set_errno(err, r, "a thread for live numbers");
+        return error_set_errno(err, r, "starting the statistics thread");
     }
     *out = sampler;
     return 0;
@@ -311,7 +311,7 @@ void sampler_free(struct sampler *sampler)
     free(sampler);
 }
 
-// Notes the question, and waits for the first rates. Returns with the lock.
+// Notes the query, and waits for the first rates. Returns with the lock held.
 static void await_sample(struct sampler *sampler)
 {
     uint64_t end = in_ms(WAIT_MS);

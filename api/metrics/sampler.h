@@ -1,10 +1,10 @@
-// Live numbers of this host and its machines of the cluster: sampled every two seconds, but only
+// Live statistics of this host and its machines of the cluster: sampled every two seconds, but only
 // while clients ask for them, and kept for five minutes. Otherwise there is one sample every five
 // minutes, for the history of the last week (history.h).
 //
 // Everything runs on a thread of its own, because a machine may be slow to answer. The functions
-// are safe to call from several threads, but not from the loop's: the first question has to wait
-// until there is a sample.
+// are safe to call from several threads, but not from the loop's: the first query has to wait until
+// there is a sample.
 #pragma once
 
 #include <jansson.h>
@@ -18,18 +18,18 @@ struct sampler;
 // `dir` must outlive the sampler. `data` is ferryd's data directory.
 int sampler_create(struct sampler **sampler, const struct runtime_dir *dir, const char *data,
                    struct error *err);
-// Ends the thread, and waits for it. Questions are still allowed, and get what there is.
-// NULL is allowed.
+// Ends the thread, and waits for it. Queries still work, and return the existing samples. NULL is
+// allowed.
 void sampler_stop(struct sampler *sampler);
 // Frees the stopped sampler. NULL is allowed.
 void sampler_free(struct sampler *sampler);
 
 // Returns `interval_ms`, `cpus`, `memory`, `samples` after `since_ms`, and `machines` with their
-// last values. NULL without memory.
+// last values. NULL if out of memory.
 json_t *sampler_host(struct sampler *sampler, uint64_t since_ms);
 // Returns `interval_ms` and the `samples` of a machine after `since_ms`. NULL if it isn't on this
 // host.
 json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t since_ms);
-// Returns what history_read() has of a machine, also of one that has left. NULL as `uuid` is the
-// host.
+// Returns what history_read() has of a machine, even if it has left this host. NULL as `uuid` means
+// the host.
 json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period);

@@ -6,7 +6,7 @@ static uint64_t rate(enum series_kind kind, uint64_t before, uint64_t now, uint6
 {
     if (kind == SERIES_VALUE)
         return now;
-    // A counter that has begun again says nothing about this interval.
+    // A counter that was reset says nothing about this interval.
     double growth = now > before ? (double)(now - before) : 0;
     double scale = kind == SERIES_CPU_TIME ? 1000 : (double)NSEC_PER_SEC;
     return (uint64_t)(growth * scale / (double)ns + 0.5);

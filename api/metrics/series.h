@@ -40,8 +40,8 @@ struct series {
 bool series_rates(const struct series_column *columns, const struct measurement *before,
                   const struct measurement *now, struct measurement *rates);
 void series_clear(struct series *series);
-// Adds a measurement. The first one only gives the counters for the next one.
+// Adds a measurement. The first measurement is only the baseline for the second.
 void series_add(struct series *series, const struct measurement *measurement);
 // Returns an object of columns of equal length, with all measurements after `since_ms`, the oldest
-// first: {"time_ms": [...], "cpu": [...], ...}. NULL without memory.
+// first: {"time_ms": [...], "cpu": [...], ...}. NULL if out of memory.
 json_t *series_json(const struct series *series, uint64_t since_ms);

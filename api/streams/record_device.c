@@ -36,7 +36,7 @@ json_t *record_device_find(const json_t *description, const char *id)
 
 // ---- on the machine's host ----
 
-// Making a volume can take long, so this is found out first.
+// Check first, because creating a volume can take long.
 static int record_device_check_disk(const json_t *disk, struct error *err)
 {
     const struct disk_config config = {.path = (char *)json_field_text(disk, "path"),
@@ -60,7 +60,7 @@ static int limit_networks(const struct runtime_dir *dir, const char *tenant, jso
 }
 
 // Makes the disk's volume if it is a new one, and replaces POOL:FILE by this host's path. Fails if
-// the host doesn't offer the device to whoever has named it.
+// the path access policy doesn't allow the device.
 static int record_device_prepare(const struct runtime_dir *dir, const json_t *machine,
                                  json_t *device, const char *kind, struct error *err)
 {

@@ -10,7 +10,7 @@ const char *record_device_kind(const char *id);
 const json_t *record_next_description(const json_t *machine);
 // Returns the device of a description, or NULL.
 json_t *record_device_find(const json_t *description, const char *id);
-// On the machine's host: adds a device to the running process that the description of its next
-// start has. `client` is its control socket. Returns 0 or -errno with a message.
+// On the machine's host: hotplugs a device from the next start's description into the running
+// machine. `client` is the machine's control socket. Returns 0 or -errno with a message.
 int record_device_plug(const struct runtime_dir *dir, struct control_client *client,
                        const char *uuid, const char *id, struct error *err);

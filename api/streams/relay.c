@@ -76,8 +76,8 @@ static bool await_caller(void)
     return read(STDIN_FILENO, &go, 1) == 1;
 }
 
-// "agent.connect", "console.connect" and "screenshot". An agent only answers, but the others begin
-// by themselves.
+// "agent.connect", "console.connect" and "screenshot". The guest agent only sends replies, but the
+// console and the screen send data unprompted.
 static int relay_connect_socket(struct relay *relay, json_t *request, struct error *err)
 {
     int ends[2];
@@ -85,7 +85,7 @@ static int relay_connect_socket(struct relay *relay, json_t *request, struct err
     const char *method = json_string_value(json_object_get(request, "method"));
     bool is_agent = strcmp(method, "agent.connect") == 0;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     json_t *passed = params ? json_copy((json_t *)(uintptr_t)params) : json_object();
     json_object_set_new(passed, "socket", json_pack("{s:i}", "fd", 0));
     json_auto_t *result = NULL;
@@ -146,7 +146,8 @@ static int send_snapshot(struct relay *relay, json_t *request, struct error *err
     int fd = is_own ? relay->fd : open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
     relay->fd = -1;
     if (fd < 0)
-        return error_set_errno(err, errno, "a file for the snapshot in '%s' on its host",
+        return error_set_errno(err, errno,
+                               "creating a file for the snapshot in '%s' on the machine's host",
                                directory);
     int r = control_client_call(relay->machine, "snapshot", json_pack("{s:{s:i}}", "file", "fd", 0),
                                 &fd, 1, -1, &result, err);
@@ -162,8 +163,8 @@ static int send_snapshot(struct relay *relay, json_t *request, struct error *err
 
 // ---- the methods ----
 
-// Those that the machine can't serve alone. The table of methods (api/method_table.h) has all, and
-// says who may call them.
+// The methods that the machine can't serve alone. The table of methods (api/method_table.h) lists
+// all methods, and says who may call them.
 static const struct relayed_method {
     const char *name;
     int (*call)(struct relay *relay, json_t *params, json_t **result, struct error *err);
@@ -222,8 +223,8 @@ static const char *error_code(const struct error *err)
 
 // ---- the audit ----
 
-// Writes an entry for a change before it is made, and its result afterwards. `id` has "" before,
-// and then the entry's ID.
+// Writes an audit entry for a change before it is made, and its result afterwards. `id` has ""
+// before, and then the entry's ID.
 static int write_audit(const struct relay *relay, const char *method, char id[ENTRY_ID_SIZE],
                        const struct error *fault, struct error *err)
 {
@@ -310,7 +311,8 @@ static void serve_input(struct relay *relay)
     }
 }
 
-// Only callers on this host can send a descriptor, because ferryd passes on the bytes of others.
+// Only callers on this host can send a descriptor, because ferryd only relays bytes for remote
+// callers.
 static ssize_t relay_receive(struct relay *relay)
 {
     int fd = -1;
@@ -359,7 +361,7 @@ int relay_machine(const struct runtime_dir *dir, const char *name,
     relay.input = malloc(CONTROL_LINE_LIMIT + 1);
     if (!r && relay.input)
         relay_serve(&relay);
-    if (r) { // the caller reads it in place of the hello
+    if (r) { // the caller gets the error instead of the hello
         json_t *line =
             json_pack("{s:{s:s, s:s}}", "refused", "code", "failed", "message", err->message);
         relay_send_line(line);
@@ -420,7 +422,7 @@ int relay_disk(const struct runtime_dir *dir, const char *name, const struct rel
     struct disk_relay export = {.request = request};
     int r = strcmp(json_field_text(request, "method"), "disk.export") == 0
                 ? relay_export_disk(&relay, &export, err)
-                : error_set(err, EINVAL, "the only method here is disk.export");
+                : error_set(err, EINVAL, "this stream only accepts disk.export");
     if (r && !export.has_answered)
         relay_answer(request, NULL, error_code(err), err);
     return r;

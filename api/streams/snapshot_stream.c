@@ -69,11 +69,13 @@ static int snapshot_stream_receive_parts(struct control_client *client, int fd, 
         int r = control_client_read(client, header, HEADER, SILENCE_MS);
         uint64_t offset = bytes_get_u64(header), length = bytes_get_u64(header + 8);
         if (!r && (offset > INT64_MAX || length > INT64_MAX - offset))
-            return error_set(err, EPROTO, "the snapshot from its host makes no sense");
+            return error_set(err, EPROTO, "the machine's host sent a malformed snapshot");
         if (!r && !length) {
             // The host ends the connection when its audit has the result.
             control_client_read(client, buffer, 1, SILENCE_MS);
-            return ftruncate(fd, (off_t)offset) ? error_set_errno(err, errno, "writing it") : 0;
+            return ftruncate(fd, (off_t)offset)
+                       ? error_set_errno(err, errno, "writing the snapshot")
+                       : 0;
         }
         while (!r && length) {
             size_t n = length < CHUNK ? (size_t)length : CHUNK;

@@ -134,14 +134,14 @@ static void api_stream_refuse(struct stream *stream, const char *code, const cha
     stream_release(stream);
 }
 
-// Returns the entry in the table of methods that decides who may open the stream, and whether the
-// audit has it; or NULL if the question isn't valid.
+// Returns the entry in the table of methods that decides who may open the stream, and whether it is
+// audited; or NULL if the request isn't valid.
 static const struct api_method_entry *stream_find_method(const json_t *question)
 {
     static const char *const methods[][2] = {
         {"console", "vm.console.connect"},
         {"log", "vm.log"},
-        {"vmm-log", "vm.why"}, // both tell about the host
+        {"vmm-log", "vm.why"}, // both reveal details of the host
         {"why", "vm.why"},
         {"migration", "arrival.show"},
         {"control", "vm.show"}, // the relay checks each request of these two
@@ -179,7 +179,7 @@ struct stream_admission {
     struct error err;
 };
 
-// In older versions, a tenant could name its own machine like the UUID of another one.
+// In older versions, a tenant could name its own machine like the UUID of another machine.
 static int stream_check_uuid(struct api_call *call)
 {
     return strcmp(call->operation.uuid, api_text(call, "name")) == 0
@@ -253,7 +253,7 @@ static void stream_admit(struct stream *stream, const char *method, const char *
     if (uv_queue_work(stream->streams->loop, &check->work, stream_admission_work,
                       stream_admission_done)) {
         free(check);
-        api_stream_refuse(stream, "failed", "can't start a thread for it");
+        api_stream_refuse(stream, "failed", "can't start a thread for the request");
         return;
     }
     stream->preparing = true;
@@ -306,7 +306,7 @@ static void stream_process_ended(void *context)
     stream_release(stream);
 }
 
-// Starts the process that answers the question. Closes `fd`, which becomes its standard input and
+// Starts the process that serves the request. Closes `fd`, which becomes its standard input and
 // output.
 static int stream_start_process(struct stream *stream, const char *machine, const json_t *question,
                                 int fd)
@@ -315,7 +315,8 @@ static int stream_start_process(struct stream *stream, const char *machine, cons
                                                            stream_process_ended};
     const struct tls_subject *subject = &stream->subject;
     struct stream_caller caller = {
-        // A tenant could add devices with files of this host. ferryd's methods have what it may do.
+        // A tenant could add devices with files of this host. So tenants must make changes through
+        // ferryd's methods.
         .read_only = subject_is_read_only(subject) || subject_tenant(subject)[0],
         .audited = !subject->client && json_is_true(json_object_get(question, "audited")),
         .name = "local user",
@@ -335,7 +336,7 @@ static int stream_start_process(struct stream *stream, const char *machine, cons
     return 0;
 }
 
-// Opens what the question asks for: the machine's console, or a process, which takes a moment.
+// Opens what the request asks for: the machine's console, or a process, which takes a moment.
 static int stream_open_source(struct stream *stream, const char *machine, const json_t *question)
 {
     char path[PATH_MAX];
@@ -449,7 +450,7 @@ static void stream_answered(struct stream *stream, const char *rest, size_t leng
         connect_caller(stream, rest, length);
     else
         stream_end(stream, code ? code : "failed",
-                   message ? message : "the host's answer makes no sense");
+                   message ? message : "the host's answer is malformed");
 }
 
 static void stream_ready(void *owner, struct connection *connection)
@@ -460,9 +461,9 @@ static void stream_ready(void *owner, struct connection *connection)
         return;
     connection_subject(connection, &stream->subject);
     if (!connection_speaks(connection, stream->protocol))
-        stream_end(stream, "not-supported", "the ferryd there is older and has no streams");
+        stream_end(stream, "not-supported", "that host's ferryd is too old to support streams");
     else if (stream->subject.client || strcmp(stream->subject.name, stream->host) != 0) {
-        snprintf(text, sizeof(text), "at the address of '%s' there is '%s'", stream->host,
+        snprintf(text, sizeof(text), "the address of host '%s' is used by '%s'", stream->host,
                  stream->subject.name);
         stream_end(stream, "failed", text);
     } else if (strcmp(stream->protocol, PROTOCOL_CONTROL) == 0) {
@@ -489,7 +490,7 @@ static void stream_came(void *owner, struct connection *connection, const uint8_
     size_t piece = newline ? (size_t)(newline - bytes) : length;
     if (stream->length + piece > LINE_LIMIT) {
         if (stream->dialled)
-            stream_end(stream, "failed", "the host's answer makes no sense");
+            stream_end(stream, "failed", "the host's answer is malformed");
         else
             api_stream_refuse(stream, "too-large", "the line is too long");
         return;
@@ -525,7 +526,7 @@ static unsigned stream_count_of(const struct streams *streams, const struct tls_
 void streams_accept(struct streams *streams, struct connection *connection,
                     const struct tls_subject *subject)
 {
-    // Hosts ask for all their users.
+    // A host's streams serve all of its users, so only clients are limited.
     if (subject->client && stream_count_of(streams, subject) >= STREAMS_EACH_MAX) {
         stream_refuse(connection, "refused", "busy",
                       "too many consoles and logs are open with this certificate");
@@ -566,7 +567,7 @@ static void serve_here(struct stream *stream, const json_t *question)
         strcmp(json_field_text(question, "what"), "console") == 0 ||
         strcmp(json_field_text(question, "what"), "migration") == 0) {
         stream_end(stream, "invalid-params",
-                   "this host's machines have a console.sock, and \"control\"");
+                   "for a machine of this host, use its console.sock, or \"control\"");
         return;
     }
     if (runtime_dir_is_alive(stream->streams->dir, machine) < 0 && !stream_is_for_disk(question)) {
@@ -612,9 +613,9 @@ void streams_call(void *opaque, struct control_request *request, json_t *params)
                                              stream->protocol, &callbacks, stream)
                              : NULL;
     if (!stream->connection)
-        stream_end(
-            stream, "not-supported",
-            "this cluster has no certificates of its hosts, or that one no address: ask there");
+        stream_end(stream, "not-supported",
+                   "the cluster has no host certificates, or the machine's host has no address: "
+                   "run the command on that host");
 }
 
 void streams_check(struct streams *streams)
@@ -626,7 +627,7 @@ void streams_check(struct streams *streams)
         if (!stream->dialled && (stream->connection || stream->bridge))
             fault = streams->fault(streams->context, &stream->subject);
         if (!fault && stream->connection && now - stream->begun_ns > BEGIN_SECONDS * NSEC_PER_SEC)
-            fault = stream->dialled ? "the host doesn't answer" : "no request came";
+            fault = stream->dialled ? "the host doesn't answer" : "no request was received";
         if (fault)
             stream_end(stream, "failed", fault);
     }
@@ -637,7 +638,7 @@ void streams_stop(struct streams *streams)
     struct stream *stream, *next;
     LIST_FOREACH_SAFE (stream, &streams->all, link, next) {
         if (stream->connection || stream->bridge)
-            stream_end(stream, "failed", "ferryd stops");
+            stream_end(stream, "failed", "ferryd is shutting down");
         else
             stream_process_stop(stream->process);
     }

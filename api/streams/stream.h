@@ -14,8 +14,8 @@
 // directions for a console and for control.
 //
 // For machines on this host, streams_call() connects the caller directly with the processes below.
-// With "what": "ferryd" it connects the caller with another host's ferryd, which has the methods of
-// methods.h for it (remote.h).
+// With "what": "ferryd" it connects the caller with another host's ferryd, which serves the methods
+// of methods.h (remote.h).
 //
 // All functions run on the loop's thread. Separate processes read a log, measure for `ferry why`,
 // and pass requests on to the machine: stream_program.h.
@@ -29,9 +29,9 @@
 #include "vmm/runtime_dir.h"
 
 enum {
-    STREAMS_MAX = 320, // at a time: all consoles of the web server, and others. Each machine has
-                       // its part
-    // Further ones of hosts, for images. So clients can't prevent their transfer.
+    // Concurrent streams, including the web server's consoles; each machine gets a share.
+    STREAMS_MAX = 320,
+    // Extra streams reserved for hosts, so that clients can't block image transfers.
     STREAMS_HOSTS_MAX = 64,
     STREAMS_EACH_MAX = 16, // with one client's certificate, or those of one tenant
 };
@@ -43,7 +43,7 @@ struct stream;
 struct streams {
     // Set before the start, and constant afterwards.
     uv_loop_t *loop;
-    const char *host; // this one
+    const char *host; // this host's name
     const struct runtime_dir *dir;
     const struct api *api;
     // Connects to another host's address for clients, with this host's certificate, to speak
@@ -69,5 +69,5 @@ void streams_accept(struct streams *streams, struct connection *connection,
 void streams_call(void *opaque, struct control_request *request, json_t *params);
 // Ends streams that take too long to begin, or whose certificates aren't valid any more.
 void streams_check(struct streams *streams);
-// Ends all streams. The loop must run on until their handles are closed.
+// Ends all streams. The loop must keep running until their handles are closed.
 void streams_stop(struct streams *streams);

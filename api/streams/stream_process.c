@@ -28,7 +28,7 @@ struct stream_process {
     bool reported, stopped;
 };
 
-// Returns the request of stream_program.h, or NULL without memory. The caller frees it.
+// Returns the request of stream_program.h, or NULL if out of memory. The caller frees it.
 static char *stream_process_write_request(const struct streams *streams, const json_t *question,
                                           const struct stream_caller *caller)
 {
@@ -128,7 +128,8 @@ void stream_process_stop(struct stream_process *process)
     if (!process)
         return;
     process->stopped = true;
-    // The thread may not have reaped it yet, or has: a pidfd never means another process.
+    // Safe even if the thread has already reaped the process, because a pidfd never refers to
+    // another process.
     if (atomic_load(&process->stage) != STARTING && process->pidfd >= 0)
         syscall(SYS_pidfd_send_signal, process->pidfd, SIGTERM, NULL, 0);
 }

@@ -11,10 +11,10 @@
 
 struct stream_process;
 
-// Who asks for it.
+// The caller that requested the stream.
 struct stream_caller {
     bool read_only;
-    bool audited;                  // ferryd has an entry in the audit for all that it will do
+    bool audited;                  // one audit entry already covers the whole stream
     char name[TLS_NAME_SIZE + 32]; // "client 'alice'"
     char origin[CONNECTION_ADDRESS_TEXT];
 };
@@ -22,12 +22,12 @@ struct stream_caller {
 struct stream_process_callbacks {
     // The process runs, or couldn't be started.
     void (*started)(void *context, bool runs);
-    // Follows always, also after a failure. The process is freed afterwards.
+    // Always called, even after a failed start. The process is freed afterwards.
     void (*ended)(void *context);
 };
 
 // Starts the process for a question (stream.h) about a machine, with `fd` as its standard input and
-// output. Closes `fd`. Returns NULL without memory or threads; then there are no callbacks.
+// output. Closes `fd`. Returns NULL if out of memory or threads; then there are no callbacks.
 struct stream_process *stream_process_start(const struct streams *streams, const char *machine,
                                             const json_t *question,
                                             const struct stream_caller *caller, int fd,

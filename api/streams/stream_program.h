@@ -1,7 +1,7 @@
 // `ferryd __stream WHAT MACHINE REQUEST`: serves one stream (stream.h) in a process of its own,
 // with the caller's connection as standard input and output. A log's disk or a machine may not
-// answer, and the caller may be hostile. It is an entry of ferryd itself, so both are always of the
-// same version. Users never call it.
+// answer, and the caller may be hostile. It is an entry point of ferryd itself, so both are always
+// of the same version. Users never call it.
 //
 // WHAT is "log", "vmm-log", "why" or "control". MACHINE is a UUID. REQUEST is a JSON object:
 //

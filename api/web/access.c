@@ -1,4 +1,4 @@
-// Who sends a request: the owner of a token, or of the cookie of /v1/session, which holds a token.
+// Authenticates requests by their token, or by the cookie of /v1/session, which holds a token.
 // ferryd is asked again after a moment, so that clients with a revoked token are disconnected.
 #include <stdlib.h>
 #include <string.h>
@@ -21,7 +21,7 @@ struct web_share *web_share_use(struct web *web, struct web_share *share)
     return share;
 }
 
-// Call it with the lock.
+// The caller holds the lock.
 static void leave_share(struct web_share *share)
 {
     if (!share || --share->users)
@@ -37,8 +37,8 @@ void web_share_release(struct web *web, struct web_share *share)
     pthread_mutex_unlock(&web->access_lock);
 }
 
-// A tenant has one share, however many tokens it has. Returns NULL without memory. Call it with the
-// lock.
+// A tenant has one share, however many tokens it has. Returns NULL if out of memory. Call it with
+// the lock.
 static struct web_share *join_share(struct web *web, const struct web_identity *identity)
 {
     const char *tenant = identity->caller.tenant, *name = tenant[0] ? tenant : identity->key;
@@ -74,7 +74,7 @@ struct web_identity *web_identity_use(struct web *web, struct web_identity *iden
     return identity;
 }
 
-// Call it with the lock.
+// The caller holds the lock.
 static void drop(struct web_identity *identity)
 {
     leave_share(identity->share);
@@ -155,7 +155,7 @@ bool web_identity_is_valid(struct web *web, struct web_identity *identity)
 }
 
 // Whether this address may present a token that is unknown here. Otherwise guesses would keep the
-// store busy. Tokens that are known here are good at any time, because others may use the same
+// store busy. Tokens that are known here are always accepted, because others may use the same
 // address, such as that of a proxy.
 static bool may_try(struct web_request *request)
 {
@@ -220,12 +220,12 @@ static int set_token_key(struct web_identity *shown, struct error *err)
 {
     char digest[SECRET_DIGEST_SIZE];
     if (!secret_digest(shown->token, digest))
-        return error_set(err, EIO, "no SHA-256");
+        return error_set(err, EIO, "computing SHA-256 failed");
     snprintf(shown->key, sizeof(shown->key), "token:%s", digest);
     return 0;
 }
 
-// A token that the client sends itself counts first, then the cookie.
+// A bearer token takes precedence over the cookie.
 static int take_shown(struct web_request *request, struct web_identity *shown, struct error *err)
 {
     const char *header = web_request_header(request, "Authorization");
@@ -274,7 +274,7 @@ struct web_identity *web_identify_token(struct web_request *request, const char 
 {
     struct web_identity shown = {0};
     if (!*token || strlen(token) >= WEB_TOKEN_SIZE) {
-        error_set(err, EKEYREJECTED, "this isn't a token");
+        error_set(err, EKEYREJECTED, "the token is malformed");
         return NULL;
     }
     strcpy(shown.token, token);
@@ -289,7 +289,7 @@ bool web_authenticate(struct web_request *request)
     if (request->identity && web_identity_is_valid(request->web, request->identity))
         return true;
     if (request->identity) {
-        error_set(&err, EKEYREJECTED, "the access was taken back meanwhile");
+        error_set(&err, EKEYREJECTED, "your access has been revoked");
         web_refuse(request, &err);
         return false;
     }

@@ -1,4 +1,4 @@
-// Answers to requests. The headers keep pages of other servers from using them.
+// Answers to requests. The headers keep pages of other origins from using them.
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>

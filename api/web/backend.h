@@ -15,7 +15,7 @@ struct backend {
 struct backend_call {
     struct byte_writer request;
     struct byte_reader answer; // valid until the call's scope ends
-    int fd;                    // that came with the answer, or -1. It belongs to the caller
+    int fd;                    // passed with the answer, or -1; the caller owns it
 };
 
 // Receives `count` channels from ferryd. Returns 0, or -errno with a message.
@@ -26,7 +26,7 @@ struct backend_call backend_call_begin(enum front_request_kind kind, const char 
                                        const char *origin);
 // Waits for the answer. Returns 0, or ferryd's error.
 int backend_call_run(struct backend *backend, struct backend_call *call, struct error *err);
-// Returns the answer's next field as a text that the caller frees, or NULL without memory.
+// Returns the answer's next field as a text that the caller frees, or NULL if out of memory.
 char *backend_call_text(struct backend_call *call);
 void backend_call_free(struct backend_call *call);
 #define auto_backend_call __attribute__((cleanup(backend_call_free))) struct backend_call

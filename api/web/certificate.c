@@ -8,7 +8,7 @@
 enum { DIGEST_MAX = 64, MESSAGE_HASH = 254, TRANSCRIPT_MAX = 64 * 1024 };
 
 struct web_certificate {
-    // The one before. Handshakes may still use it, so it stays. There are few.
+    // The previous certificate, kept because handshakes may still use it. Renewals are rare.
     struct web_certificate *previous;
     uint32_t version;
     bool is_of_host; // ferryd signs only whole transcripts of TLS 1.3 with its key
@@ -62,7 +62,7 @@ static void web_transcript_restart(struct byte_writer *transcript, gnutls_digest
     web_transcript_add(transcript, MESSAGE_HASH, digest, gnutls_hash_get_len(kind));
 }
 
-// GnuTLS shows a key only the hash to sign, so the messages are collected here.
+// GnuTLS passes only a hash to the signing callback, so the handshake messages are collected here.
 static int web_transcript_follow(gnutls_session_t session, unsigned type, unsigned when,
                                  unsigned incoming, const gnutls_datum_t *body)
 {

@@ -21,9 +21,9 @@
 
 enum {
     PIECE_BYTES = 16 * 1024,
-    INPUT_BYTES = 64 * 1024, // that the guest hasn't read yet, such as a pasted file
+    INPUT_BYTES = 64 * 1024, // input that the guest hasn't read yet, such as a pasted file
     PING_SECONDS = 20,       // proxies close connections that are silent for longer
-    UNREAD_MESSAGES = 16,    // that the client may leave; each of its pings needs an answer
+    UNREAD_MESSAGES = 16,    // unread messages allowed, because each ping queues a pong
     STACK_BYTES = 256 * 1024,
 };
 
@@ -31,7 +31,7 @@ struct console {
     struct web_stream *stream;
     wslay_event_context_ptr frames;
     int client, machine; // sockets
-    bool is_control;     // the frame that arrives is no part of a message
+    bool is_control;     // the incoming frame is a control frame
     bool ended;          // one of the sockets is closed
     size_t input_length;
     uint8_t input[INPUT_BYTES]; // for the machine
@@ -39,8 +39,8 @@ struct console {
 
 // ---- the client's frames ----
 
-// How many bytes the client may send now. So a fast client has to wait for the guest, and one that
-// doesn't read its answers gets no further ones. After its closing frame nothing is read.
+// How many bytes the client may send now. So a fast client has to wait for the guest, and a client
+// that doesn't read its answers gets no further answers. After its closing frame nothing is read.
 static size_t space_for_input(const struct console *console)
 {
     return wslay_event_want_read(console->frames) &&
@@ -102,8 +102,8 @@ static void send_message(struct console *console, uint8_t opcode, const void *by
 
 // ---- the machine ----
 
-// Reads output when the client has taken the previous one. So a slow client needs no further
-// memory.
+// Reads more output only when the client has taken the previous output, so that a slow client needs
+// no extra memory.
 static void console_read_machine(struct console *console)
 {
     uint8_t piece[PIECE_BYTES];
@@ -185,7 +185,7 @@ static void *console_run(void *opaque)
 static int console_start_thread(struct console *console, struct error *err)
 {
     int r = background_start_thread(console_run, console, STACK_BYTES);
-    return r ? error_set_errno(err, r, "a thread for the console") : 0;
+    return r ? error_set_errno(err, r, "starting the console's thread") : 0;
 }
 
 // ---- opening ----

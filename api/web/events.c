@@ -16,8 +16,8 @@
 
 enum {
     HEARTBEAT_SECONDS = 15,   // proxies close connections that are silent for longer
-    BEHIND_MS = 50,           // while a client still has to read older events
-    QUEUE_BYTES = 128 * 1024, // for a client. More follows when it has read that.
+    BEHIND_MS = 50,           // poll interval while a client is behind
+    QUEUE_BYTES = 128 * 1024, // queued for one client at a time
 };
 
 struct follower {
@@ -26,7 +26,7 @@ struct follower {
     char token[WEB_TOKEN_SIZE];
     char machine[RECORD_NAME_SIZE]; // the name or UUID that it asks for, or ""
     struct event_cursor cursor;
-    bool is_new; // it doesn't know yet from where it can continue
+    bool is_new; // the client hasn't been sent a revision to resume from
     bool hears;  // it wants heartbeats as events, because browsers hide comments from pages
     bool behind; // there are further events for it
 };
@@ -65,8 +65,8 @@ static int events_write_piece(struct events *events, struct follower *follower)
     return length ? web_stream_write(follower->stream, piece, length) : 0;
 }
 
-// Writes what is new for the client. Returns false if it is gone, or if events that it still needed
-// were dropped. In the second case it learns that when it continues.
+// Writes what is new for the client. Returns false if the client is gone, or if events that it
+// still needed were dropped. In the second case the client gets an error when it reconnects.
 static bool write_events(struct events *events, struct follower *follower)
 {
     ssize_t queued;
@@ -78,8 +78,8 @@ static bool write_events(struct events *events, struct follower *follower)
     return queued >= 0;
 }
 
-// Clients that see few events also learn how far they are. Otherwise the revision from which they
-// continue would be compacted at some time.
+// Clients that see few events also learn the current revision. Otherwise the revision from which
+// they continue would eventually be compacted.
 static bool write_heartbeat(struct follower *follower)
 {
     char text[80], id[32] = ":\n";
@@ -160,7 +160,7 @@ int events_start(struct events **out, struct backend *backend, struct error *err
     pthread_cond_init(&events->changed, NULL);
     *out = events;
     int r = pthread_create(&events->thread, NULL, events_run, events);
-    return r ? error_set_errno(err, r, "a thread for events") : 0;
+    return r ? error_set_errno(err, r, "starting the event thread") : 0;
 }
 
 void events_stop(struct events *events)
@@ -209,7 +209,7 @@ int events_open(struct web_stream *stream, const struct web_request *request, st
     int r = find_begin(events, request, &follower->cursor.after, err);
     pthread_mutex_lock(&events->lock);
     if (!r && events->stop)
-        r = error_set(err, EAGAIN, "this ferryd stops: ask another host");
+        r = error_set(err, EAGAIN, "this ferryd is shutting down: ask another host");
     if (!r) {
         LIST_INSERT_HEAD(&events->followers, follower, link);
         events->wake_up = true;

@@ -139,7 +139,7 @@ void web_answer_file(struct web_request *request)
     const char *name = root ? "index.html" : request->path + (request->path[0] == '/');
     if (strcmp(request->verb, "GET") != 0 && strcmp(request->verb, "HEAD") != 0) {
         web_answer_problem(request, MHD_HTTP_METHOD_NOT_ALLOWED, "invalid-request",
-                           "'%s' is only for GET", request->path);
+                           "'%s' only supports GET", request->path);
         return;
     }
     const struct web_file *page = request->web->page;

@@ -18,7 +18,7 @@ static bool limits_is_free(const struct limits_address *address)
     return !address->used || (address->unknown == 0 && address->known == 0);
 }
 
-// Finds the address, or takes the entry of the one that was away for the longest time.
+// Finds the address's entry, or reuses the least recently used entry.
 static struct limits_address *
 limits_find(struct limits *limits, const uint8_t network[CONNECTION_NETWORK_SIZE], uint64_t now_ns)
 {

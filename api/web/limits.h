@@ -1,9 +1,9 @@
 // Limits for the clients of the web server, by their addresses. Pure: no clock, no threads.
 //
-// A client is a stranger until it has shown a valid token. Strangers get few
-// connections, for a short time, and few attempts. A new one always gets in: if there are too many,
-// the address with the most strangers loses its oldest connection. All addresses in an IPv6 network
-// of 64 bits count as one, because one client can have them all.
+// A client is unauthenticated until it has shown a valid token. Unauthenticated clients get few
+// connections, for a short time, and few attempts. A new connection is always accepted: if there
+// are too many, the address with the most unauthenticated connections loses its oldest. All
+// addresses in an IPv6 /64 count as one, because one client can have them all.
 #pragma once
 
 #include <stdbool.h>
@@ -14,10 +14,11 @@
 
 enum {
     LIMITS_UNKNOWN = 512,      // connections of unauthenticated clients
-    LIMITS_UNKNOWN_EACH = 128, // of them from one address
+    LIMITS_UNKNOWN_EACH = 128, // unauthenticated connections from one address
     LIMITS_KNOWN = 2560,       // connections of authenticated clients
-    LIMITS_CONNECTIONS = LIMITS_KNOWN + 2 * LIMITS_UNKNOWN, // also those that are being closed
-    LIMITS_ADDRESSES = 4096,    // that are remembered: more than can have connections
+    // Including connections that are being closed.
+    LIMITS_CONNECTIONS = LIMITS_KNOWN + 2 * LIMITS_UNKNOWN,
+    LIMITS_ADDRESSES = 4096,    // tracked addresses; more than can have connections
     LIMITS_CONNECTS_RATE = 100, // new connections a second from one address
     LIMITS_CONNECTS_BURST = 1500,
     LIMITS_FAILURES_RATE = 1, // refused tokens and cookies a second
@@ -52,6 +53,6 @@ void limits_connected(struct limits *limits, struct limits_address *address);
 // A client has authenticated itself. Returns false if there are too many of them.
 bool limits_authenticated(struct limits *limits, struct limits_address *address);
 void limits_disconnected(struct limits *limits, struct limits_address *address, bool known);
-// Whether this address may try to authenticate itself now, and that it has failed.
+// Check whether this address may try to authenticate now, and record a failed attempt.
 bool limits_may_try(struct limits_address *address, uint64_t now_ns);
 void limits_failed(struct limits_address *address);

@@ -106,7 +106,7 @@ bool web_accepts_gzip(const char *header)
 
 bool web_path_is_file(const char *path)
 {
-    bool begins = true; // a part of the path
+    bool begins = true; // at the start of a path segment
     if (*path++ != '/')
         return false;
     for (; *path; path++) {

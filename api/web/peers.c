@@ -1,5 +1,5 @@
-// The connections of the web server. When there are too many, those who have the most lose their
-// oldest one, so that others still get in.
+// The connections of the web server. When there are too many, the clients with the most connections
+// lose their oldest, so that others still get in.
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
@@ -41,8 +41,8 @@ static void end_oldest(struct web *web, const struct limits_address *address,
     shutdown(oldest->fd, SHUT_RDWR);
 }
 
-// Makes place for another connection of an authenticated client. Returns false if no other client
-// has more than this one.
+// Frees a slot for another connection of an authenticated client. Returns false if no other client
+// has more connections than this client.
 static bool peers_make_place(struct web *web, const struct web_share *share)
 {
     const struct web_share *most = share;

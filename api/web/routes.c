@@ -87,7 +87,7 @@ static json_t *routes_parse_body(const struct web_request *request, json_error_t
     return json_loadb(request->body + skip, request->length - skip, JSON_REJECT_DUPLICATES, fault);
 }
 
-// Parameters are in the body, the path, the query and two headers. Those of the path count most.
+// Parameters are in the body, the path, the query and two headers. Path parameters take precedence.
 static json_t *take_params(struct web_request *request, const struct api_method_entry *method,
                            json_t *in_path, struct error *err)
 {
@@ -109,7 +109,7 @@ static json_t *take_params(struct web_request *request, const struct api_method_
     return params;
 }
 
-// What identifies this state of a machine. A change can name it in "If-Match".
+// Adds an ETag for this state of a machine, which a change can pass in "If-Match".
 static void add_tag(struct web_request *request, uint64_t revision)
 {
     char tag[40];
@@ -163,7 +163,7 @@ static void restore_slashes(json_t *in_path)
     }
 }
 
-// Returns NULL after an answer that there is none.
+// If there is no such method, answers with an error and returns NULL.
 static const struct api_method_entry *find_method(struct web_request *request, json_t *in_path)
 {
     char allowed[API_ALLOWED_SIZE];
@@ -178,7 +178,8 @@ static const struct api_method_entry *find_method(struct web_request *request, j
                            "there is no '%s': /openapi.json lists everything", request->path);
     } else {
         web_answer_problem(request, MHD_HTTP_METHOD_NOT_ALLOWED, "unknown-method",
-                           "'%s' isn't for %s, but for %s", request->path, request->verb, allowed);
+                           "'%s' doesn't support %s, only %s", request->path, request->verb,
+                           allowed);
         if (request->response)
             MHD_add_response_header(request->response, "Allow", allowed);
     }
@@ -210,10 +211,10 @@ static bool find_stream(struct web_request *request)
     for (const struct web_stream_route *one = web_stream_routes; one->path; one++) {
         if (!is_at(one, request))
             continue;
-        // Pages of other servers can open WebSockets, which CORS doesn't cover.
+        // Pages of other origins can open WebSockets, which CORS doesn't cover.
         if (one->is_socket && web_is_from_elsewhere(request))
             web_answer_problem(request, MHD_HTTP_FORBIDDEN, "not-allowed",
-                               "a page of another server may not open this");
+                               "cross-origin requests may not open this stream");
         else if (web_take_turn(request, one->is_socket))
             web_stream_open(request, one);
         return true;
@@ -250,10 +251,11 @@ static json_t *describe_all(void)
         routes_describe(document, one->path, "get",
                         one->is_socket ? "application/octet-stream" : "text/event-stream",
                         one->summary);
-    routes_describe(document, SESSION_PATH, "post", "application/json",
-                    "Logs in a page's user: `{\"token\": \"...\"}`. The answer sets a cookie.");
+    routes_describe(
+        document, SESSION_PATH, "post", "application/json",
+        "Logs in a user of the web page: `{\"token\": \"...\"}`. The answer sets a cookie.");
     routes_describe(document, SESSION_PATH, "get", "application/json",
-                    "Tells who the client is: `name`, `role` and `tenant`.");
+                    "Returns the client's identity: `name`, `role` and `tenant`.");
     routes_describe(document, SESSION_PATH, "delete", "application/json", "Removes the cookie.");
     routes_describe(document, "/metrics", "get", "text/plain", "The metrics for Prometheus.");
     return document;
@@ -329,7 +331,7 @@ static bool refuse_elsewhere(struct web_request *request)
     if (is_reading(request) || !web_is_from_elsewhere(request))
         return false;
     web_answer_problem(request, MHD_HTTP_FORBIDDEN, "not-allowed",
-                       "a page of another server may not change anything here");
+                       "cross-origin requests may not make changes");
     return true;
 }
 
@@ -341,7 +343,7 @@ void web_serve_head(struct web_request *request)
     json_auto_t *in_path = json_object();
     const struct api_method_entry *method = find_method(request, in_path);
     if (method && !api_may_call(&request->caller, method))
-        run_method(request, method, in_path); // which refuses it, and says so in the audit
+        run_method(request, method, in_path); // refuses the request, and audits the refusal
 }
 
 void web_serve(struct web_request *request)

@@ -57,7 +57,7 @@ static enum MHD_Result server_submit(struct web_request *request, enum web_stage
     if (web_submit(request))
         return MHD_YES;
     web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
-                       "this ferryd stops: ask another host");
+                       "this ferryd is shutting down: ask another host");
     return send_answer(request);
 }
 
@@ -70,7 +70,7 @@ static enum MHD_Result expect_body(struct web_request *request, size_t max)
     if (!length || strtoull(length, NULL, 10) <= max)
         return MHD_YES;
     web_answer_problem(request, MHD_HTTP_CONTENT_TOO_LARGE, "too-large",
-                       "a body may have at most %zu bytes here", max);
+                       "the body of this request can't be larger than %zu bytes", max);
     return send_answer(request);
 }
 
@@ -82,7 +82,7 @@ static enum MHD_Result server_begin(struct web_request *request)
         if (found && strcmp(request->verb, "GET") == 0 && !has_body(request))
             return expect_body(request, 0);
         web_answer_problem(request, found ? MHD_HTTP_METHOD_NOT_ALLOWED : MHD_HTTP_NOT_FOUND,
-                           "not-found", "here is only GET /metrics");
+                           "not-found", "this port only serves GET /metrics");
         return send_answer(request);
     }
     bool api = web_path_is_api(request->path);
@@ -98,7 +98,7 @@ static enum MHD_Result server_begin(struct web_request *request)
 
 static enum MHD_Result take_body(struct web_request *request, const char *bytes, size_t *length)
 {
-    size_t needed = request->length + *length + 1; // with a zero
+    size_t needed = request->length + *length + 1; // including the terminating zero
     if (needed > request->body_max + 1)
         return MHD_NO;
     if (needed > request->capacity) {
@@ -135,7 +135,7 @@ static void *begin_request(void *opaque, const char *url, struct MHD_Connection 
     request->peer = peer;
     request->begun_ns = clock_monotonic_ns();
     if (!web_decode_path(url, request->path))
-        request->path[0] = 0; // which is nowhere
+        request->path[0] = 0; // the empty path matches no route
     web_path_join_name(request->path);
     pthread_mutex_lock(&web->lock);
     if (peer->share)
@@ -183,7 +183,7 @@ static void server_completed(void *opaque, struct MHD_Connection *connection, vo
     struct web_stream *stream = peer->stream;
     peer->identity = NULL;
     peer->stream = NULL;
-    if (peer->share) // the time until the next request has arrived
+    if (peer->share) // set the deadline for the next request
         peer->deadline_ns = clock_monotonic_ns() + WEB_REQUEST_SECONDS * NSEC_PER_SEC;
     pthread_mutex_unlock(&web->lock);
     if (stream)
@@ -235,8 +235,8 @@ static unsigned connection_limit(const struct web *web)
                : most;
 }
 
-// Proxies of present distributions ask with TLS 1.2, such as Debian 12's nginx. Of that, only what
-// is as good as in TLS 1.3. Finite field groups would make a handshake expensive.
+// Some current proxies, such as Debian 12's nginx, connect with TLS 1.2. For TLS 1.2, only ciphers
+// as strong as those of TLS 1.3 are allowed. Finite field groups would make a handshake expensive.
 #define PRIORITIES                                                                                 \
     "SECURE128:-VERS-ALL:+VERS-TLS1.3:+VERS-TLS1.2:-RSA:-DHE-RSA:-AES-256-CBC:-AES-128-CBC:"       \
     "-GROUP-DH-ALL:%PROFILE_MEDIUM"
@@ -261,7 +261,7 @@ static int server_start_transfers(struct web *web, struct error *err)
         MHD_OPTION_CONNECTION_LIMIT, connections, MHD_OPTION_CONNECTION_TIMEOUT,
         (unsigned)WEB_IDLE_SECONDS, MHD_OPTION_STRICT_FOR_CLIENT, 1, MHD_OPTION_ARRAY, tls,
         MHD_OPTION_END);
-    return web->daemon ? 0 : error_set(err, EIO, "libmicrohttpd doesn't start");
+    return web->daemon ? 0 : error_set(err, EIO, "libmicrohttpd failed to start");
 }
 
 static int server_start(struct web *web, struct error *err)
@@ -320,7 +320,7 @@ static int server_run(void *opaque, struct error *err)
     struct web *web = ((struct server_arguments *)opaque)->web;
     log_open(HELPER_SOCKET, LOG_LEVEL_INFO);
     if (!web->page && !web->only_metrics)
-        log_info("the page isn't installed, so there is only the API");
+        log_info("the web page isn't installed, so only the API is served");
     int r = server_start(web, err);
     if (r)
         return r;

@@ -1,6 +1,6 @@
 // WebSockets. libmicrohttpd can pass on an upgraded connection with TLS only in pieces of four
 // bytes. So the connection stays suspended, which means that libmicrohttpd doesn't touch it. A
-// thread for each one relays its TLS session to the route's socket.
+// thread for each WebSocket relays its TLS session to the route's socket.
 #include <netinet/tcp.h>
 #include <stdlib.h>
 #include <sys/eventfd.h>
@@ -30,7 +30,7 @@ static void *relay_socket(void *opaque)
     byte_relay_run(socket->ends, socket->web->sockets_stop);
     close(socket->ends[1].in);
     gnutls_bye(socket->ends[0].session, GNUTLS_SHUT_WR);
-    MHD_resume_connection(socket->connection); // which closes it
+    MHD_resume_connection(socket->connection); // libmicrohttpd then closes the connection
     count_sockets(socket->web, -1);
     free(socket);
     return NULL;
@@ -61,7 +61,7 @@ void web_socket_accept(struct web_request *request, int fd, const char *accept)
         .first_length = (size_t)length,
     };
     const int yes = 1;
-    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof(yes)); // for each key
+    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof(yes)); // send each keystroke at once
     request->socket = socket;
 }
 

@@ -1,8 +1,9 @@
 // Which requests may occupy the workers of the web server at the same time. Pure: no threads.
 //
 // Some methods wait for programs or other hosts, perhaps for a minute. They get half of the
-// workers, so that the others are always there for methods that only read or write records. Of each
-// half, one caller gets half. When a worker is free, it serves the caller that has the fewest.
+// workers, so that the other workers are always there for methods that only read or write records.
+// Of each half, one caller gets half. When a worker is free, it serves the caller that has the
+// fewest workers.
 #pragma once
 
 #include <stdbool.h>

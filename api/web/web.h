@@ -6,8 +6,8 @@
 // among its clients, and give early answers. docs/internals/front.md has the design.
 //
 // Threads: one thread of libmicrohttpd transfers all data, so that thousands of clients can stay
-// connected. A few workers wait for ferryd's answers. A guard enforces the limits of time. Everyone
-// can keep the first thread busy, so it has a lower priority than ferryd.
+// connected. A few workers wait for ferryd's answers. A guard enforces the timeouts. Anyone can
+// keep the first thread busy, so it has a lower priority than ferryd.
 #pragma once
 
 #include "api/web/protocol.h"

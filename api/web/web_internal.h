@@ -38,10 +38,10 @@ enum {
     WEB_STREAM_QUEUE_MAX = 1 << 20, // for one client that reads slowly
     WEB_TENANT_SOCKETS_MAX = 16,    // WebSockets of one tenant; each needs a process
     WEB_IDLE_SECONDS = 60,          // without a byte in either direction
-    WEB_STRANGERS_SECONDS = 30,     // for all that a client does before it has authenticated itself
+    WEB_STRANGERS_SECONDS = 30,     // time allowed before a client must have authenticated
     WEB_REQUEST_SECONDS = 120,      // for a request and its answer
     WEB_UNREAD_MAX = 64,            // connections whose body is thrown away after the answer
-    WEB_METRICS_CONNECTIONS = 512,  // if there is nothing else; an eighth is for strangers
+    WEB_METRICS_CONNECTIONS = 512,  // on the metrics port; an eighth for unauthenticated peers
 };
 
 // What one caller uses of the server: a tenant, or a token of the whole cluster.
@@ -58,10 +58,10 @@ struct web_identity {
     LIST_ENTRY(web_identity) link;
     unsigned users;               // guarded by access_lock, as are the next two
     bool listed;                  // it was valid when it was last checked
-    uint64_t checked_ns;          // when that was
+    uint64_t checked_ns;          // time of the last check
     char key[TLS_NAME_SIZE + 16]; // the token's digest
     char token[WEB_TOKEN_SIZE];
-    struct api_caller caller; // without its origin
+    struct api_caller caller; // without the peer address
     struct web_share *share;
 };
 
@@ -82,7 +82,7 @@ struct web_peer {
     struct limits_address *address;
     char origin[CONNECTION_ADDRESS_TEXT];
     struct web_share *share; // of the last request's caller. NULL: none has authenticated itself
-    bool ended;              // to make place for others
+    bool ended;              // closed to free a slot for other clients
     bool answered_early;     // before the request's body had arrived
     struct web_handshake handshake;
     uint64_t deadline_ns;          // the guard disconnects the client then; 0: never
@@ -112,8 +112,8 @@ struct web_request {
     size_t charged; // bytes in web.buffered
     uint64_t begun_ns;
     struct web_identity *identity;
-    struct web_share *share; // of the identity. NULL for what needs no access
-    bool is_explicit;        // the client has sent a token itself, and not its browser
+    struct web_share *share; // the identity's share; NULL for unauthenticated requests
+    bool is_explicit;        // authenticated by a bearer token, not by a cookie
     struct api_caller caller;
     struct turn turn; // guarded by queue_lock once it is in `turns`
     enum { WEB_NO_TURN, WEB_DEFERRED, WEB_RUNS } has_turn;
@@ -136,7 +136,7 @@ struct web {
     struct MHD_Daemon *daemon;
     struct web_certificate *certificate; // for libmicrohttpd's thread, as is the next member
     struct log_limit old_tls_log;
-    struct web_file *page; // NULL: it isn't installed
+    struct web_file *page; // NULL: the page isn't installed
     atomic_bool stopping;  // written with queue_lock
     atomic_size_t buffered;
 
@@ -158,15 +158,15 @@ struct web {
     pthread_t workers[WEB_WORKERS], guard;
     unsigned worker_count;
     bool guarded;
-    struct sleeper guard_sleeper; // new connections end it
+    struct sleeper guard_sleeper; // woken by new connections
     int sockets;                  // WebSockets that are open; guarded by queue_lock
-    int sockets_stop;             // they end when this can be read
+    int sockets_stop;             // becomes readable to end all WebSockets
 };
 
 // ---- server.c ----
 
-// Reserves memory within WEB_BUFFERS_MAX, and within the caller's part of it. Returns false if that
-// isn't possible. `share` is NULL for clients without access, which get little.
+// Reserves memory within WEB_BUFFERS_MAX, and within the caller's share of that limit. Returns
+// false if that isn't possible. `share` is NULL for clients without access, which get little.
 bool web_reserve(struct web *web, struct web_share *share, size_t bytes);
 void web_release(struct web *web, struct web_share *share, size_t bytes);
 
@@ -176,7 +176,8 @@ struct backend_call web_request_call(const struct web_request *request,
 
 // ---- peers.c ----
 
-// Callbacks of libmicrohttpd: whether a client may connect, and that it has or is gone.
+// Callbacks of libmicrohttpd: one decides whether a client may connect, the other notes connects
+// and disconnects.
 enum MHD_Result web_peer_admit(void *opaque, const struct sockaddr *address, socklen_t length);
 void web_peer_notice(void *opaque, struct MHD_Connection *connection, void **context,
                      enum MHD_ConnectionNotificationCode code);
@@ -220,7 +221,8 @@ bool web_is_from_elsewhere(const struct web_request *request);
 
 // ---- answer.c ----
 
-// Each request gets one of these. They own `text` (malloc) and `body`.
+// Each request is answered by one of these functions. They take ownership of `text` (malloc) and
+// `body`.
 void web_answer_text(struct web_request *request, unsigned status, const char *type, char *text);
 void web_answer_json(struct web_request *request, unsigned status, json_t *body);
 // An error as in RFC 9457. `code` may be NULL for "failed".
@@ -270,7 +272,7 @@ int web_certificate_choose(gnutls_session_t session, const gnutls_datum_t *names
 void web_sockets_stop(struct web *web);
 // Prepares request->socket, which transfers bytes between the client and `fd`, and owns `fd`.
 void web_socket_accept(struct web_request *request, int fd, const char *accept);
-// Begins with that. The connection then belongs to the WebSocket, and stays suspended until its
+// Starts the transfer. The connection then belongs to the WebSocket, and stays suspended until its
 // end.
 void web_socket_start(struct web_socket *socket);
 

@@ -47,7 +47,7 @@ void web_stream_release(struct web_stream *stream)
     free(stream);
 }
 
-// Continues a suspended connection. Call it with the lock.
+// Continues a suspended connection. Call it with the lock held.
 static void wake_up(struct web_stream *stream)
 {
     if (stream->waiting)
@@ -55,7 +55,7 @@ static void wake_up(struct web_stream *stream)
     stream->waiting = false;
 }
 
-// Disconnects the client. Call it with the lock.
+// Disconnects the client. Call it with the lock held.
 static void cut(struct web_stream *stream)
 {
     stream->cut = true;
@@ -186,7 +186,8 @@ static struct web_stream *web_stream_create(struct web_request *request)
     if (!stream)
         return NULL;
     pthread_mutex_init(&stream->lock, NULL);
-    stream->users = 2; // also for the connection, because the route may close it at any time
+    // One reference for the connection, because the route may close the stream at any time.
+    stream->users = 2;
     stream->web = request->web;
     stream->share = request->share;
     stream->connection = request->connection;
@@ -228,7 +229,8 @@ static void answer_events(struct web_request *request, struct web_stream *stream
         MHD_create_response_from_callback(MHD_SIZE_UNKNOWN, BLOCK, read_queue, stream, NULL);
     if (response) {
         MHD_add_response_header(response, "Content-Type", "text/event-stream");
-        MHD_add_response_header(response, "X-Accel-Buffering", "no"); // nginx would collect them
+        // Otherwise nginx buffers the events.
+        MHD_add_response_header(response, "X-Accel-Buffering", "no");
     }
     web_answer(request, MHD_HTTP_OK, response);
 }

@@ -35,7 +35,7 @@ struct web_stream_route {
     const char *summary; // a sentence for /openapi.json
     // Returns 0, or -errno with a message.
     int (*open)(struct web_stream *stream, const struct web_request *request, struct error *err);
-    bool is_socket; // a WebSocket, and no events
+    bool is_socket; // a WebSocket instead of server-sent events
 };
 
 // The table, which ends with a row without a path.
@@ -54,7 +54,7 @@ const char *web_request_header(const struct web_request *request, const char *na
 // Queues bytes for the client. Returns 0, or -EPIPE if the client is disconnected.
 int web_stream_write(struct web_stream *stream, const void *bytes, size_t length);
 // Returns how many bytes the client hasn't read yet, or -EPIPE if it is disconnected. A route that
-// has much to write should wait until this is little.
+// has much to write should wait until the queue is short.
 ssize_t web_stream_queued(struct web_stream *stream);
 // The socket of a WebSocket, which doesn't block.
 int web_stream_socket(const struct web_stream *stream);

@@ -27,8 +27,8 @@ bool web_submit(struct web_request *request)
     return accepted;
 }
 
-// Chooses the request whose caller has the fewest workers, or the oldest of these. It isn't known
-// yet who has sent a new one. Returns NULL if all must wait. The caller holds queue_lock.
+// Chooses the request whose caller has the fewest workers, or the oldest of these. A new request's
+// caller isn't known yet. Returns NULL if all must wait. The caller holds queue_lock.
 static struct web_request *choose_request(struct web *web)
 {
     struct web_request *request, *chosen = NULL;
@@ -103,7 +103,7 @@ static bool defer(struct web_request *request)
     return accepted;
 }
 
-// libmicrohttpd doesn't notice it while the connection is suspended.
+// libmicrohttpd doesn't notice a disconnect while the connection is suspended.
 static bool client_has_left(const struct web_request *request)
 {
     struct pollfd place = {.fd = request->peer->fd, .events = POLLRDHUP};
@@ -117,18 +117,20 @@ static bool workers_serve(struct web_request *request)
     bool has_waited = request->has_turn == WEB_RUNS;
     if (web->stopping) { // the queue may be long
         web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
-                           "this ferryd stops: ask another host");
-    } else if (!has_waited || !client_has_left(request)) { // without an answer, it is closed
+                           "this ferryd is shutting down: ask another host");
+        // The connection is closed if there is no answer.
+    } else if (!has_waited || !client_has_left(request)) {
         web_serve(request);
         if (request->has_turn == WEB_DEFERRED && defer(request))
             return false;
         if (request->has_turn == WEB_DEFERRED)
             web_answer_problem(request, MHD_HTTP_TOO_MANY_REQUESTS, "busy",
-                               "%d of your requests wait already: wait for their answers",
+                               "%d of your requests are already pending: wait for their answers",
                                WEB_QUEUE_EACH_MAX);
     }
     pthread_mutex_lock(&web->queue_lock);
-    turns_end(&web->turns, &request->turn); // others may wait for this; the worker takes one next
+    // May unblock other requests, which this worker picks up next.
+    turns_end(&web->turns, &request->turn);
     pthread_mutex_unlock(&web->queue_lock);
     return true;
 }
@@ -159,8 +161,8 @@ struct watched {
     struct web_identity *identity;
 };
 
-// Disconnects clients that took too long. libmicrohttpd only limits the time without any byte, and
-// a client could send one at a time. Lists the open streams.
+// Disconnects clients that took too long. libmicrohttpd only limits idle time, and a client could
+// send one byte at a time. Lists the open streams.
 static unsigned check_peers(struct web *web, struct watched *watched, struct pollfd *places,
                             unsigned max)
 {
@@ -177,7 +179,7 @@ static unsigned check_peers(struct web *web, struct watched *watched, struct pol
         watched[count] = (struct watched){peer->stream, web_identity_use(web, peer->identity)};
         places[count++] = (struct pollfd){.fd = peer->fd, .events = POLLRDHUP};
     }
-    // The places are only valid with the lock.
+    // The descriptors are only valid while the lock is held.
     poll(places, count, 0);
     pthread_mutex_unlock(&web->lock);
     return count;

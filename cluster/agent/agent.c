@@ -25,9 +25,9 @@ struct step {
     struct change *change;
 };
 
-// A new process gets no later deadline until it listens on its control socket. So at least half of
-// the time that a renewal gives must be left for its start. The next renewal brings that, unless
-// the store needs longer than that to answer. With such a store no process would live long anyway.
+// A new process can't get its deadline extended until it listens on its control socket. So it is
+// only started while at least half of the deadline period is left. That is true after the next
+// renewal, unless the store is so slow that no process would survive anyway.
 static bool is_time_to_start(const struct step *s)
 {
     uint64_t wanted = s->view->settings.deadline_ns / 2;
@@ -55,7 +55,7 @@ static bool host_is_stopping(const struct step *s)
     return host && host->host.mod && host->host.stop_incarnation == s->self->incarnation;
 }
 
-// A machine that fails again and again can't migrate. So a drained host gives it up instead.
+// A machine that keeps failing can't migrate, so a drained host releases it instead.
 static bool fails_on_drained_host(const struct step *s)
 {
     const struct host_entry *host = record_view_host(s->view, s->self->host);
@@ -88,7 +88,8 @@ bool agent_machine_starts_unbounded(const struct machine_entry *entry)
     return entry->owner.unbounded && entry->machine.no_ha;
 }
 
-// A process ignores renewals while its deadline is lifted, but needs them as soon as that ends.
+// A process ignores renewals while its deadline is lifted, but needs them as soon as the deadline
+// is restored.
 bool agent_machine_is_renewed(const struct agent_self *self, const struct machine_entry *entry,
                               const struct local_view *local)
 {
@@ -114,14 +115,15 @@ bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct m
     if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->place[0] ||
         strcmp(owner->host, self->host) != 0 || ended)
         return false;
-    // A boot has ended all processes of the one before.
+    // A reboot has ended all processes of the previous boot.
     return strncmp(owner->place, self->place, boot + 1) == 0 &&
            strcmp(owner->place, self->place) != 0 &&
            strcmp(self->place + boot + 1, FIRST_PID_NAMESPACE) != 0;
 }
 
-// Its deadlines came from this host, but not from this agent, which has never seen it. So the last
-// one was from a renewal before the first one of this agent's host, also if that one is a copy.
+// Whether a process that this agent can't see may still be running. This agent has never sent it a
+// deadline. So its last deadline came from a renewal before this agent's first renewal, even if
+// this host is a copy.
 static bool may_run_out_of_sight(const struct step *s)
 {
     if (!agent_machine_is_out_of_sight(s->self, s->entry, s->local))
@@ -129,7 +131,8 @@ static bool may_run_out_of_sight(const struct step *s)
     if (!s->machine->unseen_at || !s->self->deadline)
         s->machine->unseen_at = s->now;
     const struct settings_record *settings = &s->view->settings;
-    // While the times change, the process may have a longer deadline than the present one.
+    // While the lease times are being changed, the process may have a longer deadline than the
+    // present one.
     const uint64_t longest =
         settings->next_lease_ns ? settings->lease_ns : settings->deadline_ns + settings->stop_ns;
     return s->owner->unbounded || s->now < s->machine->unseen_at + longest;
@@ -161,8 +164,8 @@ static enum agent_action agent_commit(struct step *s)
     return AGENT_COMMIT;
 }
 
-// The machine's process has ended, so what waits for its next start becomes valid. `stop` also
-// changes its desired state.
+// The machine's process has ended, so the changes pending for its next start take effect. `stop`
+// also changes its desired state.
 static void change_machine(struct step *s, struct owner_record *owner, bool stop)
 {
     const struct machine_record *old = &s->entry->machine;
@@ -176,7 +179,7 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
     machine_record_advance(machine);
     if (!stop)
         return;
-    machine->restore[0] = 0; // it has failed
+    machine->restore[0] = 0; // the restore has failed
     machine->desired = DESIRED_STOPPED;
     machine->desired_version++;
 }
@@ -211,9 +214,9 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
 {
     struct owner_record *owner = agent_change_owner(s);
     forget_migration(s, owner);
-    // The process has ended, so nothing is left on this host, except disks that don't count: a
-    // copy, or those of a machine that never ran. That one gets new disks on its next host. The
-    // list only lets the machine's deletion remove them here, too.
+    // The process has ended, so nothing is left on this host, except stale disks: a copy, or the
+    // disks of a machine that never ran and will get new disks on its next host. The host is only
+    // listed so that deleting the machine also removes them.
     if (s->local->has_own_disks && !owner->ran)
         cleanup_hosts_add(s->view, &owner->pending_cleanup, s->self->host, s->self->incarnation);
     else if (!owner->copied || strcmp(own_disks_holder(owner), s->self->host) == 0)
@@ -249,7 +252,7 @@ static enum agent_action commit_removal(struct step *s)
     return agent_commit(s);
 }
 
-// Another host confirms the same. The last one removes the tombstone.
+// A host other than the owner confirms its cleanup. The last host to do so removes the tombstone.
 static enum agent_action commit_cleanup(struct step *s)
 {
     const struct tombstone_record *old = &s->entry->tombstone;
@@ -280,7 +283,7 @@ static enum agent_action commit_migration(struct step *s, enum migration_stage s
 }
 
 // Takes a machine over from an earlier incarnation of this host. This is neither a start nor a
-// change of owner, so the epoch stays, and with it a process that still runs.
+// change of owner, so the epoch is unchanged, and a running process keeps running.
 static enum agent_action commit_adoption(struct step *s)
 {
     agent_change_owner(s)->incarnation = s->self->incarnation;
@@ -328,7 +331,8 @@ static enum agent_action commit_ran(struct step *s)
     owner->disks.epoch = owner->epoch;
     owner->disks.is_forced = false;
     owner->disks.list = s->local->identities;
-    owner->copied &= s->local->has_own_disks; // else old copies would bind it to this host
+    // Otherwise stale copies would bind the machine to this host.
+    owner->copied &= s->local->has_own_disks;
     own_disks_set_holder(owner,
                          s->local->has_own_disks ? record_view_host(s->view, s->self->host) : NULL);
     snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
@@ -354,7 +358,8 @@ static bool memory_is_current(const struct step *s)
            (s->owner->stage == OWNER_STARTED && s->local->epoch == s->owner->epoch);
 }
 
-// The record names no holder, so the machine's last host counts as that, and it is another one.
+// Whether another host is implicitly the disks' holder: the record names no holder, so the
+// machine's last host counts as the holder.
 static bool holder_is_implied(const struct step *s)
 {
     const struct owner_record *owner = s->owner;
@@ -362,12 +367,13 @@ static bool holder_is_implied(const struct step *s)
            strcmp(owner->home, s->self->host) != 0;
 }
 
-// The next change makes this host the last one. Then a copy that was given up here would count.
+// Records the implicit holder, because the next change makes this host the machine's last host. A
+// stale copy here would then be mistaken for the current disk.
 static enum agent_action commit_implied_holder(struct step *s)
 {
     struct owner_record *owner = agent_change_owner(s);
     own_disks_set_holder(owner, record_view_host(s->view, owner->home));
-    memcpy(owner->holder.host, owner->home, sizeof(owner->home)); // also if it was removed
+    memcpy(owner->holder.host, owner->home, sizeof(owner->home)); // even if that host was removed
     return agent_commit(s);
 }
 
@@ -382,8 +388,8 @@ static enum agent_action step_assigned(struct step *s)
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
     if (memory_is_current(s))
         return commit_start(s, s->local->epoch);
-    // The target has returned the machine, but the source still waits for the outcome. That ends at
-    // its deadline at the latest, and then the memory can continue.
+    // The target has returned the machine, but the source still waits for the outcome. The wait
+    // ends at the process's deadline at the latest, and then the guest can resume from its memory.
     if (s->local->process == LOCAL_LIVE && s->local->ran &&
         (s->local->can_lift || !s->local->is_lifted) && s->local->epoch == s->owner->kept_epoch)
         return s->local->is_lifted ? AGENT_LIMIT : AGENT_WAIT;
@@ -416,7 +422,7 @@ static void agent_count_failure(struct step *s)
 {
     struct agent_machine *machine = s->machine;
     if (!machine->started_at)
-        return; // it is counted already
+        return; // the failure is already counted
     if (s->now - machine->started_at > STABLE_AFTER)
         machine->failures = 0;
     agent_machine_failed(machine, s->now);
@@ -442,7 +448,7 @@ static enum agent_action step_without_process(struct step *s)
     if (!should_run(s->entry) || host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
-        return commit_start(s, 0); // nothing has ended
+        return commit_start(s, 0); // no process was started
     // The snapshot couldn't be restored. A start from the disks isn't what the user has asked for.
     if (s->entry->machine.restore[0])
         return commit_release(s, true);
@@ -451,7 +457,8 @@ static enum agent_action step_without_process(struct step *s)
     if (policy == CLUSTER_RESTART_NEVER || (clean && policy == CLUSTER_RESTART_ON_FAILURE))
         return commit_release(s, true);
     agent_count_failure(s);
-    // A machine that needs more than before may not fit here any more, so the manager places it.
+    // A machine that needs more resources than before may not fit here any more, so the manager
+    // places it.
     bool is_placed = s->entry->machine.next || fails_on_drained_host(s);
     return is_placed ? commit_release(s, false) : commit_start(s, 0);
 }
@@ -461,12 +468,13 @@ static bool target_is_over(const struct step *s)
     const struct migration_record *migration = &s->owner->migration;
     const struct host_entry *target = record_view_host(s->view, migration->target);
     if (host_is_cluster(migration->target))
-        return false; // it knows that itself
+        return false; // the other cluster tracks its own hosts
     return !target || !target->status.mod ||
            incarnation_is_over(&target->status, migration->target_incarnation);
 }
 
-// A target without its ferryd starts no receiver, and no fence would end the wait for one.
+// A target whose ferryd is dead starts no receiver. It isn't fenced either, so the source would
+// wait forever.
 static bool target_takes_no_machines(const struct step *s)
 {
     const struct host_entry *target = record_view_host(s->view, s->owner->migration.target);
@@ -480,7 +488,7 @@ static enum agent_action step_source(struct step *s)
     const struct migration_record *migration = &s->owner->migration;
     bool started = strcmp(s->local->migration_id, migration->id) == 0;
     bool cancelled = strcmp(s->entry->machine.cancel_migration, migration->id) == 0;
-    // Disks can take hours, and the guest has to shut down before its host does.
+    // Copying disks can take hours, and the guest has to shut down before its host does.
     cancelled =
         cancelled || (migration->copies && host_is_stopping(s)) || target_takes_no_machines(s);
     switch (migration->stage) {
@@ -529,10 +537,10 @@ static enum agent_action step_started(struct step *s)
     case LOCAL_STARTING:
         return AGENT_WAIT;
     case LOCAL_INCOMING:
-        // It waits for COMMIT from the source, or for the arbiter's answer.
+        // The receiver waits for COMMIT from the source, or for the arbiter's answer.
         return same && s->owner->migration.stage == MIGRATION_DONE ? AGENT_WAIT : AGENT_DESTROY;
     case LOCAL_IN_DOUBT:
-        // It asks the arbiter, and gets new deadlines meanwhile.
+        // The source asks the arbiter, and gets new deadlines meanwhile.
         if (same && s->owner->migration.stage != MIGRATION_NONE)
             return AGENT_WAIT;
         break;
@@ -541,7 +549,7 @@ static enum agent_action step_started(struct step *s)
             return AGENT_DESTROY;
         if (s->owner->migration.stage == MIGRATION_DONE)
             return commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
-        // Also before a migration: without it, another start would make new disks.
+        // Record this before a migration, too. Otherwise another start would create new disks.
         if (s->local->ran && (!s->owner->ran || s->owner->restored || s->owner->new_disks ||
                               has_another_holder(s) || agent_disk_record_is_behind(s)))
             return commit_ran(s);
@@ -573,14 +581,15 @@ static enum agent_action step_target(struct step *s)
     bool ours = strcmp(local->migration_id, migration->id) == 0;
     if (local->process == LOCAL_STARTING || local->is_tidying)
         return AGENT_WAIT;
-    // It only runs after the switch, so the view is older than that. A process whose deadline has
-    // passed doesn't report whether it ran. If it didn't, the source aborts the migration.
+    // The guest only runs here after the switch, so if it has run, the view is outdated. A process
+    // whose deadline has passed doesn't report whether it ran. If it didn't, the source aborts the
+    // migration.
     const bool may_have_run =
         (local->process == LOCAL_LIVE && local->ran) || local->process == LOCAL_IN_DOUBT ||
         (local->process == LOCAL_LOST && migration->stage != MIGRATION_RESERVED);
     if (may_have_run && local->epoch == s->owner->epoch + 1)
         return AGENT_WAIT;
-    // A source in another cluster would ask this one to take a machine whose memory is gone.
+    // A source in another cluster would ask this cluster to take a machine whose memory is gone.
     if (local->process == LOCAL_NONE &&
         (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
         return owner_is_arriving(s->owner) ? commit_migration(s, MIGRATION_ABORTED) : AGENT_WAIT;
@@ -597,7 +606,7 @@ static enum agent_action step_target(struct step *s)
     snprintf(owner->migration.token, sizeof(owner->migration.token), "%s", local->token);
     snprintf(owner->migration.place, sizeof(owner->migration.place), "%s", s->self->place);
     owner->migration.copies = local->copies;
-    owner->copied |= local->copies; // they stay here if the source keeps the machine
+    owner->copied |= local->copies; // the copies stay here if the source keeps the machine
     return agent_commit(s);
 }
 
@@ -620,14 +629,14 @@ static enum agent_action step_foreign(struct step *s)
         return AGENT_DESTROY; // the record has changed, so this migration can never finish
     if (is_kept_for_target(s))
         return AGENT_WAIT;
-    // It belongs to an earlier incarnation of this host. No host has taken the machine since, so it
-    // may still continue here.
+    // The process belongs to an earlier incarnation of this host. No host has taken the machine
+    // since, so it may still continue here.
     if (s->owner->epoch <= s->local->epoch)
         return AGENT_WAIT;
-    // A guest without a deadline has outlived the cluster from before a restore.
+    // A guest without a deadline is still running from before the cluster was restored.
     if (s->view->settings.held && s->local->process == LOCAL_LIVE && s->local->ran)
         return AGENT_SHUT_DOWN;
-    // The host that has got the machine may be lost before it starts a process.
+    // The machine's new host may be lost before it starts a process.
     if (s->owner->stage == OWNER_ASSIGNED && memory_is_current(s))
         return AGENT_WAIT;
     // The same holds for a process that hangs, and hasn't reported its passed deadline yet.
@@ -700,12 +709,12 @@ static enum agent_action agent_step_machine(struct step *s)
     return s->owner->stage == OWNER_ASSIGNED ? step_assigned(s) : step_started(s);
 }
 
-// Tells what the machine has used until the change in this step.
+// Accounts for the machine's resource usage up to this step's change.
 static void follow_usage(const struct step *s)
 {
     const struct local_view *local = s->local;
     if (s->owner && (strcmp(s->owner->host, s->self->host) != 0 || s->owner->offline)) {
-        usage_follow(s->view, s->change, NULL); // no guest of it runs on this host
+        usage_follow(s->view, s->change, NULL); // the guest isn't running on this host
         return;
     }
     struct usage_report report = {
@@ -718,7 +727,7 @@ static void follow_usage(const struct step *s)
     uint64_t stopped = local->stopped_at && s->owner && local->epoch == s->owner->epoch
                            ? local->stopped_at
                            : s->machine->ended_at;
-    // A host that was lost knows nothing about the time before.
+    // A host that was fenced can't report usage for the time before the fence.
     if (report.ended && s->owner && !record_view_owner_is_over(s->view, s->owner))
         report.stopped_ms = s->view->time_ms - (s->now - stopped) / NSEC_PER_MSEC;
     usage_follow(s->view, s->change, &report);

@@ -1,18 +1,19 @@
-// What a host does about one of its machines. A pure step function compares what the store says
-// with what runs here, and returns the next action. It has no clock and no I/O. A driver
-// (agent_driver.c, or the simulator) carries out the action and calls it again.
+// Decides what a host does with one of its machines. A pure step function compares what the store
+// says with what runs here, and returns the next action. It has no clock and no I/O. A driver
+// (agent_driver.c, or the simulator) carries out the action and calls the function again.
 //
 // These rules always hold:
 //   - A process starts only for an owner record that names this host, its present incarnation, and
 //   an
 //     epoch that this agent has committed for that one start and knows to be committed.
-//   - The agent gives a machine up only after its process is gone, by compare-and-set.
+//   - The agent releases a machine only after its process is gone, by compare-and-set.
 //   - A machine without a deadline stays with its host when the host is fenced. Its agent takes it
 //     over under the new incarnation and in the same epoch, whether its process still runs or not.
-//   - The agent ends a process only if a committed record says that it doesn't run the machine any
-//     more: by a larger epoch, or by a tombstone. A missing record says nothing.
-//   - That an agent sees no process is a proof only where it would see one. Otherwise a machine
-//     starts again after its last deadline, and one without a deadline doesn't start.
+//   - The agent ends a process only if a committed record says that the process no longer owns the
+//     machine: a larger epoch, or a tombstone. A missing record proves nothing.
+//   - Finding no process only counts as proof if the agent can see the PID namespace in which the
+//     process was started. Otherwise the machine restarts after its last deadline, or not at all if
+//     it has no deadline.
 //   - Only an agent that has checked, and has found no process, confirms the end of a deleted
 //   machine.
 #pragma once
@@ -25,15 +26,15 @@ struct agent_self {
     uint64_t incarnation, status_mod;
     uint64_t deadline; // of the latest committed renewal
     bool over;         // a renewal was refused, so the host must register again
-    const char *place; // whose processes it sees, as in struct owner_record
+    const char *place; // the agent's PID namespace, as in struct owner_record
 };
 
 // The process of a machine on this host. It is found by its lock, so that an agent that was
 // restarted also finds the processes and unfinished starts of its predecessor.
 enum local_process {
     LOCAL_NONE,
-    LOCAL_STARTING, // between its fork and its lock, or about to end
-    LOCAL_LIVE,     // it may run
+    LOCAL_STARTING, // forked but not locked yet, or about to exit
+    LOCAL_LIVE,     // the guest is allowed to run
     LOCAL_LOST,     // its deadline has passed; it is paused and keeps its memory
     LOCAL_IN_DOUBT, // the source of a migration that doesn't know the outcome; paused
     LOCAL_INCOMING, // the target of a migration, not started yet
@@ -49,29 +50,30 @@ enum local_end {
 
 struct local_view {
     enum local_process process;
-    uint64_t epoch; // with LOCAL_NONE that of the last process, if known
-    // Of LOCAL_INCOMING and of a source. With LOCAL_NONE: its receiver couldn't start. Else "".
+    uint64_t epoch; // with LOCAL_NONE: the last process's epoch, if known
+    // Set for LOCAL_INCOMING and for a migration source. With LOCAL_NONE: the migration whose
+    // receiver failed to start. Otherwise "".
     char migration_id[UUID_TEXT_SIZE];
     char address[RECORD_ADDRESS_SIZE]; // where LOCAL_INCOMING listens; "" if not yet
     char token[80];
-    bool copies;        // with an address: it gets copies of disks
-    bool has_own_disks; // it has disks that only this host reaches
-    bool is_tidying;    // copies that were given up are being removed (leftovers.h)
-    bool ran;           // it has entered its guest
+    bool copies;        // with `address`: the migration copies disks
+    bool has_own_disks; // the machine has local disks
+    bool is_tidying;    // stale disk copies are being removed (leftovers.h)
+    bool ran;           // the guest has started running
     bool migrating;     // its migration has started, and hasn't failed
     bool unprepared;    // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
-    bool has_files;     // with LOCAL_NONE: it is deleted, but its disk isn't yet (preparation.h)
+    bool has_files;     // with LOCAL_NONE: a deleted machine still has files (preparation.h)
     enum local_end end; // with LOCAL_NONE
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not
     // known.
     uint64_t stopped_at;
     uint64_t disk_mib;                // with `ran`: size of its writable disks
-    char disks[DISK_SIZES_SIZE];      // of each; "": its process has an older version
+    char disks[DISK_SIZES_SIZE];      // size of each disk; "" for an older process
     bool writes_disks;                // with `ran`: it has claimed writable disks
-    struct recorded_disks identities; // of these
+    struct recorded_disks identities; // identities of the claimed disks
     // See deadline.h.
     bool is_bound;            // no other host could start the machine
-    bool can_lift, is_lifted; // the deadline of its process
+    bool can_lift, is_lifted; // whether the process's deadline can be lifted, and is lifted
     uint64_t lease_revision;  // of the last AGENT_LIFT or AGENT_LIMIT that it has accepted
 };
 
@@ -79,14 +81,14 @@ struct local_view {
 struct agent_machine {
     uint64_t to_start;    // epoch of a start that is committed, but not carried out yet
     uint64_t to_continue; // epoch of the paused process that continues under `to_start`, or 0
-    // The first epoch of starts with an unknown outcome, or 0. No process has had this epoch or a
-    // later one.
+    // The epoch of the first start whose commit had an unknown outcome, or 0. No process has used
+    // this epoch or a later one.
     uint64_t not_started;
     uint64_t started_at;
     uint64_t ended_at;   // when this agent first saw that the process had ended; 0: it hasn't
-    uint64_t not_before; // the next start waits until then
-    uint64_t unseen_at;  // when it first was out of sight (below), or 0
-    uint32_t failures;   // in a row
+    uint64_t not_before; // earliest time for the next start
+    uint64_t unseen_at;  // when agent_machine_is_out_of_sight() first held, or 0
+    uint32_t failures;   // consecutive failures
     // The change that is being committed.
     bool committing;
     uint64_t committing_epoch, committing_continue;
@@ -95,16 +97,16 @@ struct agent_machine {
 enum agent_action {
     AGENT_WAIT,
     AGENT_COMMIT,           // commit *change, then call agent_machine_outcome()
-    AGENT_PREPARE,          // make the machine's disk, or continue with that
-    AGENT_REMOVE_FILES,     // remove the disk of a deleted machine, or continue with that
+    AGENT_PREPARE,          // start or continue creating the machine's disk
+    AGENT_REMOVE_FILES,     // start or continue removing a deleted machine's disk
     AGENT_SPAWN,            // start a process with epoch machine->to_start
     AGENT_CONTINUE,         // let the paused process continue under machine->to_start
     AGENT_SPAWN_INCOMING,   // start a process that receives a migration, with epoch owner.epoch + 1
     AGENT_MIGRATE,          // start the process's migration to migration.address
-    AGENT_CANCEL_MIGRATION, // cancel that, if it is still possible
+    AGENT_CANCEL_MIGRATION, // cancel the migration, if still possible
     AGENT_LIFT,             // lift the process's deadline, with the owner record's revision
-    AGENT_LIMIT,            // give it this host's deadline again, with that revision
-    AGENT_SHUT_DOWN,        // press the power button, and kill the process after a time
+    AGENT_LIMIT,            // restore the process's deadline, with the same revision
+    AGENT_SHUT_DOWN,        // press the power button, and kill the process after a timeout
     AGENT_DESTROY,          // kill the process
     AGENT_ORPHAN,           // the process has no record: warn the operator
 };
@@ -115,12 +117,13 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
                                      const struct local_view *local, struct agent_machine *machine,
                                      uint64_t now, struct change *change);
 // Reports the outcome of a change. Before the next step the view must be refreshed. After
-// CHANGE_COMMITTED it is enough to apply the change to it (record_view_apply).
+// CHANGE_COMMITTED it is enough to apply the change to the view (record_view_apply).
 void agent_machine_outcome(struct agent_machine *machine, enum change_outcome outcome);
 // Reports that AGENT_SPAWN or AGENT_CONTINUE was attempted, whether it succeeds or not.
 void agent_machine_started(struct agent_machine *machine, uint64_t now);
 
-// Reports that a start, or the preparation for it, has failed. The next one waits, up to a minute.
+// Reports that a start, or the preparation for it, has failed. The next start is delayed by up to a
+// minute.
 void agent_machine_failed(struct agent_machine *machine, uint64_t now);
 
 // Whether a new process of the machine, or a receiver, starts without a deadline.

@@ -23,7 +23,7 @@
 
 enum { STEPS_IN_A_ROW = 4 };                   // for one machine, before the next machine's turn
 #define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
-#define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // else, because events can get lost
+#define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // when idle, in case an event is lost
 #define IDLE_CLIENT_NS   (30 * NSEC_PER_SEC)   // the same for client hosts, which may be many
 #define PRESS_AGAIN_NS   (5 * NSEC_PER_SEC)
 
@@ -49,7 +49,7 @@ static void agent_shut_down(struct agent_driver *driver, struct agent_slot *slot
 {
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
-    // Press it repeatedly, because a guest that still boots ignores it.
+    // Press the power button repeatedly, because a guest that still boots ignores it.
     if (now - slot->pressed > PRESS_AGAIN_NS || !slot->asked_to_end) {
         slot->pressed = now;
         if (!slot->asked_to_end)
@@ -79,10 +79,10 @@ static void agent_remove_files(struct agent_driver *driver, struct agent_slot *s
     struct error err = {0};
     if (slot->workers[WORKER_REMOVES].pid)
         return;
-    log_info("machine %s (%s): removing its files, and giving up its disks", entry->tombstone.name,
+    log_info("machine %s (%s): removing its files, and releasing its disks", entry->tombstone.name,
              slot->uuid);
     if (preparation_undo(&slot->workers[WORKER_REMOVES], &driver->local, entry, &err)) {
-        log_warning("machine %s: its files stay: %s", slot->uuid, err.message);
+        log_warning("machine %s: its files weren't removed: %s", slot->uuid, err.message);
         slot->workers[WORKER_REMOVES].done = true;
     }
 }
@@ -112,7 +112,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         start.new_disks = 0;
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
     slot->migration_failure[0] = 0;
-    slot->report.reason[0] = 0; // why the process before has ended
+    slot->report.reason[0] = 0; // clear why the previous process ended
     slot->report.searched = false;
     network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (local_spawn(&driver->local, &start, &err))
@@ -135,7 +135,7 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
                             epoch >= target_epoch + 2 ? target_epoch : 0, &err);
     if (r)
         log_warning("machine %s: it can't continue: %s", slot->uuid, err.message);
-    // Another process has used a disk, so this memory can never continue.
+    // Another process has used a disk, so the paused guest can never resume.
     if (r && error_is(&err, "wrong-epoch"))
         local_kill(&driver->local, slot->uuid, &err);
     agent_machine_started(&slot->machine, clock_boottime_ns());
@@ -223,8 +223,8 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     struct error err = {0};
     log_info("machine %s: migrates to '%s'", slot->uuid, owner->migration.target);
     start_listener(driver, slot);
-    // This is noted before the answer. If the machine refuses, it isn't migrating, and the next
-    // step aborts the migration.
+    // Record the ID before the machine answers. If the machine refuses, it isn't migrating, and the
+    // next step aborts the migration.
     snprintf(slot->migrating_id, sizeof(slot->migrating_id), "%s", owner->migration.id);
     slot->migration_failure[0] = 0;
     const struct local_start start = {.uuid = slot->uuid,
@@ -251,14 +251,14 @@ static void cancel_migration(struct agent_driver *driver, struct agent_slot *slo
 static void agent_destroy(struct agent_driver *driver, struct agent_slot *slot)
 {
     struct error err = {0};
-    log_info("machine %s: ending its process (epoch %lu), which doesn't own it any more",
+    log_info("machine %s: ending its process (epoch %lu), which no longer owns the machine",
              slot->uuid, slot->report.view.epoch);
     slot->asked_to_end = clock_boottime_ns();
     if (local_kill(&driver->local, slot->uuid, &err))
         log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
 }
 
-// Only the host that has a machine fills its disk. Another one would keep the lock from it.
+// Only the machine's owner fills its disk. Any other host would hold the lock that the owner needs.
 static bool agent_driver_may_fill(const struct agent_driver *driver, const struct agent_slot *slot,
                                   const struct machine_entry *entry)
 {
@@ -342,8 +342,9 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
         change->puts[0].value.owner.migration.stage == MIGRATION_ABORTED) {
         atomic_fetch_add(&driver->counters.migrations_aborted, 1);
         if (!slot->migrating_id[0] && strcmp(change->puts[0].value.owner.host, driver->host) == 0)
-            agent_slot_note_failure(slot, &change->puts[0].value.owner,
-                                    "it was cancelled, or the target was lost, before it began");
+            agent_slot_note_failure(
+                slot, &change->puts[0].value.owner,
+                "the migration was cancelled, or the target was lost, before it began");
     }
     if (change->puts[0].key.kind == RECORD_OWNER && !removes && change->puts[0].value.owner.copied)
         driver->pools.is_stale = true; // placement counts a copy only while it is under way
@@ -372,7 +373,8 @@ static void agent_find_undecided(struct agent_driver *driver, struct agent_slot 
     if (strcmp(phase, "in-doubt") == 0) {
         view->process = LOCAL_IN_DOUBT;
     } else if (phase[0] && agent_phase_is_open(phase) &&
-               owner->migration.stage == MIGRATION_ABORTED) { // it still asks
+               // The process is still asking the arbiter.
+               owner->migration.stage == MIGRATION_ABORTED) {
         memcpy(slot->migrating_id, owner->migration.id, sizeof(slot->migrating_id));
         start_listener(driver, slot);
     }
@@ -424,7 +426,7 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
     slot->report.view.unprepared = !preparation->done;
     if (!preparation->done)
         memcpy(slot->report.reason, preparation->text, sizeof(slot->report.reason));
-    else if (!was_done) // later failures are those of its starts
+    else if (!was_done) // from now on, count failed starts
         slot->machine.failures = 0;
 }
 
@@ -437,7 +439,7 @@ static void check_removal(struct agent_driver *driver, struct agent_slot *slot)
         return;
     struct preparation *removal = &slot->workers[WORKER_REMOVES];
     if (preparation_poll(removal) == -EIO) {
-        log_warning("machine %s: its files stay: %s", slot->uuid, removal->text);
+        log_warning("machine %s: its files weren't removed: %s", slot->uuid, removal->text);
         removal->done = true;
     }
     slot->report.view.has_files = !removal->done;
@@ -452,7 +454,7 @@ static void check_sight(struct agent_slot *slot, const struct machine_entry *ent
         snprintf(slot->report.reason, sizeof(slot->report.reason),
                  "ferryd can't see its process, which was started in another PID namespace: %s",
                  entry->owner.unbounded
-                     ? "end it there, then `ferry vm declare-dead`, or reboot the host"
+                     ? "stop the process there and run `ferry vm declare-dead`, or reboot the host"
                      : "it starts again after its last deadline");
 }
 
@@ -478,7 +480,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     enum agent_action action = AGENT_COMMIT;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     uint64_t records = entry ? entry->machine.mod + entry->owner.mod + entry->tombstone.mod : 0;
-    // What is to be done now needs a process that still answers.
+    // The next action needs a responsive process, so query it again.
     slot->report.settled = slot->report.settled && records == slot->records;
     if (entry && records != slot->records) {
         slot->has_own_disks = own_disks_exist(driver->local.facts, entry->machine.description);
@@ -504,7 +506,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
         slot->migration_failure[0])
         snprintf(slot->report.reason, sizeof(slot->report.reason), "%s", slot->migration_failure);
     for (int i = 0; i < STEPS_IN_A_ROW && action == AGENT_COMMIT; i++) {
-        // The commit before may have taken long, and a start needs the latest deadline.
+        // The previous commit may have taken long, and a start needs the latest deadline.
         host_lease_self(driver->lease, &self, trouble);
         entry = record_view_machine(&driver->view, slot->uuid);
         driver->view.time_ms = record_client_time_ms(&driver->records);
@@ -538,7 +540,7 @@ static int mark_local(const char *uuid, bool alive, void *opaque)
     return 0;
 }
 
-// Only asked about the machines of shared_view_machines_naming().
+// Only called for the machines of shared_view_machines_naming().
 static bool concerns_us(const struct agent_driver *driver, const struct record_view *view,
                         const struct machine_entry *entry)
 {
@@ -611,7 +613,7 @@ static void take_options(struct agent_driver *driver)
         slot->records = 0; // a pool may have become local, or shared
 }
 
-// A client host has only a part of the records. If a machine is missing there, it may still exist.
+// A client host has a filtered view. A machine that is missing from it may still exist.
 static void agent_ask_for_missing(struct agent_driver *driver, const struct record_view *all)
 {
     json_t *missing = json_array();
@@ -624,8 +626,9 @@ static void agent_ask_for_missing(struct agent_driver *driver, const struct reco
     shared_view_follow_machines(driver->shared, missing);
 }
 
-// Copies what this host needs from the view of all: its own machines, and those that have a process
-// here. The others don't have to wait while the agent waits for a machine or for the store.
+// Copies what this host needs from the shared view: its own machines, and those that have a process
+// here. With a copy, other threads aren't blocked while the agent waits for a machine or for the
+// store.
 static int refresh_view(struct agent_driver *driver, struct error *err)
 {
     struct record_view all = driver->view;
@@ -702,7 +705,7 @@ static void agent_poll(struct agent_driver *driver)
         if (!driver->trouble[0])
             log_error("the store was restored from a backup: this host must join it again "
                       "(docs/reference/cluster.md)");
-        snprintf(driver->trouble, sizeof(driver->trouble), "another generation");
+        snprintf(driver->trouble, sizeof(driver->trouble), "the store was restored from a backup");
         return;
     }
     driver->trouble[0] = 0;
@@ -727,13 +730,13 @@ static void agent_poll(struct agent_driver *driver)
     }
     host_lease_self(driver->lease, &self, trouble);
     lease_targets_publish(driver, &self);
-    if (!atomic_load(&driver->thread.stop)) // else some machines have had no step
+    if (!atomic_load(&driver->thread.stop)) // otherwise some machines were skipped
         restore_report_poll(driver);
     agent_limit_forwarding(driver);
     forget_unseen(driver);
 }
 
-// Sleeps until there may be something to do. Nobody reports new networks.
+// Sleeps until there may be something to do. New networks cause no event, so they are polled.
 static void await_work(struct agent_driver *driver)
 {
     uint64_t now = clock_boottime_ns();
@@ -762,7 +765,8 @@ int agent_driver_start(struct agent_driver *driver, struct error *err)
 {
     record_view_init(&driver->view);
     driver->local.sleeper = &driver->thread.sleeper;
-    int r = sleeping_thread_start(&driver->thread, agent_main, driver, "the agent's thread", err);
+    int r = sleeping_thread_start(&driver->thread, agent_main, driver,
+                                  "starting the agent's thread", err);
     if (r)
         return r;
     host_lease_set_agent(driver->lease, &driver->thread.sleeper);

@@ -2,7 +2,7 @@
 // what agent_machine_step() returns for each machine.
 //
 // It sleeps until a record has changed, a machine reports an event, or this host's lease changes.
-// During something that doesn't wake it, such as a start, it polls.
+// It polls while waiting for something that sends no event, such as a start.
 #pragma once
 
 #include "base/sleeper.h"
@@ -14,17 +14,17 @@
 #include "cluster/agent/restore_report.h"
 #include "cluster/records/shared_view.h"
 
-struct agent_slot; // of one machine
+struct agent_slot; // the agent's state for one machine
 
 // Counted since the daemon's start. Any thread may read them.
 struct agent_counters {
     atomic_ulong starts, migrations_done, migrations_aborted;
 };
 
-// What may change while the agent runs.
+// Options that may change while the agent runs.
 struct agent_options {
     struct host_record about; // this host's record; its `facts` are allocated
-    json_t *facts;            // the same ones, or NULL
+    json_t *facts;            // `about.facts` parsed, or NULL
     uint64_t stop_timeout_ns; // from pressing the power button to killing the process
 };
 
@@ -39,15 +39,15 @@ struct agent_driver {
     struct local_machines local;
     struct agent_counters counters;
 
-    _Atomic(struct agent_options *) next_options; // the thread takes them before its next poll
+    _Atomic(struct agent_options *) next_options; // applied by the thread before its next poll
     struct sleeping_thread thread;
-    // Only for the thread.
-    bool busy;                   // something is under way, so it polls
+    // Used only by the thread itself.
+    bool busy;                   // work is in progress, so the thread polls
     bool forwards_without_limit; // the helpers that forward know that the host isn't drained
     struct agent_options *options;
-    struct record_view view; // the part of the shared one that concerns this host
+    struct record_view view; // the part of the shared view that concerns this host
     struct agent_slot *slots;
-    uint64_t facts_at; // when this host's facts were last completed
+    uint64_t facts_at; // when this host's facts were last refreshed
     struct host_pools pools;
     struct named_machines named;
     struct network_driver networks;
@@ -55,8 +55,8 @@ struct agent_driver {
     char trouble[RECORD_TEXT_SIZE]; // the last error that was logged
 };
 
-// Gives the agent its options, which are allocated and then belong to it. Call this before the
-// start and whenever they change, always on the same thread.
+// Passes allocated options to the agent, which takes ownership. Call this before the start and
+// whenever they change, always on the same thread.
 void agent_driver_set_options(struct agent_driver *driver, struct agent_options *options);
 int agent_driver_start(struct agent_driver *driver, struct error *err);
 void agent_driver_stop(struct agent_driver *driver);

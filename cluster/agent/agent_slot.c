@@ -57,7 +57,7 @@ void agent_slot_report_state(struct agent_driver *driver, const struct machine_e
     struct change change;
     struct error err;
     uint64_t revision;
-    driver->busy = true; // until that has succeeded
+    driver->busy = true; // keep polling until the write succeeds
     change_clear(&change);
     change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     fill_state(&change_put(&change, RECORD_STATE, entry->uuid)->state, slot, text, driver->host);

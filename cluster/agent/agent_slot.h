@@ -1,4 +1,4 @@
-// What the agent's thread keeps about one machine, and what it reports about it for people.
+// The agent's state for one machine, and the status that it reports to users.
 #pragma once
 
 #include "cluster/agent/agent_driver.h"
@@ -8,9 +8,9 @@
 
 // The processes that work on a machine's files.
 enum {
-    WORKER_PREPARES, // makes its disks
-    WORKER_REMOVES,  // removes those of a deleted machine
-    WORKER_TIDIES,   // removes copies that are left here (leftovers.h)
+    WORKER_PREPARES, // creates the machine's disks
+    WORKER_REMOVES,  // removes a deleted machine's disks
+    WORKER_TIDIES,   // removes stale disk copies (leftovers.h)
     SLOT_WORKERS
 };
 
@@ -22,8 +22,8 @@ struct agent_slot {
     struct preparation workers[SLOT_WORKERS];
     uint64_t records; // sum of the revisions of its records in the last step
     bool seen;        // in this poll: a record names this host, or a process is alive here
-    bool known;       // it had a record
-    bool unread;      // the view is a part without this machine, so nothing is known about it
+    bool known;       // the machine had a record
+    bool unread;      // the view is filtered and lacks this machine, so its records are unknown
     char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;
@@ -39,9 +39,10 @@ bool agent_slot_is_working(const struct agent_slot *slot);
 // Writes the machine's state to the store, if it has changed.
 void agent_slot_report_state(struct agent_driver *driver, const struct machine_entry *entry,
                              const struct agent_slot *slot);
-// Adds the machine's last state to the transaction that gives it up.
+// Adds the machine's last state to the transaction that releases the machine.
 void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bool offline);
-// Keeps the reason for people: the machine's state has it until it migrates or starts again.
+// Keeps the reason for a failed migration. The machine's state shows it until the next migration or
+// start.
 void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
                              const char *reason);
 // Adds why this host can't receive the machine to the transaction that aborts its migration.

@@ -45,8 +45,8 @@ static bool arbiter_listener_commit(struct arbiter_listener *listener, struct re
            record_view_apply(view, change, revision) == 0;
 }
 
-// Hands a machine over that migrates to another cluster, and asks there. Returns true if that
-// cluster has it. Otherwise the view has the answer, if there is one.
+// Transfers ownership of a machine to another cluster, and asks that cluster for its decision.
+// Returns true if it has accepted the machine. Otherwise any decision is in the view.
 static bool arbiter_listener_hand_over(struct arbiter_listener *listener, struct record_view *view,
                                        const struct question *question)
 {
@@ -63,7 +63,7 @@ static bool arbiter_listener_hand_over(struct arbiter_listener *listener, struct
         return false;
     enum handover_decision decision = other_cluster_ask(&listener->other, entry, &reason);
     if (decision == HANDOVER_TO_TARGET)
-        return true; // the guest waits, so departure.c records that later
+        return true; // the guest is paused, so departure.c records the decision later
     change_clear(&change);
     if (departure_settle(entry, decision, reason.message, &change))
         arbiter_listener_commit(listener, view, &change);

@@ -41,7 +41,7 @@ enum deadline_action deadline_step(const struct record_view *view, const struct 
     bool lifts = local->is_bound && deadline_all_hosts_can_lift(view);
     if (!owner->unbounded)
         return lifts ? DEADLINE_FORBID_TAKEOVER : DEADLINE_KEEP;
-    // Such a process refuses all calls to lift its deadline that may still be under way.
+    // Such a process refuses any earlier call to lift its deadline that is still in flight.
     bool is_limited = !local->is_lifted && local->lease_revision == owner->mod;
     if (!lifts)
         return is_limited ? DEADLINE_ALLOW_TAKEOVER : DEADLINE_LIMIT;

@@ -1,5 +1,5 @@
-// A machine has a deadline only if another host could take it over. Its process starts with one.
-// The agent lifts it and restores it as the machine's disks and rules change:
+// A machine has a deadline only if another host could take it over. Its process starts with a
+// deadline, which the agent lifts and restores as the machine's disks and rules change:
 //
 //   lift:     1. commit `unbounded`, which forbids a takeover   2. tell the process
 //   restore:  1. tell the process, and see its confirmation     2. commit the end of `unbounded`
@@ -12,7 +12,7 @@
 #include "cluster/agent/agent.h"
 
 // Whether the machine's disks or rules keep it from starting on any other host than `host`, which
-// has these facts. Returns false without memory.
+// has these facts. Returns false if out of memory.
 bool deadline_machine_is_bound(const struct machine_record *machine, const char *host,
                                const json_t *facts);
 

@@ -18,7 +18,7 @@
 #include "cluster/records/usage.h"
 
 enum {
-    RELAYS = 4, // for control, data and questions, and one that is about to end
+    RELAYS = 4, // control, data, questions, and one connection that is closing
     POLL_MS = 100,
     ASK_MS = 1000,
     TRY_SECONDS = 30, // to offer the machine, or to withdraw the offer
@@ -34,7 +34,7 @@ struct departure_relay {
 
 struct departure {
     char uuid[UUID_TEXT_SIZE], socket[PATH_MAX];
-    struct migration_record migration; // as it was read last
+    struct migration_record migration; // as last read from the store
     char ticket[UUID_TEXT_SIZE];       // "": the offer has no answer yet
     struct record_client records;
     struct record_view view;
@@ -63,8 +63,8 @@ static bool departure_is_overdue(const struct departure *d)
     return clock_boottime_ns() - d->action_since > TRY_SECONDS * NSEC_PER_SEC;
 }
 
-// Whether another try can't help. A cluster is "busy" while it removes the machine's old records,
-// and says "in-use" while its store doesn't answer.
+// Whether the refusal is final. A cluster is "busy" while it removes the machine's old records, and
+// says "in-use" while its store doesn't answer.
 static bool departure_is_refused(const struct error *err)
 {
     return err->code == EREMOTEIO
@@ -119,13 +119,13 @@ static void departure_offer(struct departure *d, const struct machine_entry *ent
     if (address[0])
         departure_accept(entry, d->ticket, address, json_field_text(state, "token"), &change);
     else if (departure_is_refused(&err) || departure_is_overdue(d))
-        departure_abort(entry, state ? "no host there has begun to receive it" : err.message,
-                        &change);
+        departure_abort(
+            entry, state ? "no host there has begun to receive the machine" : err.message, &change);
     if (change.put_count)
         departure_commit(d, &change);
 }
 
-// Returns true if that is done.
+// Returns true once the offer is withdrawn.
 static bool departure_withdraw(struct departure *d)
 {
     struct error err = {0};
@@ -153,7 +153,7 @@ static void departure_ask(struct departure *d, const struct machine_entry *entry
     if (departure_settle(entry, decision, reason.message, &change))
         departure_commit(d, &change);
     else if (!d->has_warned)
-        log_warning("machine %s: it stays paused until '%s' says who has it: %s", d->uuid,
+        log_warning("machine %s: paused until '%s' reports which cluster owns it: %s", d->uuid,
                     d->migration.target, reason.message);
     d->has_warned = d->has_warned || decision == HANDOVER_UNKNOWN;
 }
@@ -256,7 +256,8 @@ static struct departure *departure_start(const struct machine_entry *entry,
         return NULL;
     }
     memcpy(d->uuid, entry->uuid, sizeof(d->uuid));
-    local_departure_path(&driver->local, d->uuid, d->socket); // listening fails if it is too long
+    // If the path is too long, listening fails.
+    local_departure_path(&driver->local, d->uuid, d->socket);
     d->migration = entry->owner.migration;
     d->records = driver->records;
     d->records.client = NULL;
@@ -264,7 +265,7 @@ static struct departure *departure_start(const struct machine_entry *entry,
     d->other.clusters = driver->clusters;
     record_view_init(&d->view);
     d->stop = eventfd(0, EFD_CLOEXEC);
-    d->listener = d->stop < 0 ? error_set_errno(err, errno, "making an eventfd")
+    d->listener = d->stop < 0 ? error_set_errno(err, errno, "creating an eventfd")
                               : local_socket_listen(d->socket, err);
     int r = d->listener < 0 ? 0 : pthread_create(&d->thread, NULL, departure_main, d);
     if (r)
@@ -303,7 +304,7 @@ bool departure_follow(struct departure_slot *slot, const struct agent_driver *dr
     struct error err;
     slot->running = departure_start(entry, driver, &err);
     if (!slot->running) {
-        log_warning("machine %s: its migration can't go on: %s", entry->uuid, err.message);
+        log_warning("machine %s: its migration can't continue: %s", entry->uuid, err.message);
         return false;
     }
     memcpy(slot->id, owner->migration.id, sizeof(slot->id));

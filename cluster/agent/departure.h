@@ -1,20 +1,21 @@
-// Follows one machine of this host that migrates to another cluster, on a thread of its own. It
-// carries out what departure_step() says (cluster/records/handover.h). It also passes the machine's
-// connections on to the other cluster, from a Unix socket.
+// Drives the migration of one machine from this host to another cluster, on a thread of its own. It
+// carries out what departure_step() says (cluster/records/handover.h). It also relays the machine's
+// connections from a Unix socket to the other cluster.
 #pragma once
 
 #include "cluster/records/view.h"
 
 struct agent_driver;
 
-// All zero at first. Only the agent's thread uses it.
+// Initialise with zeros. Only the agent's thread uses it.
 struct departure_slot {
     struct departure *running; // or NULL
     char id[UUID_TEXT_SIZE];   // of the last migration that had a thread
 };
 
 // Starts the thread if the machine needs one, and frees one that has ended. `entry` may be NULL.
-// Returns true if the machine may wait for an answer to a question from before ferryd's start.
+// Returns true if the machine may be waiting for the answer to a question that it asked before
+// ferryd started.
 bool departure_follow(struct departure_slot *slot, const struct agent_driver *driver,
                       const struct machine_entry *entry);
 // Ends the thread and the connections, if there are any.

@@ -6,7 +6,7 @@
 void end_reason_describe(char reason[RECORD_TEXT_SIZE], enum local_end end, bool requested)
 {
     static const char *const texts[][2] = {{"power-off", "the guest switched itself off"},
-                                           {"reboot", "the guest ended it by a reset"},
+                                           {"reboot", "the guest stopped it with a reset"},
                                            {"exit", "the guest ended it"}};
     const char *text = !requested         ? NULL
                        : end == END_CLEAN ? "it was shut down on request"

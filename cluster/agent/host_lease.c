@@ -15,7 +15,7 @@
 #include "store/client/store_admin.h"
 
 enum { PEM_LIMIT = 1 << 20 };
-#define GRACE_NS (750 * NSEC_PER_MSEC) // for a late report of the heartbeat; it is given twice
+#define GRACE_NS (750 * NSEC_PER_MSEC) // grace for a late heartbeat report; granted twice
 
 // ---- registration ----
 
@@ -24,7 +24,8 @@ static void host_lease_publish(struct host_lease *lease, const char *trouble)
 {
     const struct renewal *renewal = &lease->grant.renewal;
     pthread_mutex_lock(&lease->lock);
-    // When trouble begins, the agent reads the store. That shows whether the watch still works.
+    // When renewals start to fail, the agent reads the store. That shows whether the watch still
+    // works.
     bool begins = trouble && trouble[0] && !lease->trouble[0];
     if (lease->agent &&
         (begins || atomic_load(&lease->misses_socket) ||
@@ -65,8 +66,8 @@ static int host_lease_read_settings(struct host_lease *lease, struct error *err)
                      "empty data directory");
 }
 
-// Another computer runs with the data of this host. This one stays out of the cluster, until a
-// person decides which of them is the host.
+// Another computer runs with the data of this host. This computer stays out of the cluster, until
+// an operator decides which of them is the host.
 static int end_as_copy(struct host_lease *lease, struct error *err)
 {
     const struct error found = *err;
@@ -78,7 +79,7 @@ static int end_as_copy(struct host_lease *lease, struct error *err)
     return -ENOTUNIQ;
 }
 
-// This host has taken the place of a dead one. The member of that one still counts for majorities.
+// This host has replaced a dead host, whose store member still counts towards the quorum.
 static void remove_replaced_members(struct host_lease *lease)
 {
     struct store_members members;
@@ -93,14 +94,14 @@ static void remove_replaced_members(struct host_lease *lease)
     if (count)
         status = store_admin_remove(lease->records.client, ids, count, &err);
     if (status != STORE_OK)
-        log_warning("this host has replaced another one, whose member of the store is still there "
-                    "(%s): `ferry store members remove`",
+        log_warning("this host has replaced another host, which is still a member of the store "
+                    "(%s): run `ferry store members remove`",
                     store_status_text(status));
 }
 
-// In the failsafe mode, others don't ask a host that is marked as a client host. An earlier host
-// with this name may have left that mark. So a host that could fence others removes it in the same
-// change in which it registers.
+// In failsafe mode, hosts that are flagged as client hosts aren't asked for confirmations. An
+// earlier host with this name may have left the flag set. So a host that could fence others clears
+// it in the transaction that registers the host.
 static int host_lease_remove_client_mark(struct host_lease *lease, struct change *change,
                                          struct error *err)
 {
@@ -204,11 +205,11 @@ static int do_register(struct host_lease *lease, struct error *err)
     if (r)
         return r;
     struct host_status_record *status = &record.value.host_status;
-    // The removal of the records decides whether a host has left. If it is still under way, either
-    // it or this registration is refused, because both compare the status.
+    // The removal of the records decides whether a host has left. If the removal is still in
+    // flight, either the removal or this registration is refused, because both compare the status.
     if (was_leaving && !status->mod) {
         atomic_store(&lease->leaves, HOST_HAS_LEFT);
-        return error_set(err, ECANCELED, "it goes on leaving its cluster");
+        return error_set(err, ECANCELED, "this host is still leaving its cluster");
     }
     r = host_lease_plan_registration(lease, status, &last.value.renewal, &change, err);
     if (r < 0)
@@ -234,8 +235,9 @@ static int do_register(struct host_lease *lease, struct error *err)
     if (r > 0 && status->first == status->incarnation && lease->member)
         remove_replaced_members(lease);
     renewal_init(&lease->grant.renewal, registration, status, &lease->settings);
-    // The hosts that could fence this one before can still do so if it dies before its first view.
-    // A renewal from a backup has revisions of another store.
+    // Hosts that were allowed to fence this host must stay allowed, in case it dies before it reads
+    // its first view. Ignore a renewal restored from a backup, whose revisions belong to another
+    // store.
     if (last.value.renewal.seen < last.value.mod)
         lease->grant.renewal.seen = last.value.renewal.seen;
     host_lease_send_grant(lease);
@@ -256,7 +258,7 @@ static void agent_host_lease_leave(struct host_lease *lease)
     struct error err = {0};
     heartbeat_link_end(&lease->link);
     lease->grant = (struct heartbeat_grant){0};
-    host_lease_publish(lease, "this host leaves its cluster");
+    host_lease_publish(lease, "this host is leaving its cluster");
     if (atomic_load(&lease->leaves) != HOST_HAS_LEFT)
         return;
     // An attempt that fails is repeated. The first call opens the client.
@@ -295,7 +297,7 @@ static void host_lease_send_certificates(struct host_lease *lease)
         (file.st_mtim.tv_sec == lease->certificate_time.tv_sec &&
          file.st_mtim.tv_nsec == lease->certificate_time.tv_nsec))
         return;
-    // The files may be half replaced. Then the heartbeat keeps the old ones for now.
+    // The files may be half replaced. Then the heartbeat keeps the old certificates for now.
     struct tls_credentials *credentials = NULL;
     struct error err;
     if (tls_credentials_load(&credentials, tls_source(paths[2]), tls_source(paths[1]),
@@ -343,7 +345,7 @@ static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err
     // The heartbeat can connect meanwhile. The next exchange notices if it has ended.
     host_lease_send_certificates(lease);
     heartbeat_link_exchange(&lease->link);
-    // A successor goes on with the last deadline, so it needs no store for that.
+    // The next heartbeat continues with the last deadline, so it can start without the store.
     if (host_lease_is_granted(lease))
         host_lease_send_grant(lease);
     host_lease_expect_report(lease);
@@ -356,13 +358,14 @@ static void host_lease_take_report(struct host_lease *lease)
     const struct renewal *new = &report->renewal, *old = &lease->grant.renewal;
     host_lease_expect_report(lease);
     if (report->listen_error && report->listen_error != lease->listen_error)
-        log_warning("the heartbeat can't listen at %s (UDP), so it confirms no other host: %s",
+        log_warning("the heartbeat can't listen at %s (UDP), so it can't confirm other hosts in "
+                    "failsafe mode: %s",
                     lease->listen, strerror(report->listen_error));
     lease->listen_error = report->listen_error;
     if (!host_lease_is_granted(lease) || report->grant != lease->grant.number)
         return;
     if (new->over)
-        log_warning("%s: it registers again",
+        log_warning("%s: registering again",
                     report->trouble[0]
                         ? report->trouble
                         : "this host was fenced, or another process has renewed its lease");
@@ -377,7 +380,7 @@ static void host_lease_take_report(struct host_lease *lease)
     host_lease_publish(lease, report->trouble);
 }
 
-// The whole computer may have stood still. So the heartbeat gets some more time first.
+// The whole computer may have been suspended. So the heartbeat gets some more time first.
 static bool host_lease_heartbeat_hangs(struct host_lease *lease)
 {
     const uint64_t now = clock_boottime_ns();
@@ -389,7 +392,7 @@ static bool host_lease_heartbeat_hangs(struct host_lease *lease)
     return was_overdue && lease->runtime_dir;
 }
 
-// A heartbeat is upgraded just after a renewal, when ferryd knows all that the new one needs.
+// A heartbeat is upgraded just after a renewal, when ferryd knows all that the new process needs.
 static bool host_lease_may_upgrade_heartbeat(struct host_lease *lease)
 {
     return lease->link.is_outdated && lease->grant.renewal.record_mod &&
@@ -410,7 +413,7 @@ static void host_lease_supervise(struct host_lease *lease)
     else if (host_lease_heartbeat_hangs(lease))
         log_warning("the heartbeat hangs, and is replaced");
     else if (reports && host_lease_may_upgrade_heartbeat(lease))
-        log_info("the heartbeat is replaced by that of the new version");
+        log_info("restarting the heartbeat process with the new version");
     else
         return;
     heartbeat_link_end(&lease->link);
@@ -480,7 +483,8 @@ int host_lease_start(struct host_lease *lease, struct error *err)
                                                 .alone = lease->alone};
     memcpy(lease->registration.lock_id, lease->lock_id, sizeof(lease->lock_id));
     lease->failsafe.in_etcd = lease->in_etcd;
-    return sleeping_thread_start(&lease->thread, host_lease_main, lease, "the lease's thread", err);
+    return sleeping_thread_start(&lease->thread, host_lease_main, lease,
+                                 "starting the lease thread", err);
 }
 
 void host_lease_stop(struct host_lease *lease)
@@ -599,7 +603,7 @@ static void host_lease_describe_hosts(const struct host_lease *lease,
     }
 }
 
-// Without memory the heartbeat keeps its last view, which is safe. The caller holds the lock.
+// If out of memory, the heartbeat keeps its last view, which is safe. The caller holds the lock.
 static void host_lease_send_view(struct host_lease *lease, const struct record_view *view)
 {
     struct failsafe *failsafe = &lease->failsafe;
@@ -620,7 +624,7 @@ static void host_lease_send_view(struct host_lease *lease, const struct record_v
                          sizeof(input->seen));
 }
 
-// Without memory, the peers stay unknown. The caller holds the lock.
+// If out of memory, the peers stay unknown. The caller holds the lock.
 static void host_lease_note_peers(struct host_lease *lease, const struct record_view *view)
 {
     int r = 0;

@@ -70,7 +70,7 @@ uint64_t host_networks_unchanged_ns(void)
 
 // ---- names ----
 
-// Writes the lines of a machine's cards in this network. Returns their length.
+// Whether `text` has the form of a MAC address.
 static bool is_mac(const char *text)
 {
     for (int i = 0; i < NET_MAC_TEXT_SIZE - 1; i++)
@@ -79,7 +79,8 @@ static bool is_mac(const char *text)
     return text[NET_MAC_TEXT_SIZE - 1] == 0;
 }
 
-// Clients choose what a description says, and dnsmasq reads these lines.
+// Writes a line for each of the machine's cards in this network, and returns their length. The
+// description comes from an untrusted client, and dnsmasq parses these lines.
 static size_t describe_cards(const struct machine_entry *entry, const char *network,
                              char lines[LINES_SIZE])
 {
@@ -127,7 +128,7 @@ static bool write_lines(int directory, const char *uuid, const char *lines, size
         openat(directory, uuid, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0644);
     bool written = fd >= 0 && fchmod(fd, 0644) == 0 && write(fd, lines, length) == (ssize_t)length;
     if (!written)
-        log_warning("machine %s: its name can't be written for a network: %s", uuid,
+        log_warning("machine %s: can't register its name with a network's DHCP server: %s", uuid,
                     strerror(errno));
     return written;
 }
@@ -161,7 +162,7 @@ bool host_networks_serve_others(void)
 
 struct naming {
     const struct record_view *view;
-    uint64_t after; // machines with a record up to this revision have their names; 0: none
+    uint64_t after; // records up to this revision are already written; 0: none
     bool is_part, complete;
 };
 
@@ -178,7 +179,7 @@ static void name_machines(int network, const char *name, void *opaque)
         waits ? -1 : openat(network, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     naming->complete &= directory >= 0 || waits || errno == ENOENT;
     if (directory < 0)
-        return; // the network gives no names, or needs those of all machines
+        return; // the network has no DHCP names, or needs an unfiltered view
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
         const char *description =
@@ -215,7 +216,8 @@ void host_networks_name_machines(const struct record_view *view, bool is_part,
     struct named_machines now = {0};
     host_networks_visit(mix_network, &now.members);
     bool gives_names = now.members != 0;
-    now.members = mix(now.members, view->settings.generation); // revisions begin anew with it
+    // Revisions restart in a new generation.
+    now.members = mix(now.members, view->settings.generation);
     for (size_t i = 0; gives_names && i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
         for (const char *at = entry->uuid; entry->machine.mod && *at; at++)
@@ -227,5 +229,5 @@ void host_networks_name_machines(const struct record_view *view, bool is_part,
     struct naming naming = {view, same ? named->revision : 0, is_part, true};
     if (!same || now.revision != named->revision)
         host_networks_visit(name_machines, &naming);
-    *named = naming.complete ? now : (struct named_machines){0}; // and then tries again
+    *named = naming.complete ? now : (struct named_machines){0}; // retry if incomplete
 }

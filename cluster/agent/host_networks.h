@@ -12,15 +12,15 @@
 // Calls visit() with the directory of each network, also of those that belong to the cluster.
 void host_networks_visit(void (*visit)(int directory, const char *name, void *opaque),
                          void *opaque);
-// Returns a copy of the host's facts, with the names of its own networks in "nets", or NULL without
-// memory. `facts` may be NULL.
+// Returns a copy of the host's facts, with the names of its own networks in "nets", or NULL if out
+// of memory. `facts` may be NULL.
 json_t *host_networks_add(const json_t *facts);
-// Returns for how long no network has been made or removed, in nanoseconds.
+// Returns the nanoseconds since a network was last created or removed.
 uint64_t host_networks_unchanged_ns(void);
 // Whether this host is the DHCP server of a network that other hosts are connected to.
 bool host_networks_serve_others(void);
 
-// What host_networks_name_machines() has done. It is zero at first.
+// The state that host_networks_name_machines() has last written. Initialise with zeros.
 struct named_machines {
     uint64_t members;  // a hash of the networks and of the machines' UUIDs
     uint64_t revision; // of the latest record of a machine
@@ -28,7 +28,6 @@ struct named_machines {
 
 // Writes the machines' names into all networks of this host, and removes those of machines that are
 // gone. While the same machines and networks exist, it decodes only the records that have changed.
-// If the view has only this host's part of the machines, networks that serve other hosts stay as
-// they are.
+// If the view is filtered, networks that serve other hosts stay as they are.
 void host_networks_name_machines(const struct record_view *view, bool is_part,
                                  struct named_machines *named);

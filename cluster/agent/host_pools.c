@@ -14,7 +14,8 @@
 
 enum { OUTPUT_LIMIT = 1 << 20 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
-// LVM's programs have a minute (host/pools/pools.c). Then the pool has an error of its own.
+// Longer than the one-minute timeout of the LVM commands (host/pools/pools.c), which gives a more
+// specific error.
 #define PATIENCE_NS (90 * NSEC_PER_SEC)
 
 // Hosts write their facts to the store when these change, so small changes are left out.

@@ -67,13 +67,13 @@ void host_report_prepare(struct agent_driver *driver)
     bool measured = driver->pools.pid;
     host_pools_poll(&driver->pools, &driver->local, driver->options->facts);
     if (measured && !driver->pools.pid)
-        driver->facts_at = 0; // the free space is new
+        driver->facts_at = 0; // the free space has changed
     if (driver->facts_at && now - driver->facts_at < HOST_REPORT_NS)
         return;
     driver->facts_at = now;
     json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
     json_auto_t *clusters = other_cluster_names(driver->clusters);
-    if (json_array_size(clusters)) // for a restore, which has to ask them
+    if (json_array_size(clusters)) // a restored cluster must query these clusters
         json_object_set(with_pools, "clusters", clusters);
     json_auto_t *whole = host_networks_add(with_pools);
     network_driver_add_facts(&driver->networks, whole);
@@ -85,7 +85,7 @@ void host_report_prepare(struct agent_driver *driver)
     }
 }
 
-// A new network has its description a moment after its directory, so the facts are read twice.
+// A new network gets its description a moment after its directory, so the facts are read twice.
 bool host_report_is_old(const struct agent_driver *driver)
 {
     uint64_t age = clock_boottime_ns() - driver->facts_at;

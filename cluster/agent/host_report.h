@@ -5,7 +5,7 @@
 
 #include "cluster/agent/agent_driver.h"
 
-#define HOST_REPORT_NS (2 * NSEC_PER_SEC) // between two readings
+#define HOST_REPORT_NS (2 * NSEC_PER_SEC) // interval for refreshing the facts
 
 // Reads the facts that can change.
 void host_report_prepare(struct agent_driver *driver);

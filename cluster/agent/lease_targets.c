@@ -7,7 +7,8 @@
 #include "cluster/agent/agent_slot.h"
 
 // A process that hasn't answered in time must keep its deadlines, because the next poll may never
-// come. So it is taken for the process that the record allows. Any other one refuses that epoch.
+// come. So assume that it has the epoch in the record. A process with another epoch refuses the
+// deadline.
 static struct local_view lease_targets_expect_process(const struct agent_driver *driver,
                                                       const struct agent_slot *slot,
                                                       const struct machine_entry *entry)
@@ -34,7 +35,7 @@ void lease_targets_publish(struct agent_driver *driver, const struct agent_self 
             continue;
         if (array_reserve(targets, count, capacity))
             break;
-        memset(&targets[count], 0, sizeof(*targets)); // their bytes are compared
+        memset(&targets[count], 0, sizeof(*targets)); // targets are compared bytewise
         targets[count].owner_mod = entry->owner.mod;
         targets[count].owner_epoch = entry->owner.epoch;
         snprintf(targets[count].uuid, sizeof(targets[count].uuid), "%s", slot->uuid);

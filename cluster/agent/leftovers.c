@@ -5,7 +5,8 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 
-// A read can be old, and this host may be the holder by now. Only a change proves that it isn't.
+// A read can be stale, and this host may have become the disks' holder. Only a committed
+// transaction proves that it hasn't.
 static bool leftovers_confirm_record(struct agent_driver *driver, const struct machine_entry *entry)
 {
     struct change change;
@@ -44,7 +45,7 @@ void leftovers_poll(struct preparation *worker, struct agent_driver *driver,
 {
     struct error err = {0};
     if (worker->pid && preparation_poll(worker) == -EIO) {
-        log_warning("a copy that was given up stays: %s", worker->text);
+        log_warning("a stale disk copy can't be removed: %s", worker->text);
         worker->done = true;
     }
     if (worker->pid)
@@ -54,7 +55,8 @@ void leftovers_poll(struct preparation *worker, struct agent_driver *driver,
         worker->done = false;
         return;
     }
-    // A complete copy stays until the holder is seen to use the disk, so that needs another check.
+    // A complete copy is kept until the holder is known to use the disk, so check again at that
+    // point.
     const struct disk_expectation expected = own_disks_expect(&driver->view, entry, driver->host);
     if (worker->done && (worker->had_proof || !expected.is_in_use))
         return;
@@ -63,7 +65,7 @@ void leftovers_poll(struct preparation *worker, struct agent_driver *driver,
         return;
     worker->had_proof = expected.is_in_use;
     if (leftovers_start(worker, &driver->local, entry, &expected, &err)) {
-        log_warning("machine %s: a copy that was given up stays: %s", entry->uuid, err.message);
+        log_warning("machine %s: a stale disk copy can't be removed: %s", entry->uuid, err.message);
         worker->done = true;
     }
 }

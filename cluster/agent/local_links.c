@@ -14,7 +14,7 @@ struct local_link {
     char uuid[UUID_TEXT_SIZE];
     struct control_client *client; // NULL: not connected
     struct local_report report;
-    uint64_t valid_until; // of the report; 0: it isn't valid
+    uint64_t valid_until; // expiry of the cached report; 0: invalid
 };
 
 static struct local_link *local_links_find_link(const struct local_machines *machines,

@@ -40,7 +40,7 @@ struct local_spawn {
     // "".
     char migration_id[UUID_TEXT_SIZE];
     char address[RECORD_ADDRESS_SIZE], token[80];
-    bool copies; // it gets copies of disks
+    bool copies; // the migration copies disks
     char reason[RECORD_TEXT_SIZE];
 };
 
@@ -107,7 +107,7 @@ void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE])
     snprintf(out, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1, line);
 }
 
-// Returns true also if the lock can't be checked.
+// Also returns true if the lock can't be checked.
 static bool start_lock_is_held(const struct local_machines *machines, const char *uuid)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
@@ -144,7 +144,7 @@ static void local_machines_read_answer(struct local_spawn *spawn, int status)
         snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, text);
     else if (failed)
         local_read_last_line(spawn->errors, spawn->reason);
-    if (failed && !spawn->reason[0]) // killed, perhaps since memory was short
+    if (failed && !spawn->reason[0]) // killed, perhaps by the OOM killer
         snprintf(spawn->reason, sizeof(spawn->reason), "its process ended by %s %d",
                  WIFSIGNALED(status) ? "signal" : "status",
                  WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status));
@@ -163,7 +163,7 @@ void local_reap(struct local_machines *machines)
         spawn->pid = 0;
         local_machines_read_answer(spawn, status);
         close_outputs(spawn);
-        // A receiver runs on in the background, and holds the lock until it ends.
+        // A receiver keeps running in the background, and holds the lock until it ends.
         if (start_is_under_way(machines, spawn->uuid))
             continue;
         char lock[64];
@@ -259,7 +259,7 @@ static void take_query(const json_t *query, struct local_report *report)
     const char *state = json_string_value(json_object_get(query, "state"));
     const json_t *lease = json_object_get(query, "lease"), *epoch = json_object_get(lease, "epoch");
     if (!state || !epoch)
-        return; // it is about to end, or doesn't belong to the cluster
+        return; // the process is exiting, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
     snprintf(report->reason, sizeof(report->reason), "%s", json_field_text(query, "waits_for"));
     report->disk_incomplete = json_is_true(json_object_get(query, "disk_incomplete"));
@@ -292,7 +292,7 @@ static void set_incoming(const struct local_spawn *spawn, struct local_report *r
     report->view.copies = spawn->copies;
 }
 
-// No process is the machine, but one may be about to become it.
+// The machine has no process yet, but a start may be in progress.
 static void report_none(struct local_machines *machines, const char *uuid, bool starting,
                         struct local_report *report)
 {
@@ -310,14 +310,15 @@ static void report_none(struct local_machines *machines, const char *uuid, bool 
         memcpy(report->view.migration_id, spawn->migration_id, sizeof(spawn->migration_id));
 }
 
-// Tells how a machine without its directory is reached.
+// Reports how a machine without its directory is reached.
 static void explain_lost(const struct local_machines *machines, const struct local_lost *lost,
                          struct local_report *report)
 {
     if (report->view.process == LOCAL_STARTING)
         snprintf(report->reason, sizeof(report->reason),
-                 "process %d runs it, but has lost its directory and can't be reached: it isn't "
-                 "started again before that has ended (`kill` presses its power button)",
+                 "process %d runs the machine, but has lost its directory and can't be reached: "
+                 "the machine isn't started again until that process exits (`kill` presses its "
+                 "power button)",
                  (int)lost->pid);
     else if (report->view.ran)
         snprintf(report->reason, sizeof(report->reason),
@@ -348,13 +349,12 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
             return;
         }
     }
-    // It is alive, or that can't be checked. Until it answers it counts as starting, and not as
-    // gone.
+    // The process is alive, or its lock can't be checked. Until it answers it counts as starting,
+    // and not as gone.
     report->view.process = LOCAL_STARTING;
     if (runs < 0)
         snprintf(report->reason, sizeof(report->reason),
-                 "it can't be found out whether its process has ended: reading /proc: %s",
-                 strerror(-runs));
+                 "can't tell whether its process has ended: reading /proc: %s", strerror(-runs));
     else if (local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err) == 0)
         take_query(query, report);
     if (lost)
@@ -426,7 +426,7 @@ static void local_become_program(char *const *argv, const int fds[4], pid_t pare
     sigprocmask(SIG_SETMASK, &none, NULL);
     signal(SIGPIPE, SIG_DFL);
     setsid();
-    // First move the descriptors out of the way of 0 to 3.
+    // First move the descriptors out of the range 0 to 3.
     for (int i = 0; i < 4; i++)
         mine[i] = fcntl(fds[i], F_DUPFD, 10);
     for (int i = 0; i < 4; i++)
@@ -442,7 +442,8 @@ static void local_become_program(char *const *argv, const int fds[4], pid_t pare
     _exit(127);
 }
 
-// Prepares the entry of a machine for its next start. Returns NULL if the last one hasn't ended.
+// Prepares the entry of a machine for its next start. Returns NULL if the previous start hasn't
+// ended.
 static struct local_spawn *new_spawn(struct local_machines *machines, const char *uuid,
                                      const char *migration_id, uint64_t epoch, struct error *err)
 {
@@ -467,7 +468,7 @@ static struct local_spawn *new_spawn(struct local_machines *machines, const char
 }
 
 // Starts argv[0] with `input` as its standard input, and `lock` as descriptor 3 unless it is -1.
-// Its output and its errors go to new files in memory. Closes `input` and `lock`.
+// Its stdout and stderr go to new memfds. Closes `input` and `lock`.
 static int local_start_program(char *const *argv, int input, int lock, pid_t parent, pid_t *pid,
                                int *output, int *errors, struct error *err)
 {
@@ -494,8 +495,8 @@ static json_t *lease_of(const struct local_machines *machines, const struct loca
                      "trace", machines->trace);
 }
 
-// Sends the start request. `origin` has the members that say where the machine comes from. It is
-// empty for a new start, and is freed.
+// Sends the start request. `origin` has the JSON fields that say where the machine comes from. It
+// is empty for a new start, and is freed.
 static int request_start(struct local_machines *machines, struct local_spawn *spawn,
                          const struct local_start *start, json_t *origin, struct error *err)
 {
@@ -507,7 +508,7 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
                           (char *)"--lease", label,       NULL};
     json_t *description = own_description(machines, start, err);
     json_object_del(description, "image"); // only for cluster_disk_make()
-    if (start->offline) { // it needs no ports, which other machines may have by now
+    if (start->offline) { // don't bind ports, which other machines may be using by now
         json_object_del(description, "nets");
         json_object_del(description, "vsock");
         json_object_set_new(origin, "offline", json_true());
@@ -517,7 +518,7 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
                                 "expected", disk_expectation_to_json(&start->expected),
                                 "description", description, "lease", lease_of(machines, start))
                     : NULL;
-    // Without its origin, the machine would start anew, perhaps while it runs on another host.
+    // Without these fields, the machine would boot afresh, perhaps while it runs on another host.
     if (json_object_update(document, origin) != 0) {
         json_decref(document);
         document = NULL;
@@ -554,7 +555,7 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     return r;
 }
 
-// The source reaches the receiver only through ferryd, and its disks must be as it has said.
+// The source reaches the receiver only through ferryd, and its disks must match its offer.
 static json_t *local_place_for_cluster(const struct local_machines *machines, const char *text)
 {
     json_auto_t *description = json_loads(text, 0, NULL);
@@ -633,8 +634,8 @@ int local_departure_path(const struct local_machines *machines, const char *uuid
     return length < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-// A drain has to end without an operator. So by default the downtime may grow and the guest may be
-// slowed. If that doesn't help, the migration fails. The machine refuses values out of range.
+// A drain has to finish without an operator. So by default the downtime may grow and the guest may
+// be throttled. If that doesn't help, the migration fails. The machine refuses values out of range.
 static json_t *local_migration_limits(const struct migration_options *options)
 {
     enum { STALL_SECONDS = 20, LEAST_CPU_KEPT = 10 };
@@ -661,7 +662,7 @@ int local_start_snapshot_sender(struct local_machines *machines, const struct lo
         return input;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0) {
         close(input);
-        return error_set_errno(err, errno, "making a socket");
+        return error_set_errno(err, errno, "creating a socket");
     }
     int r = local_start_program(argv, input, ends[1], 0, &worker, &output, &errors, err);
     if (r)
@@ -677,8 +678,8 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
 {
     int fds[MIGRATION_FDS_LIMIT];
     unsigned fd_count = 0;
-    // To another cluster, ferryd passes the connections on, with TLS. The address only has to be
-    // one.
+    // For a migration to another cluster, ferryd relays the connections over TLS. The address is
+    // only a placeholder.
     char through[PATH_MAX];
     bool departs =
         host_is_cluster(migration->target) && local_departure_path(machines, uuid, through) == 0;
@@ -722,13 +723,13 @@ int local_cancel(struct local_machines *machines, const char *uuid, struct error
     return local_call(machines, uuid, "migrate.cancel", NULL, CALL_TIMEOUT_MS, NULL, err);
 }
 
-// Each new text is a change in the store, so this one has only minutes.
+// Each new text causes a write to the store, so the progress is rounded to minutes.
 static void describe_progress(const json_t *status, char text[RECORD_TEXT_SIZE])
 {
     json_int_t left = json_integer_value(json_object_get(status, "remaining_bytes"));
     json_int_t rate = json_integer_value(json_object_get(status, "bytes_per_second"));
     if (rate > 0 && left / rate >= 60)
-        snprintf(text, RECORD_TEXT_SIZE, "it migrates, for about %d more minutes",
+        snprintf(text, RECORD_TEXT_SIZE, "migrating, about %d minutes left",
                  (int)(left / rate / 60) + 1);
 }
 

@@ -3,7 +3,7 @@
 // name.
 //
 // A process whose directory was removed, or is in another runtime directory, is found in /proc
-// (process_search.h). It runs on, and is reached by another way.
+// (process_search.h). It keeps running, and the agent reaches its socket through /proc.
 //
 // A start is visible from its fork on, because the new process inherits a lock on DIR/.start-UUID.
 // So an agent that was restarted neither overlooks a start nor repeats it.
@@ -28,14 +28,14 @@ struct local_machines {
     struct runtime_dir dir;
     char program[PATH_MAX]; // ferry-machine
     char boot_id[UUID_TEXT_SIZE];
-    const char *host;    // its identity
+    const char *host;    // this host's identity
     const char *trace;   // for tests: directory for execution traces, or NULL
-    const json_t *facts; // of this host, which has its pools; may be NULL
+    const json_t *facts; // this host's facts, including its pools; may be NULL
     json_t *cluster;     // how workers get images from other hosts (image_site.h); may be NULL
     const char *listen;  // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
     const char *ports;   // the ports in `listen`
     const char *certificate, *key, *ca; // with tls://
-    const struct sleeper *sleeper;      // machines that report something end its sleep; or NULL
+    const struct sleeper *sleeper;      // woken by the machines' events; or NULL
     struct local_link *links;
     struct local_spawn *spawns;
     struct process_search search;
@@ -48,41 +48,44 @@ int local_open(struct local_machines *machines, const char *runtime_dir, const c
 void local_close(struct local_machines *machines);
 // Collects the results of starts that have ended. Call it regularly.
 void local_reap(struct local_machines *machines);
-// Visits the UUID of each machine here that may belong to the cluster, also if it isn't alive.
+// Visits the UUID of each machine here that may belong to the cluster, even if it isn't alive.
 int local_list(struct local_machines *machines,
                int (*visit)(const char *uuid, bool alive, void *opaque), void *opaque,
                struct error *err);
 
 struct local_report {
     struct local_view view;
-    bool searched;                 // no process of it is anywhere on this host
-    bool settled;                  // it runs, and reports when something changes
+    bool searched;                 // /proc was searched, and has no process of the machine
+    bool settled;                  // the machine is running, and sends an event on any change
     bool disk_incomplete;          // its image is still arriving
     char state[24];                // as the machine reports it, or ""
     char reason[RECORD_TEXT_SIZE]; // how it ended, why its start failed, or what it waits for
 };
-// *report must be that of the last call, or empty: a machine without a process isn't searched
-// again. With `settled` in it, a machine that has reported nothing since isn't asked again.
+// *report must be empty or hold the previous call's result, which avoids repeated work: a machine
+// without a process isn't searched for again, and a `settled` machine isn't queried unless it has
+// sent an event.
 void local_query(struct local_machines *machines, const char *uuid, struct local_report *report);
 
 struct local_start {
     const char *uuid, *name;
     const char *description; // JSON
-    const char *origins;     // who has named files of hosts in it (cluster/records/origins.h)
+    const char *origins;     // the path access policy (cluster/records/origins.h)
     const char *networks; // what the guest may reach by --net user; NULL: as the description says
     uint64_t epoch, deadline_ns;
-    bool unbounded; // it runs without a deadline; then a receiver waits for its source until it
-    bool offline;   // its guest never runs: the process only migrates its disks
-    const char *restore; // a snapshot as hosts find it; NULL or "": it boots
-    bool force;          // restore it also if a disk has changed since
-    // One bit for each disk that it hasn't used before. A receiver gets copies of these.
+    // No deadline for the guest; a receiver still waits for its source only until `deadline_ns`.
+    bool unbounded;
+    bool offline;        // its guest never runs: the process only migrates its disks
+    const char *restore; // path of a snapshot to restore; NULL or "": boot
+    bool force;          // restore even if a disk has changed since the snapshot
+    // One bit for each disk that the machine hasn't used before. A receiver gets copies of these
+    // disks.
     uint32_t new_disks;
     struct disk_expectation expected;
     struct error obstacle; // if it has a code, the start fails with this message
     bool from_cluster;     // a receiver's source is in another cluster, and connects through ferryd
 };
-// Writes the path of the socket that leads a machine to another cluster (departure.h). Returns 0 or
-// -ENAMETOOLONG.
+// Writes the path of the socket through which a machine migrates to another cluster (departure.h).
+// Returns 0 or -ENAMETOOLONG.
 int local_departure_path(const struct local_machines *machines, const char *uuid,
                          char out[PATH_MAX]);
 // Writes the path of the machine's control socket to `out`. Returns 0 or -ENAMETOOLONG.
@@ -99,7 +102,7 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
 // description in `start`. The caller closes *output and *errors.
 int local_start_helper(struct local_machines *machines, const struct local_start *start,
                        const char *task, pid_t *pid, int *output, int *errors, struct error *err);
-// Reads the last line that such a process has written to its output or its errors.
+// Reads the last line that a worker has written to its stdout or stderr.
 void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE]);
 // Tells a machine to migrate. `peer` is as above.
 int local_migrate(struct local_machines *machines, const char *uuid, uint64_t epoch,
@@ -109,10 +112,10 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
 // takes over as `snapshots` (-1: none), or -errno with a message.
 int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
                                 struct error *err);
-// Tells a machine to cancel its migration. It refuses if it can't any more.
+// Tells a machine to cancel its migration. The machine refuses if it is too late.
 int local_cancel(struct local_machines *machines, const char *uuid, struct error *err);
-// Reads the phase of a machine's last migration, and why it failed or how long it still takes. The
-// phase is "none" if there was no migration, and "" if the machine doesn't answer.
+// Reads the phase of a machine's last migration, and why it failed or how long it will still take.
+// The phase is "none" if there was no migration, and "" if the machine doesn't answer.
 void local_migration(struct local_machines *machines, const char *uuid, char phase[24],
                      char reason[RECORD_TEXT_SIZE]);
 // Lets a machine whose deadline has passed continue under a new epoch. `not_started` is an epoch

@@ -71,7 +71,7 @@ int lost_machine_search(struct local_machines *machines, const char *uuid, bool 
     if (pid <= 0)
         return pid;
     process_search_socket(&machines->search, uuid, path);
-    if (lost_machine_has_directory(machines, uuid)) // by now
+    if (lost_machine_has_directory(machines, uuid)) // the directory has appeared in the meantime
         return 1;
     return starting && !path[0] ? 0 : add_lost(machines, uuid, pid, path);
 }
@@ -83,7 +83,7 @@ const struct local_lost *lost_machine_confirm(struct local_machines *machines, c
         forget_lost(machines, uuid);
         return NULL;
     }
-    if (lost && !lost->path[0]) // perhaps it has just begun
+    if (lost && !lost->path[0]) // the process may have only just started
         process_search_socket(&machines->search, uuid, lost->path);
     return lost;
 }

@@ -8,20 +8,20 @@
 #include "host/networks/network_cluster.h"
 #include "host/networks/wireguard.h"
 
-// All zero at first.
+// Initialise with zeros.
 struct network_driver {
     const char *host;
     uint64_t version;      // of the plans
     json_t *plans, *hosts; // (network_plans.h)
-    bool is_partial;       // they come from a client host's part of the records
-    bool is_pending;       // the host doesn't follow them yet, so machines with addresses wait
+    bool is_partial;       // the plans come from a filtered view
+    bool is_pending;       // the host doesn't follow the plans yet, so machines with addresses wait
     bool has_unused;       // a network is still there that has no plan
-    uint64_t checked_at;   // when all was last compared with the host (CLOCK_BOOTTIME)
+    uint64_t checked_at;   // when the plans were last compared with the host (CLOCK_BOOTTIME)
     json_t *applied;       // the set of the networks whose last change has succeeded
     json_t *verdicts;      // the fact "cluster_nets" (cluster/records/networks.h)
     struct network_underlay underlay;
     char key[WIREGUARD_KEY_SIZE]; // "": WireGuard isn't set up
-    json_t *peers;                // those that WireGuard has
+    json_t *peers;                // the peers that are configured in WireGuard
     struct error underlay_fault, wireguard_fault;
 };
 

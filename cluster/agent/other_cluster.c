@@ -56,7 +56,7 @@ int other_cluster_open(struct other_cluster *other, const char *host, struct err
     return r;
 }
 
-// The other cluster's texts go into records, logs and terminals.
+// Sanitises text from the other cluster, which ends up in records, logs and terminals.
 static void other_cluster_clean(char *text)
 {
     for (; *text; text++)
@@ -80,7 +80,7 @@ json_t *other_cluster_call(struct other_cluster *other, const char *host, const 
     json_decref(params);
     if (!r)
         return result;
-    other_cluster_disconnect(other); // another host may do better
+    other_cluster_disconnect(other); // try another host next time
     other_cluster_clean(err->message);
     return NULL;
 }
@@ -96,7 +96,7 @@ enum handover_decision other_cluster_ask(struct other_cluster *other,
     const char *why = json_string_value(json_object_get(result, "reason"));
     if (result)
         error_set(reason, ECANCELED, "%s",
-                  why && why[0] ? why : "the other cluster has refused it");
+                  why && why[0] ? why : "the other cluster has refused the machine");
     other_cluster_clean(reason->message);
     for (int i = HANDOVER_TO_SOURCE; owner && i <= HANDOVER_TO_TARGET; i++)
         if (strcmp(owner, handover_decision_name(i)) == 0)

@@ -29,7 +29,7 @@ static json_t *preparation_describe(const struct local_machines *machines,
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
     json_auto_t *volumes = facts_list_volumes(machines->facts, description,
                                               own_disks_may_be_created(owner) ? disks : 0);
-    json_object_del(description, "volumes"); // whoever made the description can't choose places
+    json_object_del(description, "volumes"); // clients must not choose the volumes' paths
     if (json_array_size(volumes))
         json_object_set(description, "volumes", volumes);
     json_object_del(description, "restore");
@@ -52,7 +52,7 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
     bool needed = restores || json_object_get(description, "image") ||
                   json_object_get(description, "volumes");
     if (restores && preparation->mod != entry->machine.mod)
-        preparation->done = false; // that was for another request
+        preparation->done = false; // the result was for an older record
     return needed;
 }
 
@@ -67,7 +67,7 @@ static int preparation_start_worker(struct preparation *preparation,
                                     const struct machine_entry *entry, json_t *description,
                                     struct error *err)
 {
-    json_object_del(description, "cluster"); // only this host says where its keys are
+    json_object_del(description, "cluster"); // clients must not choose the paths of keys
     if (machines->cluster)
         json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
     auto_free char *text = json_dumps(description, JSON_COMPACT);
@@ -83,7 +83,7 @@ static int preparation_start_worker(struct preparation *preparation,
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct machine_entry *entry, struct error *err)
 {
-    // A program that fills the disk doesn't make the volumes that a new description may need.
+    // A worker that fills the disk doesn't make the volumes that a new description may need.
     if (preparation->fills)
         preparation_stop(preparation);
     if (preparation->pid)
@@ -140,7 +140,7 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
         files += length + (files[length] == '\n');
         size_t pool = pool_name_length(line);
         const char *disk = line + strlen(TOMBSTONE_DISK);
-        // A pool may have the same name, but what is in it has a relative path.
+        // A pool may be named like this prefix, but paths in a pool are relative.
         if (strncmp(line, TOMBSTONE_DISK, strlen(TOMBSTONE_DISK)) == 0 &&
             (*disk == '/' || pool_name_length(disk))) {
             if (facts_resolve(machines->facts, disk, directory, &ignored) == 0)
@@ -185,7 +185,7 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
     return preparation_remove(preparation, machines, entry->uuid, removal, err);
 }
 
-// It has ended.
+// Collects the result of a worker that has exited.
 static int preparation_finish(struct preparation *preparation, int status)
 {
     preparation->pid = 0;

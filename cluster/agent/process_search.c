@@ -16,7 +16,7 @@
 
 enum { COMMAND_LINE_SIZE = 4 * PATH_MAX };
 
-// Reads a file of a process. Returns its length without a newline at the end, or -1.
+// Reads a file in /proc/PID. Returns its length without a newline at the end, or -1.
 static ssize_t process_search_read_file(pid_t pid, const char *name, char *out, size_t size)
 {
     char path[64];
@@ -37,7 +37,7 @@ static bool runs_machines(unsigned user)
     return user == 0 || user == geteuid() || sandbox_user_is_machine(user);
 }
 
-// Other users can run programs with any name and any arguments, also set-user-ID programs of root.
+// Other users can run programs with any name and any arguments, including setuid-root programs.
 static bool is_ours(pid_t pid)
 {
     char status[2048];
@@ -73,7 +73,7 @@ static bool field_of(const char *lease, const char *name, char out[UUID_TEXT_SIZ
     return true;
 }
 
-// Writes the UUID of the machine that this process is, or returns false. Only a process that is
+// Writes the UUID of the machine that this process runs, or returns false. Only a process that is
 // called ferry is read further: that can take long if a process is stuck.
 static bool process_search_read_machine(const struct process_search *search, pid_t pid,
                                         char uuid[UUID_TEXT_SIZE])
@@ -81,7 +81,7 @@ static bool process_search_read_machine(const struct process_search *search, pid
     char name[32], line[COMMAND_LINE_SIZE], of[UUID_TEXT_SIZE];
     if (process_search_read_file(pid, "comm", name, sizeof(name)) < 0)
         return false;
-    // It has the name of its program until it has begun to run.
+    // A new process has its program's name until it renames itself.
     if (strcmp(name, "ferry") != 0 && strcmp(name, MACHINE_PROGRAM) != 0)
         return false;
     ssize_t length = process_search_read_file(pid, "cmdline", line, sizeof(line));
@@ -104,14 +104,14 @@ static int process_search_add(struct process_search *search, pid_t pid, const ch
     return 0;
 }
 
-// A process that has ended, or that others may not look at, can't be one of our machines. But
-// without free descriptors or memory, nothing can be said about any process.
+// A process that has ended, or that we may not inspect, can't be one of our machines. But without
+// free descriptors or memory, nothing can be said about any process.
 static bool search_is_blind(int error)
 {
     return error == EMFILE || error == ENFILE || error == ENOMEM;
 }
 
-// /proc may be that of another PID namespace, which has other processes.
+// /proc may belong to another PID namespace, which has other processes.
 static bool proc_is_ours(void)
 {
     char self[16];
@@ -163,8 +163,8 @@ bool process_search_confirm(const struct process_search *search, pid_t pid, cons
     return process_search_read_machine(search, pid, found) && strcmp(found, uuid) == 0;
 }
 
-// A machine keeps a descriptor of its control socket. By that the socket can be reached even if its
-// path was removed.
+// A machine keeps a descriptor of its control socket. Through that descriptor, the socket can be
+// reached even if its path was removed.
 pid_t process_search_socket(const struct process_search *search, const char *uuid,
                             char out[LOCAL_SOCKET_PATH_LIMIT])
 {

@@ -19,7 +19,7 @@ static int restore_report_commit(struct agent_driver *driver, const struct chang
     uint64_t revision;
     if (record_client_commit(&driver->records, change, &revision, err) != CHANGE_COMMITTED ||
         record_view_apply(&driver->view, change, revision))
-        return error_set(err, EAGAIN, "the store hasn't confirmed a change, which is tried again");
+        return error_set(err, EAGAIN, "the store hasn't confirmed a change, retrying");
     return 0;
 }
 
@@ -119,7 +119,8 @@ static void restore_report_ask_all(struct agent_driver *driver, struct error *er
 
 // ---- hosts ----
 
-// Finds old processes that aren't in the runtime directory, so that the agent can't end them.
+// Finds old processes that aren't in the runtime directory, and that the agent therefore can't
+// stop.
 static int restore_report_search(struct agent_driver *driver, const char *identity,
                                  struct error *err)
 {
@@ -133,7 +134,8 @@ static int restore_report_search(struct agent_driver *driver, const char *identi
         if (r)
             break;
         if (owner.value.mod)
-            r = error_set(err, EBUSY, "process %d still has machine %s of the old cluster: end it",
+            r = error_set(err, EBUSY,
+                          "process %d still has machine %s of the old cluster: stop that process",
                           (int)search.found[i].pid, search.found[i].uuid);
         record_free(RECORD_OWNER, &owner.value);
     }
@@ -141,7 +143,8 @@ static int restore_report_search(struct agent_driver *driver, const char *identi
     return r;
 }
 
-// Whether nothing is left here that the restored cluster doesn't know. Else `err` says what is.
+// Whether the restored cluster knows of every process on this host. If not, `err` says what
+// remains.
 static bool restore_report_is_ready(struct agent_driver *driver, const char *identity,
                                     struct error *err)
 {
@@ -180,7 +183,7 @@ static void restore_report_host(struct agent_driver *driver, size_t index, struc
 {
     const struct host_entry host = driver->view.hosts[index];
     const char *identity = host.status.former;
-    bool is_client = driver->options->about.client; // it may only change its own records
+    bool is_client = driver->options->about.client; // a client host may only change its own records
     bool has_own_name = strcmp(host.name, driver->host) == 0;
     struct change change;
     if (is_client && !has_own_name)

@@ -19,7 +19,7 @@ enum { DATAGRAM_IS_ANSWER = 1, DATAGRAM_IS_PROBE = 2 };
 struct datagram {
     uint8_t version, flags;
     char store[64], asker[64], asked[64];
-    uint8_t incarnation[8], nonce[8], asked_at[8]; // of the asker
+    uint8_t incarnation[8], nonce[8], asked_at[8]; // of the asking host
     uint8_t claim_revision[8], claim_digest[8];
     uint8_t mac[32];
 };
@@ -63,7 +63,7 @@ struct confirmation_peer *confirmations_find_peers(const struct heartbeat_view *
 static int confirmations_open_socket(int family)
 {
     int fd = socket(family, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd >= 0 && family == AF_INET6) // then it also reaches addresses of IPv4
+    if (fd >= 0 && family == AF_INET6) // dual stack, so that IPv4 peers are reachable too
         setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &(int){0}, sizeof(int));
     return fd;
 }
@@ -120,7 +120,7 @@ void confirmations_set_view(struct confirmations *confirmations, struct heartbea
     confirmations->probe_at = 0;
     failsafe->peers = peers ? calloc(count + 1, sizeof(*failsafe->peers)) : NULL;
     if (!failsafe->peers)
-        return; // the mode stays off
+        return; // failsafe mode stays off
     for (size_t i = 0; i < count; i++)
         memcpy(failsafe->peers[i].host, peers[i].host->name, NAME_LIMIT + 1);
     failsafe->count = count;
@@ -263,7 +263,7 @@ static bool confirmations_promise(struct confirmations *confirmations,
         return false;
     struct heartbeat_promise *promise =
         confirmations_find_promise(confirmations->page, question->asker);
-    // By repeating a recorded question, anybody could keep a dead host from being fenced.
+    // By replaying a recorded question, anybody could keep a dead host from being fenced.
     if (!promise || (incarnation == promise->incarnation && asked_at <= promise->asked_at))
         return false;
     promise->incarnation = incarnation;

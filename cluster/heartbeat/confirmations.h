@@ -7,7 +7,7 @@
 struct confirmation_peer {
     const struct heartbeat_host *host; // in the view
     union heartbeat_address address;
-    unsigned unanswered; // probes in a row
+    unsigned unanswered; // consecutive unanswered probes
 };
 
 struct confirmations {
@@ -24,8 +24,8 @@ struct confirmations {
 
 // Turns "HOST:PORT" into an address, or into AF_UNSPEC. It may wait for a name server.
 void confirmations_resolve(const char *text, union heartbeat_address *address);
-// Returns the hosts of the view that must be asked, which the caller frees; NULL without memory. It
-// may wait for a name server.
+// Returns the hosts of the view that must be asked, which the caller frees; NULL if out of memory.
+// It may wait for a name server.
 struct confirmation_peer *confirmations_find_peers(const struct heartbeat_view *view);
 
 // These return 0 or -errno.

@@ -41,8 +41,7 @@ int deadlines_set_targets(struct deadlines *deadlines, const struct lease_target
     return 0;
 }
 
-// A machine that writes without an end must not hold up the others, so the number of reads is
-// limited.
+// A machine that writes endlessly must not hold up the others, so the number of reads is limited.
 static void deadline_link_drop_answers(struct deadline_link *link)
 {
     char buffer[4096];
@@ -54,7 +53,7 @@ static void deadline_link_drop_answers(struct deadline_link *link)
 }
 
 // If a machine doesn't read, so that the line can't be sent as a whole, the connection is closed.
-// The next deadline then goes over a new one.
+// The next deadline then goes over a new connection.
 static void deadline_link_send(struct deadline_link *link, const char *boot_id, uint64_t deadline)
 {
     char line[512];
@@ -63,7 +62,7 @@ static void deadline_link_send(struct deadline_link *link, const char *boot_id, 
     if (link->fd < 0)
         link->fd = local_socket_connect_now(link->target.path);
     if (link->fd < 0)
-        return; // it doesn't listen yet, or has ended, which the agent notices
+        return; // the machine isn't listening yet, or has exited; the agent handles both
     int length = snprintf(line, sizeof(line),
                           "{\"method\":\"lease.renew\",\"params\":{\"quiet\":true,\"uuid\":\"%s\","
                           "\"boot_id\":\"%s\",\"epoch\":%lu,\"deadline_ns\":%lu}}\n",

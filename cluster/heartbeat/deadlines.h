@@ -3,7 +3,7 @@
 
 #include "cluster/heartbeat/messages.h"
 
-// It begins as all zero.
+// Initialise with zeros.
 struct deadlines {
     struct deadline_link {
         struct lease_target target;

@@ -48,8 +48,8 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
     char store[STORE_ID_SIZE];
     size_t count = 0;
     snprintf(store, sizeof(store), "%s/%u", view->settings.cluster, view->settings.generation);
-    // The store may show an older state than before. Since then a renewal may have shown
-    // another host that it is known here, so it must still be asked.
+    // The view may be stale. A renewal may already have told another host that this host knows it,
+    // so that host must stay in the list of peers.
     if (view->revision < failsafe->seen && strcmp(store, failsafe->store) == 0) {
         failsafe->on = failsafe->on && same;
         return 0;

@@ -1,8 +1,9 @@
 // The failsafe mode: while the store doesn't answer, a host's machines continue as long as every
 // host that could fence it confirms it. docs/internals/failsafe.md explains why that is safe.
 //
-// A question counts from the time before it was sent. The host that answers with a confirmation
-// has then promised not to fence this one for the length of a lease (manager_confirm()).
+// A confirmation counts from the moment before its question was sent. The host that answers with a
+// confirmation has then promised not to fence the asking host for the length of a lease
+// (manager_confirm()).
 //
 // This code has no clock and no I/O. The caller passes times and answers.
 #pragma once
@@ -10,10 +11,10 @@
 #include "cluster/heartbeat/renewal.h"
 #include "cluster/records/view.h"
 
-// A host that could fence this one.
+// A host that could fence this host.
 struct failsafe_peer {
     char host[NAME_LIMIT + 1];
-    uint64_t confirmed; // when the last question that it has confirmed was sent; 0: none
+    uint64_t confirmed; // send time of the last question that the peer confirmed; 0: none
 };
 
 enum { STORE_ID_SIZE = UUID_TEXT_SIZE + 12 };
@@ -21,8 +22,8 @@ enum { STORE_ID_SIZE = UUID_TEXT_SIZE + 12 };
 struct failsafe {
     bool in_etcd; // the caller sets this for failsafe_learn()
     bool on;
-    // "CLUSTER/GENERATION" of the view. Hosts confirm only those with the same one, because a
-    // cluster that was restored from a backup doesn't wait for hosts of the old one.
+    // "CLUSTER/GENERATION" of the view. Hosts confirm only hosts with the same value, because a
+    // cluster that was restored from a backup doesn't wait for hosts of the old cluster.
     char store[STORE_ID_SIZE];
     uint64_t incarnation; // of this host
     uint64_t seen;        // revision of the view that `peers` is from
@@ -32,13 +33,14 @@ struct failsafe {
 };
 
 void failsafe_free(struct failsafe *failsafe);
-// Takes the list of peers from a view. The view must be as it was read: one to which the caller has
-// applied its own changes has a later revision, but may lack what others have done before. Returns
-// 0, or -ENOMEM, after which the mode is off until the next call.
+// Takes the list of peers from a view. The view must be unmodified: a view to which the caller has
+// applied its own changes has a later revision, but may lack earlier changes by other hosts.
+// Returns 0, or -ENOMEM, after which the mode is off until the next call.
 int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, const char *host,
                    uint64_t incarnation);
-// Whether confirmations of these peers can extend this lease: they are of its incarnation, no
-// renewal has claimed a later view, and the members haven't changed since the last renewal.
+// Whether confirmations of these peers can extend this lease: the peer list belongs to the lease's
+// incarnation, no renewal has claimed a later view, and the members haven't changed since the last
+// renewal.
 bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal);
 // Returns `seen` for the next renewal: the last change of the members or the settings in the view.
 // etcd may lose later revisions, and give one of them to a member that this host doesn't know.

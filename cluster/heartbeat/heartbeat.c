@@ -29,7 +29,7 @@ void heartbeat_send_report(struct heartbeat *heartbeat)
 {
     if (heartbeat->link < 0)
         return;
-    // Renewals that follow each other at once would each find a report that is still unread.
+    // With back-to-back renewals, the previous report would always still be unread.
     if (!heartbeat_has_unread_reports(heartbeat))
         heartbeat->unread_since = 0;
     send(heartbeat->link, &heartbeat->state, sizeof(heartbeat->state), MSG_DONTWAIT | MSG_NOSIGNAL);
@@ -56,7 +56,7 @@ static void heartbeat_renew_now(struct heartbeat *heartbeat)
 static void heartbeat_take_setup(struct heartbeat *heartbeat, const struct heartbeat_setup *setup)
 {
     int *answering = &heartbeat->confirmations.answering;
-    if (*answering >= 0) // the address may be another one
+    if (*answering >= 0) // the address may have changed
         close(*answering);
     *answering = -1;
     heartbeat->state.setup = *setup;
@@ -65,7 +65,7 @@ static void heartbeat_take_setup(struct heartbeat *heartbeat, const struct heart
 static void heartbeat_take_tls(struct heartbeat *heartbeat, enum heartbeat_input kind, int fd)
 {
     int *file = &heartbeat->tls[kind - HEARTBEAT_CA];
-    // The number stays the same, because the renewer may be about to open the file by it.
+    // Keep the descriptor number, because the renewer may be about to open the file through it.
     *file = *file < 0 ? dup(fd) : dup2(fd, *file);
     heartbeat->has_new_tls = heartbeat->tls[HEARTBEAT_TLS_FILES - 1] >= 0;
 }
@@ -78,7 +78,7 @@ static void heartbeat_take_targets(struct heartbeat *heartbeat,
         heartbeat->ends = true; // ferryd starts another heartbeat
         return;
     }
-    // A machine that the agent has just found may not have the time to wait for the next renewal.
+    // A machine that the agent has just found may reach its deadline before the next renewal.
     heartbeat_forward(heartbeat);
     const struct lease_target *newest = deadlines_newest(&heartbeat->deadlines);
     if (newest)
@@ -91,8 +91,8 @@ static void heartbeat_take_targets(struct heartbeat *heartbeat,
 static void heartbeat_take_view(struct heartbeat *heartbeat, struct heartbeat_view *view)
 {
     const struct renewal *renewal = &heartbeat->state.renewal;
-    // After a change of the members, a new one may only fence this host, and confirmations only
-    // count again, when the lease has been renewed.
+    // After a change of the members, the lease must be renewed before a new member may fence this
+    // host, and before confirmations count again.
     const bool has_news =
         view->times.settings_mod > renewal->times.settings_mod || view->members_mod > renewal->seen;
     free(heartbeat->next_view);
@@ -177,7 +177,7 @@ static void heartbeat_serve_ferryd(struct heartbeat *heartbeat)
             break;
         if (n > 0) {
             heartbeat_take_input(heartbeat, kind, fd);
-        } else if (n != -ECONNRESET) { // which comes before the last inputs of a dead ferryd
+        } else if (n != -ECONNRESET) { // a dead ferryd's last inputs follow ECONNRESET
             close(heartbeat->link);
             heartbeat->link = -1;
             heartbeat_renew_now(heartbeat);
@@ -188,8 +188,8 @@ static void heartbeat_serve_ferryd(struct heartbeat *heartbeat)
         heartbeat_greet(heartbeat, link);
 }
 
-// Neither the store nor another host has been heard for two leases, as when all hosts have shut
-// down. So no fence may ever come, and no host depends on this one's confirmations.
+// Neither the store nor another host has responded for two lease periods, as when all hosts have
+// shut down. So no fence may ever come, and no host depends on this host's confirmations.
 static bool heartbeat_is_isolated(const struct heartbeat *heartbeat)
 {
     const struct renewal *renewal = &heartbeat->state.renewal;
@@ -216,7 +216,7 @@ static bool heartbeat_is_needed(const struct heartbeat *heartbeat)
 
 // ---- other hosts ----
 
-// Another program may have the port for a while, so this is tried again and again.
+// Another program may hold the port for a while, so binding is retried.
 static void heartbeat_listen(struct heartbeat *heartbeat)
 {
     struct confirmations *confirmations = &heartbeat->confirmations;
@@ -229,7 +229,7 @@ static void heartbeat_listen(struct heartbeat *heartbeat)
     heartbeat->state.listen_error = -r;
 }
 
-// Returns when to call it again.
+// Returns the time for the next call.
 static uint64_t heartbeat_serve_hosts(struct heartbeat *heartbeat)
 {
     struct confirmations *confirmations = &heartbeat->confirmations;

@@ -18,16 +18,16 @@ struct heartbeat {
     // Guards the fields below. A thread releases it whenever it waits.
     pthread_mutex_t lock;
     int link;              // to ferryd, or -1
-    uint64_t unread_since; // ferryd hasn't read the reports since then; 0: it has
+    uint64_t unread_since; // since when ferryd has left reports unread, or 0
     struct heartbeat_report state;
     uint64_t term;     // grows when a grant replaces `state.renewal`
     uint64_t renew_at; // the next attempt; 0: at once
     uint64_t ask_at;   // the next questions to other hosts
-    uint64_t read_at;  // while it rests: when the store has last answered
+    uint64_t read_at;  // with `rests`: when the store last answered
     uint64_t verified; // the store is known to have the owner records up to this revision
     uint64_t claimed;  // the last confirmations were for the owner records up to this revision
     bool is_empty;     // ferryd has reported that the host has no machines
-    bool rests;        // without ferryd and machines, it lets the lease run out
+    bool rests;        // there is no ferryd and no machine, so let the lease expire
     bool ends;
     struct deadlines deadlines;
     struct confirmations confirmations;
@@ -39,11 +39,11 @@ struct heartbeat {
     // Only for the renewer.
     struct record_client records;
     char tls_paths[HEARTBEAT_TLS_FILES][32];
-    bool has_connected;      // before its first grant
-    uint64_t left_relay_for; // the last deadline for which a silent relay was given up
+    bool has_connected;      // the renewer has connected ahead of its first grant
+    uint64_t left_relay_for; // the last deadline for which an unresponsive relay was abandoned
 };
 
-// The caller of these three holds the lock.
+// The caller of these three functions holds the lock.
 bool heartbeat_has_unread_reports(const struct heartbeat *heartbeat);
 void heartbeat_send_report(struct heartbeat *heartbeat);
 // Sends the present deadline to the machines.

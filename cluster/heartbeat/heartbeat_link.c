@@ -80,7 +80,8 @@ bool heartbeat_kill(const char *data)
     auto_close int identity = open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (identity < 0 || fcntl(identity, F_GETLK, &lock))
         return errno != ENOENT;
-    if (lock.l_type != F_UNLCK && lock.l_pid > 0) // else it is in another PID namespace
+    // Otherwise the holder is in another PID namespace.
+    if (lock.l_type != F_UNLCK && lock.l_pid > 0)
         kill(lock.l_pid, SIGKILL);
     return lock.l_type != F_UNLCK;
 }
@@ -125,7 +126,7 @@ static bool heartbeat_link_await_greeting(struct heartbeat_link *link, int limit
 }
 
 // A heartbeat from another PID namespace gives deadlines to machines that this ferryd can't see.
-// The agent starts these again after their last deadline, so that heartbeat must end first.
+// The agent restarts those machines after their last deadline, so that heartbeat must end first.
 static bool heartbeat_link_adopt(struct heartbeat_link *link, const struct sockaddr_un *address,
                                  const struct heartbeat_setup *setup)
 {
@@ -175,7 +176,7 @@ static int heartbeat_link_start(struct heartbeat_link *link, const struct sockad
 {
     int ends[2], r = 0;
     if (socketpair(AF_UNIX, LINK_TYPE, 0, ends))
-        return error_set_errno(err, errno, "making a socket for the heartbeat");
+        return error_set_errno(err, errno, "creating a socket for the heartbeat");
     if (link->runtime_dir)
         r = heartbeat_link_start_process(link, address, ends[1], err);
     else if (pthread_create(&link->thread, NULL, heartbeat_link_thread_main,
@@ -205,8 +206,9 @@ int heartbeat_link_open(struct heartbeat_link *link, const struct heartbeat_setu
     }
     if (!heartbeat_link_end(link))
         return error_set(err, EBUSY,
-                         "an earlier " HEARTBEAT_PROGRAM " of this host runs where ferryd can't "
-                         "end it, as in another container: end that process");
+                         "an earlier " HEARTBEAT_PROGRAM
+                         " of this host is running where ferryd can't stop it, for example in "
+                         "another container: stop that process");
     int r = heartbeat_link_start(link, &address, err);
     if (r || heartbeat_link_await_greeting(link, START_MS))
         return r;
@@ -228,7 +230,7 @@ static bool heartbeat_link_send(const struct heartbeat_link *link, uint8_t kind)
 
 int heartbeat_link_exchange(struct heartbeat_link *link)
 {
-    bool sends = true; // after a failure, the next call goes on in the same order
+    bool sends = true; // after a failure, stop sending, to preserve the order of inputs
     int reports = 0;
     ssize_t n;
     pthread_mutex_lock(&link->lock);

@@ -8,19 +8,20 @@
 
 struct heartbeat_link {
     const char *data; // ferryd's data directory
-    // NULL: the heartbeat is a thread that ends with the link, for programs that play many hosts.
+    // NULL: the heartbeat is a thread that ends with the link, for programs that simulate many
+    // hosts.
     const char *runtime_dir;
     int fd;                         // -1: not connected
     pid_t child;                    // if this process has started the heartbeat
     pthread_t thread;               // without `runtime_dir`
     bool is_outdated;               // an upgrade has replaced the heartbeat's program
-    uint64_t sent;                  // the count of the last renewal of earlier heartbeats
-    struct heartbeat_report report; // the last one
+    uint64_t sent;                  // the last renewal counter used by earlier heartbeats
+    struct heartbeat_report report; // the latest report
 
     pthread_mutex_t lock; // guards the rest; no other lock is taken with it
     struct heartbeat_page *page;
-    // Earlier heartbeats may have confirmed any host until this time. UINT64_MAX: one may still
-    // run.
+    // Earlier heartbeats may have confirmed any host until this time. UINT64_MAX: an earlier
+    // heartbeat may still be running.
     uint64_t promised_all;
     struct heartbeat_bytes {
         void *bytes;
@@ -32,7 +33,7 @@ struct heartbeat_link {
 void heartbeat_link_init(struct heartbeat_link *link, const char *data, const char *runtime_dir);
 // Leaves a heartbeat's process running.
 void heartbeat_link_free(struct heartbeat_link *link);
-// Connects to the host's heartbeat if that fits `setup`. Otherwise ends it, and starts a new one.
+// Connects to the host's heartbeat if it matches `setup`. Otherwise ends it, and starts a new one.
 // Returns 0 or -errno with a message.
 int heartbeat_link_open(struct heartbeat_link *link, const struct heartbeat_setup *setup,
                         struct error *err);
@@ -41,7 +42,7 @@ bool heartbeat_link_end(struct heartbeat_link *link);
 // Sends the inputs that the heartbeat lacks, and reads its reports, without waiting. Returns the
 // number of reports, or -EPIPE if the heartbeat has ended.
 int heartbeat_link_exchange(struct heartbeat_link *link);
-// The count of the last renewal that a heartbeat of this link may have sent.
+// Returns the highest renewal counter that a heartbeat of this link may have sent.
 uint64_t heartbeat_link_sent(struct heartbeat_link *link);
 
 // Keeps a copy of an input for this heartbeat and later ones. A difference in the first `ignored`

@@ -12,8 +12,8 @@
 #include "cluster/heartbeat/heartbeat.h"
 #include "cluster/heartbeat/messages.h"
 
-// A host that is short of memory must neither kill the heartbeat, nor let it wait for its pages.
-// Both need privileges, and the heartbeat works without them.
+// Protects the heartbeat from the OOM killer and from paging. Both need privileges, and are
+// optional.
 static void heartbeat_protect_memory(void)
 {
     auto_close int score = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
@@ -36,7 +36,7 @@ int main(int argc, char **argv)
     closefrom(STDERR_FILENO + 1);
     snprintf(path, sizeof(path), "%s/" HOST_IDENTITY_FILE, argv[1]);
     auto_close int identity = open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    // Unlike a lock of the open file, this kind tells ferryd which process holds it.
+    // Unlike an OFD lock, a POSIX record lock tells ferryd which process holds it.
     if (identity < 0 || fcntl(identity, F_SETLK, &lock))
         return errno;
     heartbeat_protect_memory();

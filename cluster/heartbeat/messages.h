@@ -2,11 +2,11 @@
 //
 // They share a Unix socket of the type SOCK_SEQPACKET. ferryd sends inputs: one byte with the kind,
 // and a memory file with the contents, so that the size has no limit. Each input replaces the last
-// one of its kind. The heartbeat sends reports, and its first one comes with the shared page.
+// one of its kind. The heartbeat sends reports, and its first report comes with the shared page.
 //
-// Both processes run on one computer and trust each other, so the structs are sent as they are.
-// Each change of them, or of a struct in them, needs a new HEARTBEAT_VERSION. ferryd replaces a
-// heartbeat that has another version. A message without a file ends a heartbeat of any version.
+// Both processes run on one computer and trust each other, so the structs are sent as they are. Any
+// change to their layout needs a new HEARTBEAT_VERSION. ferryd replaces a heartbeat that has
+// another version. A message without a file ends a heartbeat of any version.
 #pragma once
 
 #include <netinet/in.h>
@@ -45,7 +45,7 @@ union heartbeat_address {
 
 struct heartbeat_setup {
     char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE], lock_id[HOST_LOCK_ID_SIZE];
-    char place[RECORD_PLACE_SIZE];           // the PID namespace of the ferryd that has started it
+    char place[RECORD_PLACE_SIZE]; // PID namespace of the ferryd that started the heartbeat
     char local[LOCAL_SOCKET_PATH_LIMIT + 8]; // the store's address at this host's ferryd
     union heartbeat_address listen;          // for the questions of other hosts
     bool client_host;
@@ -56,7 +56,7 @@ struct heartbeat_setup {
 struct lease_target {
     char uuid[UUID_TEXT_SIZE];
     uint64_t epoch;
-    uint64_t owner_mod, owner_epoch;    // of the owner record that allows it
+    uint64_t owner_mod, owner_epoch;    // of the owner record that lets the machine run here
     char path[LOCAL_SOCKET_PATH_LIMIT]; // of its control socket
 };
 
@@ -68,8 +68,8 @@ struct heartbeat_targets {
 
 struct heartbeat_host {
     char name[NAME_LIMIT + 1];
-    uint64_t least_incarnation; // earlier ones get no confirmation
-    // The rest is only set if the host could fence this one.
+    uint64_t least_incarnation; // earlier incarnations get no confirmation
+    // The rest is only set if the host could fence this host.
     uint64_t status_mod;
     char key[HEARTBEAT_KEY_SIZE];
     char address[RECORD_ADDRESS_SIZE];
@@ -77,7 +77,7 @@ struct heartbeat_host {
 
 // What the heartbeat needs of the cluster's records.
 struct heartbeat_view {
-    uint64_t seen; // their revision
+    uint64_t seen; // revision of the records
     uint64_t incarnation;
     uint64_t members_mod; // see struct failsafe
     struct lease_times times;
@@ -90,7 +90,7 @@ struct heartbeat_view {
 
 // ferryd has registered the host, and lets the heartbeat renew its lease.
 struct heartbeat_grant {
-    uint64_t number; // differs from those of all earlier grants
+    uint64_t number; // unique for each grant
     struct renewal renewal;
 };
 
@@ -102,9 +102,9 @@ struct heartbeat_report {
     struct renewal renewal;
     uint64_t next_by;                 // the next report comes before this time (CLOCK_BOOTTIME)
     bool misses_socket;               // the control socket of a machine doesn't exist
-    char member[RECORD_ADDRESS_SIZE]; // that has answered a client host, or ""
+    char member[RECORD_ADDRESS_SIZE]; // the member that answered a client host, or ""
     char trouble[RECORD_TEXT_SIZE];   // why the last renewal has failed, or ""
-    int listen_error;                 // errno, if other hosts can't ask this one
+    int listen_error;                 // errno, if the confirmation socket can't be bound
 };
 
 enum { HEARTBEAT_PROMISES = 8192 };
@@ -112,14 +112,14 @@ enum { HEARTBEAT_PROMISES = 8192 };
 // Shared memory, for what must not get lost or be late if one of the processes hangs or dies.
 struct heartbeat_page {
     atomic_long clock_offset; // from ferryd: see struct record_client
-    atomic_ulong sent;        // the count of the last renewal, before it is sent
-    // The hosts that this one has confirmed. Entries are only added, and keep their names.
+    atomic_ulong sent;        // the renewal counter, stored before each renewal is sent
+    // The hosts that this host has confirmed. Entries are only added, and keep their names.
     atomic_uint promise_count;
     struct heartbeat_promise {
         char host[NAME_LIMIT + 1];
         atomic_ulong at;                // CLOCK_BOOTTIME, before the last confirmation was sent
-        uint64_t incarnation, asked_at; // of that question
-        // Its struct owner_claim. The revision is UINT64_MAX while the digest changes.
+        uint64_t incarnation, asked_at; // of the last confirmed question
+        // That question's struct owner_claim. The revision is UINT64_MAX while the digest changes.
         atomic_ulong claim_revision, claim_digest;
     } promises[HEARTBEAT_PROMISES];
 };

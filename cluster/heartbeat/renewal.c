@@ -58,11 +58,11 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     change_clear(change);
     // A fence or another registration would have changed the status record.
     change_compare(change, RECORD_HOST_STATUS, renewal->host, renewal->status_mod);
-    // A copy of this host, which runs in the same boot, doesn't change that record.
+    // A copy of this host that runs with the same boot ID doesn't change the status record.
     if (renewal->record_mod)
         change_compare(change, RECORD_RENEWAL, renewal->host, renewal->record_mod);
-    // The times may be from a stale read, and older than those that this host has confirmed. Later
-    // renewals must succeed also if no ferryd brings new settings.
+    // The lease times may be from a stale read, and older than those that this host has confirmed.
+    // Later renewals must succeed even if no ferryd brings new settings.
     if (!renewal->renewed)
         change_compare(change, RECORD_SETTINGS, "", renewal->times.settings_mod);
     struct renewal_record *record = &change_put(change, RECORD_RENEWAL, renewal->host)->renewal;
@@ -133,8 +133,8 @@ bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now)
 }
 
 // Whether this process, or an earlier one with the same disk, has sent the renewal. Older versions
-// send no number. A process that finds no numbers on the disk is the first one here, or a person
-// has decided that this computer is the host.
+// send no start number. A process that finds no numbers on the disk is the first one here, or an
+// operator has decided that this computer is the host.
 static bool is_own_renewal(const struct registration *registration,
                            const struct renewal_record *last)
 {
@@ -171,14 +171,15 @@ static int await_lease(struct registration *registration, const struct renewal_r
         registration->lease_end_mod = 0;
         registration->most_have_booted = false;
     }
-    // A few renewals of the last boot may have been under way for long.
+    // A few renewals of the last boot may have been delayed for a long time.
     if (registration->late_renewals >= RENEWALS_OF_COPY)
         return refuse_copy(registration, "runs", err);
     if (now >= registration->renewed_at + settings->lease_ns)
         return 0;
-    return error_set(err, EAGAIN,
-                     "it has booted, and waits until the lease of its last boot is over (%lu s)",
-                     settings->lease_ns / 1000000000);
+    return error_set(
+        err, EAGAIN,
+        "this host has rebooted, and waits until the lease of its last boot is over (%lu s)",
+        settings->lease_ns / 1000000000);
 }
 
 bool renewal_needs_peers(const struct registration *registration,
@@ -257,15 +258,15 @@ static bool renewal_observe_peers(struct registration *registration,
         return false;
     const struct peer_reports reports = renewal_count_peers(registration, status, last);
     const bool most_have_booted = 2 * reports.booted > reports.members || !reports.members;
-    // A peer may have confirmed the last incarnation just before its boot, and one that still
-    // renews its lease knows better. None can during an outage, so long gaps don't count.
+    // A peer may have confirmed the last incarnation just before its boot, and a peer that still
+    // renews its lease knows better. No peer can renew during an outage, so long gaps don't count.
     registration->booted_ns += MIN(now - registration->read_at, lease_ns / 4);
     if (!registration->most_have_booted || reports.newest_survivor > registration->survivors_mod)
         registration->booted_ns = 0;
     registration->most_have_booted = most_have_booted;
     registration->survivors_mod = MAX(registration->survivors_mod, reports.newest_survivor);
     registration->peers_mod = MAX(registration->peers_mod, reports.newest);
-    // Before the end of its lease, the last incarnation could still begin to ask.
+    // Before the end of its lease, the last incarnation could still begin to ask for confirmations.
     if (!registration->lease_end_mod &&
         registration->peers_read_at >= registration->renewed_at + lease_ns)
         registration->lease_end_mod = registration->peers_mod;
@@ -288,7 +289,7 @@ static int renewal_await_last_boot(struct registration *registration,
     if (r || is_over)
         return r;
     return error_set(err, EAGAIN,
-                     "it has booted, and waits until the other hosts report that they don't "
+                     "this host has booted, and waits until the other hosts report that they don't "
                      "confirm its last boot. If that lasts, see `ferry cluster status`");
 }
 
@@ -324,10 +325,10 @@ int renewal_register(struct registration *registration, const struct host_status
     if (known && replaces && !status->fenced)
         return error_set(
             err, EEXIST,
-            "the name '%s' belongs to another host, which isn't known to be dead. When "
-            "it is, this one takes its place. Otherwise, join under another name",
+            "the name '%s' belongs to another host, which isn't known to be dead. This host will "
+            "replace it once it counts as dead. To keep both hosts, join under another name",
             host);
-    // This process would know of a later incarnation of its own.
+    // A later incarnation that this process doesn't know of belongs to another computer.
     bool replaced =
         registration->incarnation && !same_boot && status->incarnation > registration->incarnation;
     if (known && !replaces && (replaced || !is_own_renewal(registration, last)))
@@ -349,7 +350,8 @@ int renewal_register(struct registration *registration, const struct host_status
     new->first = replaces ? new->incarnation : status->first;
     if (!status->fenced) { // a fence has compared the last renewal, too
         change_compare(change, RECORD_RENEWAL, host, last->mod);
-        change_compare(change, RECORD_SETTINGS, "", settings->mod); // the length of the wait
+        // The settings determined how long to wait.
+        change_compare(change, RECORD_SETTINGS, "", settings->mod);
         new->stopped_ms = renewal_end_ms(last, settings);
         new->unfenced_since = host_status_unfenced_since(status);
     }

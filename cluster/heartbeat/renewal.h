@@ -5,7 +5,7 @@
 // grows. A renewal whose outcome is unknown doesn't change it. If a renewal is refused, this
 // incarnation is over, and never gets another deadline.
 //
-// While the store doesn't answer, confirmations of other hosts may take the place of a renewal
+// While the store doesn't answer, confirmations of other hosts may substitute for a renewal
 // (failsafe.h).
 //
 // This code has no clock and no I/O. The caller passes times and outcomes.
@@ -26,14 +26,15 @@ struct renewal {
     uint64_t incarnation, status_mod;
     struct lease_times times;
     uint64_t deadline; // absolute; 0: none yet
-    uint64_t began;    // s of the present attempt
-    uint64_t renewed;  // s of the last attempt that was committed
+    uint64_t began;    // start time (s above) of the current attempt
+    uint64_t renewed;  // start time of the last committed attempt
     uint64_t count;
     uint64_t record_mod;  // revision of the last renewal; 0: its outcome isn't known
     uint64_t renewed_mod; // revision of the last renewal that is known to be committed
     uint64_t start;       // see struct registration
-    uint64_t seen;        // of its last renewal, or of an earlier process; it only grows
-    bool is_confirmed;    // the deadline is from the confirmations of other hosts
+    // View revision claimed by the last renewal or an earlier process; never decreases.
+    uint64_t seen;
+    bool is_confirmed; // the deadline is from the confirmations of other hosts
     bool over;
     // The caller sets these for the next renewal_record.
     bool unattended;
@@ -45,13 +46,14 @@ struct registration;
 // Begins with the incarnation in `status`, the host's status record.
 void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings);
-// A heartbeat takes the result of a registration. If that is the lease which it has anyway, it goes
-// on. Otherwise this returns true, and the outcome of an attempt that is under way must be dropped.
+// Passes the result of a registration to a heartbeat. If the heartbeat already has this lease, it
+// carries on. Otherwise this returns true, and the caller must drop the outcome of any attempt in
+// flight.
 bool renewal_take_grant(struct renewal *renewal, const struct renewal *grant);
-// Takes the times if they are newer. No attempt may be under way.
+// Adopts the lease times if they are newer. No attempt may be in flight.
 void renewal_take_times(struct renewal *renewal, const struct lease_times *times);
-// Fills in the transaction to send. The caller must have read `now`, and then the times of the
-// renewal_record, before. `seen` is from failsafe_seen().
+// Fills in the transaction to send. Before the call, read `now` first and then the timestamps for
+// the renewal_record. `seen` is from failsafe_seen().
 void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, uint64_t common_ms,
                      uint64_t seen, struct change *change);
 // Whether a renewal was refused only because one of this host's earlier attempts, whose outcome was
@@ -59,7 +61,7 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
 // CHANGE_UNKNOWN.
 bool renewal_was_overtaken(const struct renewal *renewal, const struct host_status_record *status,
                            const struct renewal_record *last);
-// `revision` is that of a committed renewal.
+// `revision` is the commit revision, if the renewal was committed.
 void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint64_t revision);
 
 // Returns when to renew next, after an attempt that began at `began`. That is after `renew_ns`, or
@@ -74,8 +76,8 @@ uint64_t renewal_overdue_at(const struct renewal *renewal, uint64_t renew_ns);
 // is final until the next renewal, because another host may have sent a fence by now. Further
 // questions would also delay that.
 bool renewal_needs_confirmation(const struct renewal *renewal, uint64_t now, uint64_t renew_ns);
-// All hosts that could fence this one have confirmed it since `since`. Returns true if the deadline
-// is later now.
+// All hosts that could fence this host have confirmed it since `since`. Returns true if the
+// deadline was extended.
 bool renewal_confirmed(struct renewal *renewal, uint64_t since, uint64_t now);
 
 // What a host knows when it registers. The caller sets the first fields, and keeps the struct for
@@ -87,19 +89,19 @@ struct registration {
     // Numbers of this host's last starts, from its disk (cluster/records/host_copy.h).
     const uint64_t *starts;
     unsigned start_count;
-    uint64_t start;    // that of this process, once it has one
-    bool start_is_old; // the disk was full, so it is also that of an earlier process
+    uint64_t start;    // this process's start number, once assigned
+    bool start_is_old; // the disk was full, so an earlier process used the same `start`
     uint64_t sent;     // number of renewals that this process has sent
-    // No other computer can reach the store, so that none could renew this host's lease.
+    // No other computer can reach the store, so no copy could renew this host's lease.
     bool alone;
     // With renewal_needs_peers(): the records of the hosts that have a manager, and the time before
     // their renewals were read. NULL: they aren't known.
     const struct record_view *peers;
     uint64_t peers_read_at;
     // For renewal_register().
-    uint64_t incarnation; // the last one of this process; 0: none
+    uint64_t incarnation; // this process's last incarnation; 0: none
     uint64_t renewal_mod; // the host's last renewal
-    uint64_t renewed_at;  // when that was first seen
+    uint64_t renewed_at;  // when that renewal was first seen
     uint64_t began_at;    // when the first renewal was seen
     uint64_t read_at;     // when the records were last read
     unsigned late_renewals;
@@ -107,7 +109,7 @@ struct registration {
     uint64_t survivors_mod; // the last renewal of a peer that hasn't booted
     bool most_have_booted;  // at the last read
     uint64_t booted_ns;     // for how long that has been so, without a renewal of such a peer
-    uint64_t lease_end_mod; // later renewals of peers came after the end of the lease; 0: not yet
+    uint64_t lease_end_mod; // peer renewals after this revision follow the lease's end; 0: not yet
 };
 
 // Whether the host has booted, and its last incarnation could still run on confirmations.
@@ -122,7 +124,8 @@ bool renewal_announce_boot(const struct host_entry *self, struct change *change)
 // Decides how this host registers. `last` is the host's last renewal, and `now` is read after it.
 // Returns 1 if *change must be committed first: at the first registration, after a boot, a fence or
 // a revocation. Returns 0 if `status` is still valid. Errors:
-//   -EEXIST    The name belongs to another host, which isn't fenced. Its place is free after that.
+//   -EEXIST    The name belongs to another host, which isn't fenced. The name is free once that
+//              host is fenced.
 //   -EAGAIN    After a boot, the lease of the last incarnation isn't over yet. The disk may be a
 //              copy, and the other computer may still run. So only a fence, or the time of a lease
 //              without a renewal or a confirmation, is a proof that the incarnation is over.

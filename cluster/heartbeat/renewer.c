@@ -1,5 +1,5 @@
-// The heartbeat's thread that renews the lease. Its functions are called with the lock, and release
-// it while they wait for the store.
+// The heartbeat's thread that renews the lease. Its functions are called with the lock held, and
+// release it while they wait for the store.
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -35,7 +35,8 @@ static void renewer_update_client(struct heartbeat *heartbeat)
     struct record_client *records = &heartbeat->records;
     const struct heartbeat_report *state = &heartbeat->state;
     const char *addresses = heartbeat->members[0] ? heartbeat->members : state->setup.local;
-    // The first address is that of ferryd. If it hangs, it would cost a whole attempt.
+    // The first address is the local ferryd's. Skip it, because a hung ferryd would waste a whole
+    // attempt.
     if (state->renewal.unattended && strchr(addresses, ','))
         addresses = strchr(addresses, ',') + 1;
     if (heartbeat->has_new_tls) {
@@ -86,8 +87,8 @@ static enum change_outcome renewer_verify(struct record_client *records,
     return CHANGE_REFUSED;
 }
 
-// Returns the machine whose record the next renewal must verify, or one without `owner_mod`. A
-// renewal that compares the one before it needn't repeat what that one has verified.
+// Returns the machine whose record the next renewal must verify, or a target without `owner_mod`. A
+// renewal that compares the previous renewal needn't verify the same record again.
 static struct lease_target renewer_find_unverified(const struct heartbeat *heartbeat)
 {
     const struct lease_target *newest = deadlines_newest(&heartbeat->deadlines);
@@ -99,9 +100,9 @@ static struct lease_target renewer_find_unverified(const struct heartbeat *heart
 
 // ---- renewals ----
 
-// The store's client may wait for a slow leader until after the deadline. But the leader may be
-// dead. A new connection costs a slow one a handshake, so there is only one for each renewal that
-// has succeeded. docs/internals/leases.md has the times.
+// The store client may wait for a slow leader until after the deadline, but the leader may be dead,
+// so reconnect. Each new connection costs a slow leader a handshake, so this happens at most once
+// per successful renewal. docs/internals/leases.md has the timing.
 static void renewer_leave_silent_relay(struct heartbeat *heartbeat)
 {
     const struct renewal *renewal = &heartbeat->state.renewal;
@@ -113,8 +114,9 @@ static void renewer_leave_silent_relay(struct heartbeat *heartbeat)
     store_client_leave_silent_relay(heartbeat->records.client);
 }
 
-// Without ferryd, a refusal would stop the machines. So the heartbeat finds its reason, and changes
-// *outcome if that is harmless. Returns an error if the store doesn't answer.
+// Without ferryd, a refusal would stop the machines. So the heartbeat finds the reason for the
+// refusal, and changes *outcome if the reason is harmless. Returns an error if the store doesn't
+// answer.
 static int renewer_explain_refusal(struct record_client *records, const struct renewal *sent,
                                    enum change_outcome *outcome, struct error *err)
 {
@@ -245,7 +247,7 @@ void *renewer_main(void *opaque)
         if (clock_boottime_ns() >= heartbeat->renew_at) {
             heartbeat->renew_at = UINT64_MAX;
             const uint64_t next = renewer_step(heartbeat), now = clock_boottime_ns();
-            if (heartbeat->renew_at) // else the main thread wants another renewal at once
+            if (heartbeat->renew_at) // 0 means that the main thread wants another renewal at once
                 heartbeat->renew_at = next;
             heartbeat->state.next_by = (next > now ? next : now) + heartbeat->records.timeout_ns;
             heartbeat_send_report(heartbeat);

@@ -34,25 +34,25 @@ struct image_driver {
     struct record_client records;
     struct shared_view *shared;
     struct sleeping_thread thread;
-    // Only for the thread.
+    // Used only by the thread itself.
     struct image_job report, orders;
     uint64_t seen_orders;
     char images[PATH_MAX + 8], names[PATH_MAX + 8];
     struct file_watch directories;
     int changes;  // inotify; -1: there is none
-    bool watches; // both directories
+    bool watches; // both directories are being watched
 };
 
 // ---- workers ----
 
 static void image_job_fail(struct image_job *job, const char *reason)
 {
-    if (job->pause_ns == 4 * RETRY_NS) // once, and not for each election
+    if (job->pause_ns == 4 * RETRY_NS) // log once, and not for brief failures such as elections
         log_warning("this host's images (%s): %s", job->task, reason);
     job->pause_ns = job->pause_ns ? 2 * job->pause_ns : RETRY_NS;
     if (job->pause_ns > job->longest_pause_ns)
         job->pause_ns = job->longest_pause_ns;
-    // Hosts that were too many for the store must not all return at the same time.
+    // Add jitter, so that hosts that overloaded the store don't all retry at once.
     uint64_t chance = 0;
     random_bytes(&chance, sizeof(chance));
     job->retry_ns = clock_boottime_ns() + job->pause_ns / 2 + chance % job->pause_ns;
@@ -94,7 +94,7 @@ static void image_job_collect(struct image_job *job)
     job->pid = 0;
 }
 
-// Returns whether the job has to start now.
+// Returns whether the worker has to start now.
 static bool image_job_begins(struct image_job *job, uint64_t now)
 {
     image_job_collect(job);
@@ -123,8 +123,8 @@ static void image_job_stop(struct image_job *job)
 
 // ---- what has changed ----
 
-// Watches the store's directories. Until they exist, it watches the nearest one above them. Returns
-// false if the kernel won't report the next change.
+// Watches the image store's directories. Until they exist, it watches their nearest existing
+// parent. Returns false if the kernel won't report the next change.
 static bool image_driver_watch(struct image_driver *driver, bool *changed)
 {
     const uint32_t events = IN_CREATE | IN_DELETE | IN_MOVE | IN_DELETE_SELF | IN_MOVE_SELF;
@@ -144,7 +144,7 @@ static bool image_driver_watch(struct image_driver *driver, bool *changed)
         if (inotify_add_watch(driver->changes, path, IN_CREATE | IN_MOVED_TO | IN_ONESHOT) < 0)
             continue;
         snprintf(path, below + 1, "%s", driver->names);
-        return access(path, F_OK) != 0; // it may have been made just before the watch
+        return access(path, F_OK) != 0; // the directory may have been created just before the watch
     }
     return false;
 }
@@ -154,7 +154,7 @@ static int image_driver_note_order(void *opaque, const struct record *record, st
     return *(bool *)opaque = !record->value.image_order.reason[0];
 }
 
-// Most hosts have no order most of the time, and need no process to find that out.
+// Most hosts have no image job most of the time, so check without starting a worker.
 static void image_driver_check_orders(struct image_driver *driver)
 {
     const char *host = json_string_value(json_object_get(driver->cluster, "host"));
@@ -215,7 +215,7 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
         return error_set(err, ENOMEM, "out of memory");
     driver->cluster = json_deep_copy(cluster);
     driver->records = *records;
-    driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts ask at once after an order
+    driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts query at once after a new job
     driver->shared = shared;
     driver->report = (struct image_job){
         .task = "report-images", .is_due = true, .longest_pause_ns = 300 * NSEC_PER_SEC};
@@ -226,14 +226,14 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
     driver->directories = (struct file_watch){.paths = {driver->images, driver->names}};
     driver->changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
     int r = driver->cluster ? sleeping_thread_start(&driver->thread, image_driver_run, driver,
-                                                    "the thread for images", err)
+                                                    "starting the image thread", err)
                             : error_set(err, ENOMEM, "out of memory");
     if (r) {
         image_driver_free(driver);
         return r;
     }
     shared_view_set_follower(shared, FOLLOWS_ORDERS, &driver->thread.sleeper);
-    sleeper_wake(&driver->thread.sleeper); // an order may have come just now
+    sleeper_wake(&driver->thread.sleeper); // a job may have just arrived
     *out = driver;
     return 0;
 }
@@ -258,7 +258,7 @@ static bool image_driver_view_migrates(const struct record_view *view, const cha
     return false;
 }
 
-// This only sets a pace, so the view needn't be the latest one.
+// This only throttles transfers, so a stale view is good enough.
 bool image_driver_host_migrates(void *context, const char *host)
 {
     struct shared_view *shared = context;

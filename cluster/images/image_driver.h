@@ -1,5 +1,5 @@
 // The part of ferryd that takes care of this host's images: it starts a worker when the image store
-// has changed, and one when the host has an order (image_tasks.h). Otherwise its thread sleeps.
+// has changed, or when the host has an image job (image_tasks.h). Otherwise its thread sleeps.
 #pragma once
 
 #include <jansson.h>
@@ -8,7 +8,7 @@
 
 struct image_driver;
 
-// `cluster` is a description of image_site_describe(). Returns 0 or -errno with a message.
+// `cluster` comes from image_site_describe(). Returns 0 or -errno with a message.
 int image_driver_start(struct image_driver **driver, const json_t *cluster,
                        const struct record_client *records, struct shared_view *shared,
                        struct error *err);

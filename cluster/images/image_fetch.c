@@ -18,18 +18,18 @@
 enum {
     LINKS = 8,
     LINKS_TO_PEER = 3, // if there are no other peers
-    EMPTY_ANSWERS = 4, // until a link changes its peer. The first link does so at once
-    PEERS_LIMIT = 128, // a sample of larger clusters
+    EMPTY_ANSWERS = 4, // before a link switches peers; the first link switches at once
+    PEERS_LIMIT = 128, // larger clusters are sampled
 };
-#define PATIENCE_NS (30 * NSEC_PER_SEC) // without any piece. A turn comes sooner
+#define PATIENCE_NS (30 * NSEC_PER_SEC) // longest wait for a piece; longer than the wait for a turn
 #define TICK_NS     (250 * NSEC_PER_MSEC)
-#define REFRESH_NS  (8 * NSEC_PER_SEC) // between two reads of the copies, at most
+#define REFRESH_NS  (8 * NSEC_PER_SEC) // longest interval between reads of the copy records
 
 enum peer_state { PEER_IDLE, PEER_SENDING, PEER_CHOKED, PEER_FAILED, PEER_DROPPED };
 static const char *const peer_states[] = {"idle", "sending", "choked", "failed", "dropped"};
 
 struct fetch_peer {
-    char host[NAME_LIMIT + 1], address[RECORD_ADDRESS_SIZE]; // constant while it has links
+    char host[NAME_LIMIT + 1], address[RECORD_ADDRESS_SIZE]; // constant while the peer has links
     bool complete;
     enum peer_state state;
     unsigned links;
@@ -43,9 +43,9 @@ struct fetch_link {
     pthread_t thread;
     bool runs;
     struct fetch_peer *peer;
-    struct tls_stream *stream; // is set and cleared with the lock
+    struct tls_stream *stream; // set and cleared under the lock
     uint8_t *buffer, *wanted;
-    size_t wanted_length; // with the urgent pieces
+    size_t wanted_length; // including the urgent indices
 };
 
 struct fetch {
@@ -65,8 +65,8 @@ struct fetch {
     uint32_t have, resumed, wanted_count;
     uint64_t progress_ns;
     bool ends;
-    struct error fault;   // of this host, such as a full disk
-    struct error refusal; // the last one of a peer
+    struct error fault;   // a local error, such as a full disk
+    struct error refusal; // the last error from a peer
 };
 
 static uint32_t fetch_random(uint32_t limit)
@@ -76,7 +76,7 @@ static uint32_t fetch_random(uint32_t limit)
     return number % limit;
 }
 
-// With the lock.
+// The caller holds the lock.
 static void fetch_check_end(struct fetch *fetch)
 {
     if (fetch->fault.code ||
@@ -88,8 +88,8 @@ static void fetch_check_end(struct fetch *fetch)
 
 // ---- peers ----
 
-// Chooses among the peers with the fewest links. The first link prefers a host that has everything,
-// so that no group of receivers only knows each other. With the lock.
+// Chooses among the peers with the fewest links. The first link prefers a host that has the whole
+// image, so that no group of receivers only knows each other. The caller holds the lock.
 static struct fetch_peer *fetch_choose_peer(struct fetch *fetch, bool prefers_complete)
 {
     const uint64_t now = clock_monotonic_ns();
@@ -124,7 +124,7 @@ static int fetch_add_peer(void *opaque, const struct record *record, struct erro
         fetch->peer_count++;
     else if (!known)
         peer = &fetch->peers[fetch_random(PEERS_LIMIT)];
-    // A peer that has sent something, or is a holder that works, keeps its place.
+    // Don't evict a peer that has sent data, or that is a working holder of the image.
     if (!known && !peer->links && !peer->bytes && peer->state != PEER_DROPPED &&
         (!peer->complete || copy->state == IMAGE_COPY_COMPLETE || peer->state == PEER_FAILED)) {
         *peer = (struct fetch_peer){0};
@@ -141,7 +141,7 @@ static int fetch_add_peer(void *opaque, const struct record *record, struct erro
 
 // ---- one link ----
 
-// Notes what the peer does. Returns false if the link has to end.
+// Records the peer's state. Returns false if the link has to end.
 static bool fetch_link_note(struct fetch_link *link, enum peer_state state)
 {
     struct fetch *fetch = link->fetch;
@@ -188,7 +188,7 @@ static int fetch_link_get_list(struct fetch_link *link, struct error *err)
     return r;
 }
 
-// Asks each peer once for the pieces of a boot, until one knows them.
+// Asks each peer once for the list of pieces needed to boot, until a peer has that list.
 static int fetch_link_get_boot(struct fetch_link *link, struct error *err)
 {
     struct fetch *fetch = link->fetch;
@@ -258,8 +258,8 @@ static int fetch_link_take(struct fetch_link *link, uint32_t index, struct error
     return r;
 }
 
-// Copies what is wanted. Returns false if the link should end: nothing is left to ask for, or its
-// peer has another link while a peer has none.
+// Copies the bitmap of wanted pieces. Returns false if the link should end: nothing is left to ask
+// for, or its peer has another link while some other peer has none.
 static bool fetch_link_prepare(struct fetch_link *link)
 {
     struct fetch *fetch = link->fetch;
@@ -276,11 +276,11 @@ static bool fetch_link_prepare(struct fetch_link *link)
     return continues;
 }
 
-// Receives pieces until the peer has no more. Returns 0, -EBADMSG if it has lied, or another
-// -errno.
+// Receives pieces until the peer has no more. Returns 0, -EBADMSG if the peer sent wrong data, or
+// another -errno.
 static int fetch_link_receive(struct fetch_link *link, struct error *err)
 {
-    unsigned empty = 0; // answers in a row
+    unsigned empty = 0; // consecutive empty answers
     int r = fetch_link_get_boot(link, err);
     r = r ? r : fetch_link_get_list(link, err);
     for (bool continues = true; continues && !r && fetch_link_prepare(link);) {
@@ -307,7 +307,8 @@ static int fetch_link_receive(struct fetch_link *link, struct error *err)
     return r;
 }
 
-// Uses the peer for as long as that helps. With the lock, which it releases meanwhile.
+// Receives from the peer for as long as it is useful. The caller holds the lock, which is released
+// during the transfer.
 static void fetch_link_use(struct fetch_link *link, struct fetch_peer *peer)
 {
     struct fetch *fetch = link->fetch;
@@ -388,8 +389,8 @@ static void fetch_report(struct fetch *fetch)
         options->progress(&progress, options->opaque);
 }
 
-// Writes this host's copy record, which makes other hosts ask it. If the store doesn't answer, the
-// image arrives all the same.
+// Writes this host's copy record, so that other hosts can fetch from this host. If the store
+// doesn't answer, the image is still received.
 static void fetch_write_copy(struct fetch *fetch)
 {
     struct image_copy_record copy = {.state = IMAGE_COPY_RECEIVING};
@@ -402,7 +403,7 @@ static void fetch_write_copy(struct fetch *fetch)
         image_site_write_copy(fetch->site, fetch->request->digest, &copy, &(struct error){0});
 }
 
-// Whether it is no use to wait any longer. With the lock.
+// Whether waiting any longer is pointless. The caller holds the lock.
 static bool fetch_is_hopeless(const struct fetch *fetch, bool knows_peers, uint64_t now)
 {
     bool may_return = !knows_peers;
@@ -412,7 +413,8 @@ static bool fetch_is_hopeless(const struct fetch *fetch, bool knows_peers, uint6
     return !may_return || now > fetch->progress_ns + PATIENCE_NS;
 }
 
-// Reads the copies now and then, most often at the beginning, when other hosts begin too.
+// Rereads the copy records periodically, and more often at the start, when other hosts are starting
+// too.
 static void fetch_supervise(struct fetch *fetch)
 {
     uint64_t refresh_ns = 0, report_ns = 0, interval = TICK_NS;
@@ -465,8 +467,9 @@ static void fetch_run(struct fetch *fetch)
     fetch_write_copy(fetch);
 }
 
-// Returns the record's checksum, or NULL. The store finds images by it, and any host can have
-// written it. So the SHA-256 of another image would put this one in its place.
+// Returns the record's checksum, or NULL. Any host may have written the checksum, and the image
+// store looks images up by it. With another image's SHA-256, this image could impersonate that
+// image.
 static const char *fetch_choose_checksum(const struct image_fetch_request *request)
 {
     const char *checksum = request->about->checksum;

@@ -17,16 +17,17 @@
 #include "cluster/images/image_wire.h"
 #include "host/images/pieces.h"
 
-// Pieces that are on their way at a time. One would leave the link idle between two pieces.
+// Pieces in flight at a time. With only one, the link would be idle between pieces.
 enum { TURNS = 3 };
-#define TURN_NS (2 * NSEC_PER_SEC) // a slower receiver doesn't keep others waiting
-#define WAIT_NS NSEC_PER_SEC // for a piece or a turn, until the answer says that there is none
-#define POLL_NS (25 * NSEC_PER_MSEC) // for pieces of an image that is arriving; it grows
-// Between two pieces while a machine migrates: about 1 MiB/s from a host, and at most that to one.
+#define TURN_NS (2 * NSEC_PER_SEC)   // longest turn, so that a slow receiver can't block others
+#define WAIT_NS NSEC_PER_SEC         // longest wait for a piece or a turn
+#define POLL_NS (25 * NSEC_PER_MSEC) // first poll interval for pieces of an arriving image
+// Delay between pieces while a machine migrates: about 1 MiB/s from a host, and at most as much to
+// a host.
 #define PACE_HERE_NS (250 * NSEC_PER_MSEC)
 #define PACE_PEER_NS (2 * NSEC_PER_SEC)
 
-// How often each piece of an image was sent, since it last had no connection.
+// How often each piece of an image was sent. Reset when the image's last connection closes.
 struct sent_counts {
     unsigned users;
     uint8_t of_piece[];
@@ -37,13 +38,13 @@ struct image_sender {
     struct image_server *server;
     char host[TLS_NAME_SIZE], digest[IMAGE_DIGEST_SIZE];
     struct tls_stream stream;
-    // The server's lock guards these, and `source.count` once `sent` is set.
+    // The server's lock guards these fields, and `source.count` once `sent` is set.
     struct sent_counts *sent;
-    uint64_t ticket;  // its place in the queue for turns; 0: none
-    bool waits;       // for its turn, now
+    uint64_t ticket;  // position in the queue for turns; 0: none
+    bool waits;       // currently waiting for its turn
     uint64_t turn_ns; // when its turn began; 0: it has none
     pthread_cond_t called;
-    // Only for its thread.
+    // Used only by the sender's thread.
     struct piece_source source;
     uint8_t *have, *buffer;
     size_t capacity; // of the buffer
@@ -64,7 +65,8 @@ struct image_server {
 
 // ---- turns ----
 
-// Returns the sender whose turn is next, or NULL if there is no free turn. With the lock.
+// Returns the sender whose turn is next, or NULL if there is no free turn. The caller holds the
+// lock.
 static struct image_sender *image_server_find_next(const struct image_server *server, uint64_t now)
 {
     struct image_sender *sender, *next = NULL;
@@ -164,8 +166,8 @@ static bool image_sender_open(struct image_sender *sender)
     return sender->sent;
 }
 
-// Chooses the urgent pieces, and then the wanted ones that were sent least often. Among equal ones
-// chance decides, so that different receivers get different pieces.
+// Chooses the urgent pieces, and then the wanted ones that were sent least often. Ties are broken
+// randomly, so that different receivers get different pieces.
 static void image_sender_choose(struct image_sender *sender, const uint8_t *wanted)
 {
     const uint32_t count = sender->source.count;
@@ -230,7 +232,8 @@ static int image_sender_offer(struct image_sender *sender, size_t length)
     for (image_sender_choose(sender, sender->buffer); !sender->offer_count;
          image_sender_choose(sender, sender->buffer)) {
         uint64_t now = clock_monotonic_ns();
-        // The receiver sends nothing before the answer, so only its end makes the socket ready.
+        // The receiver sends nothing before the answer, so a readable socket means that it has
+        // disconnected.
         if (now > deadline || wait_ready(sender->stream.fd, POLLIN, now + pause) == 0)
             return image_wire_send(&sender->stream, IMAGE_NOTHING, NULL, 0);
         pause += POLL_NS;
@@ -239,7 +242,7 @@ static int image_sender_offer(struct image_sender *sender, size_t length)
         sender->offer_count = 0;
         return image_wire_send(&sender->stream, IMAGE_CHOKED, NULL, 0);
     }
-    image_sender_choose(sender, sender->buffer); // others have got pieces meanwhile
+    image_sender_choose(sender, sender->buffer); // other receivers have got pieces in the meantime
     for (size_t i = 0; i < sender->offer_count; i++)
         bytes_put_u32(offer + 4 * i, sender->offered[i]);
     return image_wire_send(&sender->stream, IMAGE_OFFER, offer, 4 * (size_t)sender->offer_count);
@@ -320,7 +323,7 @@ static void *image_sender_run(void *opaque)
 {
     struct image_sender *sender = opaque;
     background_begin();
-    _Static_assert(PIECES_LIMIT / 8 >= PIECE_SIZE, "a piece fits where the largest request does");
+    _Static_assert(PIECES_LIMIT / 8 >= PIECE_SIZE, "the request buffer must hold a piece");
     sender->capacity = PIECES_LIMIT / 8 + 4 * IMAGE_OFFER_LIMIT;
     sender->buffer = malloc(sender->capacity);
     while (sender->buffer && image_sender_answer(sender) == 0)
@@ -354,7 +357,7 @@ static int image_server_check(const struct image_server *server, const struct tl
     if (!server)
         return error_set(err, ENOTSUP, "this host has no images");
     if (json_integer_value(json_object_get(question, "version")) != IMAGE_WIRE_VERSION)
-        return error_set(err, ENOTSUP, "this host only knows version %d of requests for images",
+        return error_set(err, ENOTSUP, "this host only supports version %d of the image protocol",
                          IMAGE_WIRE_VERSION);
     return digest && image_digest_is_valid(digest)
                ? 0
@@ -388,7 +391,7 @@ int image_server_accept(struct image_server *server, const struct tls_subject *s
     }
     image_sender_free(sender);
     close(pair[0]);
-    return error_refuse(err, "busy", EBUSY, "too many connections for images are open");
+    return error_refuse(err, "busy", EBUSY, "too many image transfer connections are open");
 }
 
 struct image_server *image_server_create(bool (*migrates)(void *context, const char *host),

@@ -13,17 +13,17 @@
 
 enum {
     IMAGE_CONNECTIONS_LIMIT = 32,
-    IMAGE_CONNECTIONS_OF_HOST = 6, // of them from one host
+    IMAGE_CONNECTIONS_OF_HOST = 6, // connections from any one host
 };
 
 struct image_server;
 
-// `migrates` says whether a machine migrates from or to a host; NULL is this one. Any thread may
-// call it. Returns NULL without memory.
+// `migrates` says whether a machine migrates from or to a host; NULL means this host. Any thread
+// may call it. Returns NULL if out of memory.
 struct image_server *image_server_create(bool (*migrates)(void *context, const char *host),
                                          void *context);
-// Begins to serve the owner of a valid certificate. Returns the socket that the caller connects
-// with it, or -errno with a message. `server` may be NULL.
+// Begins to serve a peer with a valid certificate. Returns the socket that the caller must bridge
+// to that peer, or -errno with a message. `server` may be NULL.
 int image_server_accept(struct image_server *server, const struct tls_subject *subject,
                         const json_t *question, struct error *err);
 // Ends all connections, and waits for their threads. NULL is allowed.

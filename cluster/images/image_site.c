@@ -29,7 +29,7 @@ int image_site_open(struct image_site *site, const json_t *cluster, const struct
                     &site->host, "address", &site->address, "store", &records->local, "certificate",
                     &records->certificate, "key", &records->key, "ca", &records->ca) != 0)
         return error_set(err, EINVAL, "the request doesn't say how to reach the cluster");
-    signal(SIGPIPE, SIG_IGN); // peers end connections at any time
+    signal(SIGPIPE, SIG_IGN); // peers may disconnect at any time
     return tls_credentials_load(&site->credentials, tls_source(records->certificate),
                                 tls_source(records->key), tls_source(records->ca), err);
 }
@@ -92,7 +92,7 @@ int image_records_write(struct record_client *records, enum record_kind kind, co
 }
 
 struct forgetting {
-    struct record_client records; // another client than the one that is reading
+    struct record_client records; // a second client, because the first is busy reading
     const char *host;
 };
 
@@ -155,7 +155,8 @@ int image_site_remove_copy(struct image_site *site, const char *digest, struct e
     if (!r)
         r = image_records_visit(&site->records, RECORD_IMAGE_COPY, digest, image_site_note_copy,
                                 &remains, err);
-    // Client hosts may not do this. No list shows an image without copies.
+    // Client hosts aren't allowed to remove the image's record. That is harmless: images without
+    // copies aren't listed.
     if (!r && !remains)
         image_records_write(&site->records, RECORD_IMAGE, digest, NULL, NULL, IMAGE_ANY_REVISION,
                             &(struct error){0});
@@ -184,9 +185,9 @@ static bool image_site_may_rename(const struct image_site *site, const struct im
     return image_store_apply_name(site->store, image->name, &named, NULL) == 0 && !*named.machine;
 }
 
-// Writes the image's record if it is missing, or if the image has got a name here. That comes
-// before its list is computed, so that other hosts know the name at once. `record` returns the
-// record.
+// Writes the image's record if it is missing, or if the image has got a name here. This happens
+// before the list of pieces is computed, so that other hosts know the name at once. `record`
+// returns the record.
 static int image_site_announce(struct image_site *site, const struct image *image, const char *name,
                                const struct image_copy_record *copy, struct record *record,
                                struct error *err)
@@ -210,7 +211,8 @@ static int image_site_announce(struct image_site *site, const struct image *imag
                : record_client_get(&site->records, RECORD_IMAGE, image->digest, record, err);
 }
 
-// The first host's list counts. Returns -EBADMSG if this host has another one.
+// The first published list of pieces is authoritative. Returns -EBADMSG if this host's list
+// differs.
 static int image_site_publish_list(struct image_site *site, const struct image *image,
                                    struct record *record, struct error *err)
 {
@@ -225,7 +227,7 @@ static int image_site_publish_list(struct image_site *site, const struct image *
     if (about->list[0] && strcmp(about->list, digest) != 0)
         return error_set(err, EBADMSG,
                          "the image %.12s has other contents here than in the cluster: remove the "
-                         "wrong one (ferry image rm)",
+                         "wrong copy (ferry image rm)",
                          image->digest);
     if (about->list[0])
         return 0;

@@ -1,9 +1,9 @@
-// This host as a place for images: how its workers reach the records and other hosts, and what the
-// records say about its images (docs/internals/images.md).
+// The context of this host's image workers: how they reach the records and other hosts, and what
+// the records say about this host's images (docs/internals/images.md).
 //
-// Only one process of a host works on an image's records at a time. It has the work directory of
-// image_site_work_key(). Other hosts ask for that, to tell a download from a record that a killed
-// process has left.
+// Only one process of a host works on an image's records at a time. That process holds the work
+// directory of image_site_work_key(). Other hosts ask whether the directory is held, to tell an
+// active download from a record that a killed process has left.
 #pragma once
 
 #include "cluster/records/record_client.h"
@@ -17,10 +17,11 @@ struct image_site {
 };
 
 // Describes a host for its workers. Returns NULL if the cluster has no certificates: then hosts
-// pass no images on.
+// don't share images.
 json_t *image_site_describe(const char *host, const char *address,
                             const struct record_client *records);
-// `cluster` is such a description, and must outlive the site. Returns 0 or -errno with a message.
+// `cluster` comes from image_site_describe(), and must outlive the context. Returns 0 or -errno
+// with a message.
 int image_site_open(struct image_site *site, const json_t *cluster, const struct image_store *store,
                     struct error *err);
 void image_site_close(struct image_site *site);
@@ -33,31 +34,31 @@ bool image_checksum_id(const char *checksum, char id[IMAGE_DIGEST_SIZE]);
 // ---- records ----
 
 typedef int image_record_visitor(void *opaque, const struct record *record, struct error *err);
-// Visits the copies of an image, or the orders of a host: the records named "FIRST/...".
+// Visits the copies of an image, or the image jobs of a host: the records named "FIRST/...".
 int image_records_visit(struct record_client *records, enum record_kind kind, const char *first,
                         image_record_visitor *visit, void *opaque, struct error *err);
 // Returns the second part of such a record's name.
 const char *image_record_second(const struct record *record);
 // Writes a record, or removes it if `value` is NULL. `second` is NULL for an image. Unless `mod` is
-// IMAGE_ANY_REVISION, the record must have this revision. Returns 0, -ESTALE if it has another one,
-// or another -errno; with a message.
+// IMAGE_ANY_REVISION, the record must have this revision. Returns 0, -ESTALE if the revision
+// differs, or another -errno; with a message.
 #define IMAGE_ANY_REVISION UINT64_MAX
 int image_records_write(struct record_client *records, enum record_kind kind, const char *first,
                         const char *second, const union record_value *value, uint64_t mod,
                         struct error *err);
-// Removes the copies and orders of a host that was removed.
+// Removes the copy records and image jobs of a host that was removed.
 int image_records_forget_host(struct record_client *records, const char *host, struct error *err);
 
-// Reads this host's copy. Its `mod` is 0 if there is no record.
+// Reads this host's copy record. Its `mod` is 0 if there is no record.
 int image_site_read_copy(struct image_site *site, const char *digest,
                          struct image_copy_record *copy, struct error *err);
-// Writes it, with this host's address.
+// Writes this host's copy record, including the host's address.
 int image_site_write_copy(struct image_site *site, const char *digest,
                           const struct image_copy_record *copy, struct error *err);
-// Removes it. The image's own record goes with its last copy.
+// Removes this host's copy record. The image's own record is removed with its last copy.
 int image_site_remove_copy(struct image_site *site, const char *digest, struct error *err);
-// Makes the records say that this host has the image, and offers it to others. Writes nothing if
-// they do. `name` is for an image that has none yet. `has_work`: the caller has the work directory
-// of its digest.
+// Records that this host has the image, which offers it to other hosts. Writes nothing if the
+// records are up to date. `name` is used if the image has no name yet. `has_work`: the caller holds
+// the digest's work directory.
 int image_site_publish(struct image_site *site, const struct image *image, const char *name,
                        bool has_work, struct error *err);

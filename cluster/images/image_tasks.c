@@ -15,10 +15,10 @@
 #include "host/machines/saved_machine.h"
 
 enum {
-    WAIT_SECONDS = 3600, // for the download of another host, which may only pretend
+    WAIT_SECONDS = 3600, // longest wait for another host's download, which may be a false claim
     IMPORT_SECONDS = 3,  // for the record of an image that was imported a moment ago
     REMOVAL_TRIES = 15,  // one each second
-    SPARE_PART = 20,     // of the file system stays free, if images can make way
+    SPARE_PART = 20,     // 1/20 of the file system is kept free by evicting images
 };
 
 // The next ferryd starts workers of its own.
@@ -54,7 +54,7 @@ static int image_task_remove(struct image_site *site, const char *digest, struct
 
 struct eviction {
     struct image_site *site;
-    char digest[IMAGE_DIGEST_SIZE]; // of the oldest image that may go, or ""
+    char digest[IMAGE_DIGEST_SIZE]; // of the oldest image that may be evicted, or ""
     uint64_t added;
     bool has_other_holder;
 };
@@ -67,8 +67,8 @@ static int eviction_note_holder(void *opaque, const struct record *record, struc
     return eviction->has_other_holder;
 }
 
-// Only what was received may go. So the host that has imported or downloaded an image keeps it,
-// also if all others remove theirs at the same time.
+// Only images received from other hosts may be evicted. So the host that imported or downloaded an
+// image keeps it, even if all other hosts evict their copies at the same time.
 static int eviction_consider(const struct image *image, void *opaque)
 {
     struct eviction *eviction = opaque;
@@ -106,9 +106,9 @@ struct obtaining {
     const struct image_pull_options *options;
     char id[IMAGE_DIGEST_SIZE];
     struct record found;        // the image's record; `mod` 0: there is none
-    uint64_t claim;             // the revision of this host's record that it downloads; 0: none
+    uint64_t claim;             // revision of this host's claim to download the image; 0: none
     bool waits;                 // another host prepares the image
-    struct record_client watch; // of the images' records, once this host has waited
+    struct record_client watch; // watches the image records, from the first wait on
 };
 
 static void obtaining_report_waiting(void *opaque)
@@ -127,7 +127,7 @@ static int obtaining_match(void *opaque, const struct record *record, struct err
     return has_digest;
 }
 
-// Of several hosts that want to download, the one with the oldest record does.
+// If several hosts want to download the image, the oldest claim wins.
 static int obtaining_check_claim(void *opaque, const struct record *record, struct error *err)
 {
     struct obtaining *obtaining = opaque;
@@ -153,8 +153,8 @@ static int obtaining_claim(struct obtaining *obtaining, struct error *err)
     return r;
 }
 
-// Reads the claims before the image's record. A host writes that before it ends its claim, so one
-// of them is seen.
+// Reads the claims before the image's record. A host writes the image's record before it ends its
+// claim, so at least one of the two is seen.
 static int obtaining_read(struct obtaining *obtaining, struct error *err)
 {
     struct record_client *records = &obtaining->site->records;
@@ -173,7 +173,7 @@ static int obtaining_fetch(struct obtaining *obtaining, struct image *image, str
                                                 .about = &obtaining->found.value.image,
                                                 .has_other_source = obtaining->version->url[0],
                                                 .options = obtaining->options};
-    // Hosts that wait for this one can receive, too.
+    // Hosts that wait for this host can receive, too.
     if (obtaining->claim)
         image_records_write(&obtaining->site->records, RECORD_IMAGE_COPY, obtaining->id,
                             obtaining->site->host, NULL, obtaining->claim, err);
@@ -186,7 +186,7 @@ static int obtaining_fetch(struct obtaining *obtaining, struct image *image, str
 }
 
 // Waits until the record of an image changes. The first call only begins the watch, so that the
-// caller reads what came before it. No event reports that the other host has died, so this returns
+// caller reads any earlier changes. No event reports that the other host has died, so this returns
 // after a second at most.
 static void obtaining_await_record(struct obtaining *obtaining)
 {
@@ -203,7 +203,7 @@ static void obtaining_await_record(struct obtaining *obtaining)
     }
 }
 
-// Returns 0 with the image, 1 if this host has to find it alone, or an error.
+// Returns 0 with the image, 1 if this host has to get the image by itself, or an error.
 static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image, struct error *err)
 {
     const bool has_address = obtaining->version->url[0];
@@ -247,7 +247,7 @@ static int obtaining_run(struct obtaining *obtaining, struct image *image, struc
         image_task_make_space(site, 0);
         r = image_store_pull_version(site->store, version, obtaining->options, image, err);
     }
-    // If this fails, the next report of this host's images does it.
+    // If this fails, the next report of this host's images publishes the image.
     if (!r)
         image_site_publish(site, image, version->url[0] ? version->name : "",
                            strcmp(image->digest, obtaining->id) == 0, &(struct error){0});
@@ -266,7 +266,8 @@ static int image_task_get(struct image_site *site, const struct image_version *v
     char key[IMAGE_WORK_KEY_SIZE];
     struct image_work work;
     if (!image_name_is_valid(version->name) || !image_checksum_id(version->checksum, obtaining.id))
-        return image_store_pull_version(site->store, version, options, image, err); // says why not
+        // Reports the error.
+        return image_store_pull_version(site->store, version, options, image, err);
     image_site_work_key(obtaining.id, key);
     int r = image_work_open(site->store, key, &work, obtaining_report_waiting, &obtaining, err);
     if (r)
@@ -402,7 +403,7 @@ static int image_task_carry_out(struct image_site *site, const struct record *or
     return r;
 }
 
-// Returns 1 if there may be another order.
+// Returns 1 if there may be another job.
 static int image_task_follow_one(struct image_site *site, struct error *err)
 {
     struct record order = {0};
@@ -413,8 +414,8 @@ static int image_task_follow_one(struct image_site *site, struct error *err)
         return r;
     bool fails = image_task_carry_out(site, &order, &why);
     snprintf(order.value.image_order.reason, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
-             why.message[0] ? why.message : "it has failed");
-    if (fails && why.code == EAGAIN) // the store doesn't answer, so the order is tried again
+             why.message[0] ? why.message : "the image job failed");
+    if (fails && why.code == EAGAIN) // the store doesn't answer, so the job is retried
         r = error_set(err, EAGAIN, "%s", why.message);
     else
         r = image_records_write(&site->records, RECORD_IMAGE_ORDER, order.key.name, NULL,

@@ -12,7 +12,7 @@
 enum { HEADER_SIZE = 5, STATUS_LIMIT = 64 << 10 };
 #define DIAL_NS (5 * NSEC_PER_SEC)
 
-// A peer that is slower than this is given up: 15 s, and a second for each 64 KiB.
+// The timeout for a transfer: 15 s, plus one second for each 64 KiB.
 static uint64_t image_wire_deadline(size_t length)
 {
     return clock_monotonic_ns() + (15 + (length >> 16)) * NSEC_PER_SEC;
@@ -30,14 +30,14 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
                             err);
     if (r)
         return r;
-    // Otherwise a host could be blamed for the pieces of another one.
+    // Otherwise a host could be blamed for another host's pieces.
     if (!tls_session_subject((*stream)->session, &subject) || subject.client ||
         strcmp(subject.name, host) != 0)
         r = error_set(err, EPERM, "another computer answers at %s", address);
     json_auto_t *question = json_pack("{s:s, s:i, s:s}", "what", "image", "version",
                                       IMAGE_WIRE_VERSION, "digest", digest);
     if (!r && (r = stream_request(*stream, question, deadline, err)) == -ECONNREFUSED)
-        error_prefix(err, "it refuses");
+        error_prefix(err, "the request was refused");
     if (r) {
         tls_stream_close(*stream);
         *stream = NULL;
@@ -87,6 +87,6 @@ json_t *image_wire_ask_status(const struct tls_credentials *credentials, const c
         status = json_loadb(text, length, 0, NULL);
     tls_stream_close(stream);
     if (!status)
-        error_set(err, EBADMSG, "its answer is missing, or makes no sense");
+        error_set(err, EBADMSG, "its answer is missing or malformed");
     return status;
 }

@@ -1,26 +1,28 @@
 // Which pieces of an arriving image are urgent: those that machines of this host have asked for,
-// then those that earlier boots have read. Without a machine, none is, and rare pieces come first.
+// then those that earlier boots have read. Without a machine, no piece is urgent, and rare pieces
+// come first.
 //
 // The indices come from guests and other hosts. They only change the order.
 #pragma once
 
 #include "host/images/pieces.h"
 
-// The user provides the arrays, with an element for each piece, and keeps `have` up to date.
+// The caller provides the arrays, with an element for each piece, and keeps `have` up to date.
 struct piece_order {
     uint32_t count;
     uint8_t *have, *is_asked;
     uint32_t *asked, asked_count; // in the order of their first use
-    uint64_t asked_bytes;         // that were read of the file
+    uint64_t asked_bytes;         // bytes read so far from the file "asked"
     uint32_t boot[BOOT_PIECES_LIMIT], boot_count;
-    uint32_t asked_next, boot_next; // all before these have arrived
+    uint32_t asked_next, boot_next; // all pieces before these positions have arrived
 };
 
 // Reads what is new in the file "asked" of the arriving image.
 void piece_order_read_asked(struct piece_order *order, int fd);
-// Takes another host's list of the pieces of a boot, unless there is one.
+// Adopts another host's list of the pieces needed to boot, unless a list is already known.
 void piece_order_set_boot(struct piece_order *order, const uint8_t *bytes, size_t length);
-// Writes up to IMAGE_OFFER_LIMIT indices (u32) whose bit in `wanted` is set. Returns the bytes.
+// Writes up to IMAGE_OFFER_LIMIT indices (u32) whose bit in `wanted` is set. Returns the number of
+// bytes written.
 size_t piece_order_list_urgent(struct piece_order *order, const uint8_t *wanted, uint8_t *out);
 // Appends the pieces of earlier boots to `asked`, which then is the list for the next host.
 void piece_order_add_boot(struct piece_order *order);

@@ -19,7 +19,7 @@ static uint64_t brakes_time(const struct brakes *brakes, const struct settings_r
     return brakes->leases * settings->lease_ns;
 }
 
-// Returns for how long the store has just been down.
+// Returns the length of the store's outage that has just ended.
 static uint64_t brakes_find_outage(const struct brakes *brakes, const struct record_view *view,
                                    uint64_t gap)
 {
@@ -41,7 +41,7 @@ void brakes_begin_view(struct brakes *brakes, const struct record_view *view, ui
     uint64_t outage = brakes_find_outage(brakes, view, gap);
     if (outage > view->settings.deadline_ns && outage > ELECTION_NS)
         brakes_extend(brakes, now + brakes_time(brakes, &view->settings));
-    // A manager that wasn't there takes over what another one has seen.
+    // A manager that didn't observe the outage adopts the previous manager's brakes.
     if (!gap || gap > view->settings.deadline_ns)
         brakes_extend(brakes, now + view->manager.brake_ms * NSEC_PER_MSEC);
     brakes->last = view->manager;

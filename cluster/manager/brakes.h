@@ -14,9 +14,9 @@
 enum { BRAKE_LEASES = 6 }; // the brake time: a minute with the default lease
 
 struct brakes {
-    unsigned leases;            // the brake time, in leases; 0: no brakes
-    uint64_t until;             // no host is fenced before
-    struct manager_record last; // of the last view
+    unsigned leases;            // the brake time, in lease periods; 0: no brakes
+    uint64_t until;             // no host is fenced before this time
+    struct manager_record last; // the manager record of the last view
     // Numbers of hosts in the last view. A quiet host has been silent for half a lease, an overdue
     // one for longer than a deadline.
     unsigned unfenced, quiet, overdue;
@@ -31,14 +31,14 @@ void brakes_count_host(struct brakes *brakes, const struct settings_record *sett
                        uint64_t silence);
 // Ends the view, after all hosts were counted.
 void brakes_end_view(struct brakes *brakes, const struct settings_record *settings, uint64_t now);
-// Whether a host with this silence is one of many. The caller remembers that until the host renews
-// its lease, so that the last hosts to return get the same time as the first ones.
+// Whether BRAKE_MANY applies to a host with this silence. The caller remembers the result until the
+// host renews its lease, so that the last hosts to return get as much time as the first.
 bool brakes_is_one_of_many(const struct brakes *brakes, const struct settings_record *settings,
                            uint64_t silence);
 // Whether the fence of a host whose lease is over has to wait.
 bool brakes_delay_fence(const struct brakes *brakes, const struct settings_record *settings,
                         uint64_t silence, bool is_one_of_many, uint64_t now);
-// Writes the brakes into the manager's record, for people and for the next manager. `delayed` is
+// Writes the brakes into the manager's record, for operators and for the next manager. `delayed` is
 // the number of hosts whose fence waits.
 void brakes_publish(const struct brakes *brakes, unsigned delayed, uint64_t now,
                     struct manager_record *record);

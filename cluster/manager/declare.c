@@ -38,11 +38,10 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
         return r;
     if (strcmp(old->host, seen->host) != 0 || old->incarnation != seen->incarnation ||
         old->epoch != seen->epoch)
-        return error_refuse(
-            err, "wrong-state", ESTALE,
-            "'%s' was started or taken over since you have checked it (now: host '%s', "
-            "epoch %lu): check it again",
-            name, old->host, old->epoch);
+        return error_refuse(err, "wrong-state", ESTALE,
+                            "'%s' was started or taken over since you checked it (now: host '%s', "
+                            "epoch %lu): check it again",
+                            name, old->host, old->epoch);
     change_clear(change);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_HOST_STATUS, old->host, host->status.mod);
@@ -100,13 +99,13 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
                          seen->host);
     if (old->incarnation != seen->incarnation)
         return error_refuse(err, "wrong-state", ESTALE,
-                            "host '%s' was back since you have checked it: check it again",
+                            "host '%s' has come back since you checked it: check it again",
                             seen->host);
     if (old->declared_dead && !old->awaited)
         return 1;
     change_clear(change);
     change_compare(change, RECORD_HOST_STATUS, seen->host, host->status.mod);
-    if (!old->fenced) // it may be back
+    if (!old->fenced) // the host may have come back
         change_compare(change, RECORD_RENEWAL, seen->host, host->renewal.mod);
     struct host_status_record *new =
         &change_put(change, RECORD_HOST_STATUS, seen->host)->host_status;

@@ -3,8 +3,9 @@
 //
 // These are pure functions from a view of the store to a change, like the manager's step. Two rules
 // always hold:
-//   - Only a fenced host, or a machine on one, can be declared dead. Otherwise the host's agent
-//     knows the truth, unless it has recorded that it doesn't (`unseen`).
+//   - Only a fenced host, or a machine on a fenced host, can be declared dead. Otherwise the host's
+//     agent knows whether the machine runs, unless it has recorded that it can't see the process
+//     (`unseen`).
 //   - A declaration is valid for exactly what the operator has seen (host, incarnation, epoch). It
 //     is refused if the host has come back since, or has started the machine again.
 #pragma once
@@ -22,8 +23,8 @@ struct declaration {
 // has changed since the operator has seen it.
 int declare_machine_dead(const struct record_view *view, const struct machine_entry *entry,
                          const struct declaration *seen, struct change *change, struct error *err);
-// Does the same for a host. Returns 1 if it is declared dead already, and -ENOENT if there is no
-// such host.
+// Like declare_machine_dead(), for a host. Returns 1 if it is declared dead already, and -ENOENT if
+// there is no such host.
 int declare_host_dead(const struct record_view *view, const struct declaration *seen,
                       struct change *change, struct error *err);
 // Whether a host that isn't fenced is silent, and only an operator can fence it now: a brake delays

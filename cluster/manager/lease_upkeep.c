@@ -4,8 +4,8 @@
 
 #include "cluster/records/known_hosts.h"
 
-// A host without a heartbeat reads the times only at its start. That also holds for a fenced one,
-// which may come back without a restart.
+// A host whose version has no heartbeat reads the lease times only at startup. Fenced hosts count
+// too, because they may come back without a restart.
 static const struct host_entry *lease_upkeep_find_old_version(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++) {
@@ -64,7 +64,7 @@ bool lease_upkeep_step(struct lease_upkeep *upkeep, const struct record_view *vi
         next->failsafe = FAILSAFE_ON;
         return true;
     }
-    // Machines keep the long deadlines that they have got before their hosts confirmed.
+    // Machines keep the longer deadlines that they got before their hosts confirmed the new times.
     if (next->next_lease_ns < next->lease_ns && now < upkeep->confirmed_at + next->lease_ns)
         return false;
     *next = settings_after_change(next);
@@ -77,8 +77,8 @@ bool lease_upkeep_is_unattended(const struct host_entry *host)
            host->renewal.incarnation == host->status.incarnation;
 }
 
-// Each renewal compares the status record, so none succeeds after this change. It is no fence: the
-// manager sets that after the usual wait.
+// Each renewal compares the status record, so none succeeds after this change. This isn't a fence:
+// the manager fences the host after the usual wait.
 int lease_upkeep_revoke(const struct host_entry *host, struct change *change, struct error *err)
 {
     if (host->status.fenced || host->status.revoked)
@@ -97,9 +97,9 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
     return 0;
 }
 
-// A change that gives the host a machine may still be
-// under way. Such a change compares the status record, so rewriting that record makes it fail. The
-// removal then checks that none came first.
+// A change that gives the host a machine may still be under way. Such a change compares the status
+// record, so rewriting that record makes it fail. The removal then checks that no such change was
+// committed first.
 //
 // The host must not fence itself instead: a fence tells the manager that all deadlines have passed.
 void lease_upkeep_begin_leave(const struct host_entry *host, struct change *change)

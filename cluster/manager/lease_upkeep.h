@@ -1,31 +1,31 @@
-// What follows from the heartbeats' renewals, besides fences: the marks of hosts whose ferryd is
-// dead, and changes of the lease's settings (docs/internals/heartbeat.md).
+// The manager's handling of renewals, apart from fencing: flags for hosts whose ferryd is dead, and
+// changes of the lease's settings (docs/internals/heartbeat.md).
 //
 // This code has no clock and no I/O. Its functions add to a change that the caller has begun.
 #pragma once
 
 #include "cluster/records/view.h"
 
-// It begins as all zero.
+// Initialise with zeros.
 struct lease_upkeep {
     uint64_t settings_mod; // the settings that all hosts have confirmed
-    uint64_t confirmed_at; // when this manager first saw that
+    uint64_t confirmed_at; // when this manager first saw all confirmations
 };
 
 // Begins a change of the lease, the deadline and the renewal interval to those of `wanted`, which
 // have passed settings_check(). Fills in the first step in *settings, a copy of the view's. Returns
-// 0, or -EBUSY with a message if a host's version can't follow.
+// 0, or -EBUSY with a message if a host's version doesn't support the change.
 int lease_upkeep_begin_times(const struct record_view *view, const struct settings_record *wanted,
                              struct settings_record *settings, struct error *err);
-// Returns true if the manager should write *next: the second step of new times, or the failsafe
-// mode after an upgrade. `now` is read after the view.
+// Returns true if the manager should write *next: the second step of a change of the lease times,
+// or enabling failsafe mode after an upgrade. `now` is read after the view.
 bool lease_upkeep_step(struct lease_upkeep *upkeep, const struct record_view *view, uint64_t now,
                        struct settings_record *next);
 
 // Whether the host's heartbeat runs without a ferryd that answers.
 bool lease_upkeep_is_unattended(const struct host_entry *host);
-// Revokes the lease of such a host. Returns 0, 1 if there is nothing to do, or -EBUSY with a
+// Revokes the lease of an unattended host. Returns 0, 1 if there is nothing to do, or -EBUSY with a
 // message.
 int lease_upkeep_revoke(const struct host_entry *host, struct change *change, struct error *err);
-// Adds to *change what keeps an unfenced host that leaves its cluster from getting machines.
+// Extends *change so that an unfenced host that is leaving the cluster gets no more machines.
 void lease_upkeep_begin_leave(const struct host_entry *host, struct change *change);

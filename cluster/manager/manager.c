@@ -48,8 +48,8 @@ static struct manager_watch *find_watch(struct manager *manager, const char *hos
     return watch;
 }
 
-// Whether the store was only slow, and not down, during a time in which this manager saw no change
-// of it. The manager itself changes its record at the pace of the settings.
+// Whether the store was only slow, and not down, while this manager saw no changes. The manager
+// itself changes its record every settings_pace_ns().
 static bool is_short(const struct settings_record *settings, uint64_t gap)
 {
     return gap <= 2 * settings_pace_ns(settings) || gap <= settings->lease_ns / 4;
@@ -77,8 +77,8 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
     if (manager->seen_at && view->revision == manager->revision)
         return 0;
     // During an outage no host can renew its lease. If the manager counted that as silence, it
-    // would fence all hosts afterwards. So it counts from the beginning after a long outage, and
-    // of a shorter one only the time between two changes of its record.
+    // would fence all hosts afterwards. So after a long outage it restarts the count, and a short
+    // outage counts as only one renewal interval of the manager record.
     bool first = !manager->seen_at || gap > view->settings.lease_ns;
     if (!first && !is_short(&view->settings, gap))
         unseen = gap - settings_pace_ns(&view->settings);
@@ -97,7 +97,7 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
         uint64_t since = same ? watch->observed_at + unseen : now;
         watch->status_mod = host->status.mod;
         watch->renewal_mod = host->renewal.mod;
-        // This time never moves back: manager_confirm() may have set a later one after the caller
+        // This time never moves back: manager_confirm() may have set a later time after the caller
         // has read `now`, and the host relies on that.
         if (since > now)
             since = now;
@@ -142,8 +142,8 @@ static bool manager_delays_fence(struct manager *manager, const struct record_vi
                                        manager_silence(watch, now), watch->is_one_of_many, now);
 }
 
-// Returns the manager's own host, or NULL if that isn't registered in this boot. Then this computer
-// may be a copy, which doesn't know what the original's heartbeat has promised.
+// Returns the manager's own host, or NULL if the host isn't registered in this boot. Then this
+// computer may be a copy, which doesn't know what the original's heartbeat has promised.
 static const struct host_entry *manager_find_self(const struct manager *manager,
                                                   const struct record_view *view, const char *host)
 {
@@ -286,7 +286,7 @@ static struct owner_record *manager_change_owner(struct record_view *view,
     new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
     snprintf(new->home, sizeof(new->home), "%s", owner_last_host(old));
-    if (!old->offline) // such a process has no guest that could continue, and no network
+    if (!old->offline) // an offline migration's process has no guest to resume, and no network
         new->kept_epoch = old->stage == OWNER_STARTED ? old->epoch : old->kept_epoch;
     return new;
 }
@@ -320,8 +320,8 @@ static bool manager_host_is_alive(const struct host_entry *host)
     return host && host->status.mod && !host->status.fenced;
 }
 
-// Chooses the host that removes the machine's own files: the last one that ran it, or another one
-// if that is lost.
+// Chooses the host that removes the machine's own files: the last host that ran the machine, or
+// another if that host is lost.
 static void add_cleaner(const struct record_view *view, struct cleanup_hosts *hosts,
                         const struct machine_entry *entry)
 {
@@ -335,7 +335,8 @@ static void add_cleaner(const struct record_view *view, struct cleanup_hosts *ho
 }
 
 // Removes the records of a deleted machine without an owner, so that its name is free again. The
-// tombstone stays until all hosts that may still have something of it have confirmed the cleanup.
+// tombstone stays until all hosts that may still have its process or files have confirmed the
+// cleanup.
 static void remove_machine(struct record_view *view, struct machine_entry *entry,
                            struct manager_changes *changes)
 {
@@ -349,8 +350,9 @@ static void remove_machine(struct record_view *view, struct machine_entry *entry
     change_delete_machine(change, entry, &pending_cleanup);
 }
 
-// Takes hosts off the list that will never confirm the cleanup, because they were removed or
-// declared dead: one in each step, with the reason. Removes the tombstone when the list is empty.
+// Drops hosts from the tombstone's list that will never confirm the cleanup, because they were
+// removed or declared dead: one host per step, with the reason. Removes the tombstone when the list
+// is empty.
 static void update_tombstone(struct record_view *view, const struct machine_entry *entry,
                              struct manager_changes *changes)
 {
@@ -396,7 +398,7 @@ static void manager_report_state(struct record_view *view, struct machine_entry 
     snprintf(state->reason, sizeof(state->reason), "%s", reason);
 }
 
-// Takes the owner from a machine whose process has certainly ended.
+// Clears the owner of a machine whose process has certainly ended.
 static void release_machine(struct record_view *view, struct machine_entry *entry,
                             struct manager_changes *changes)
 {
@@ -416,7 +418,7 @@ static void place_machine(struct manager *manager, struct record_view *view,
     if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
     if (!manager->place(manager->opaque, view, entry, host, reason)) {
-        // The declaration that its host is dead ends when a new host takes that name.
+        // A host's "declared dead" flag is cleared when a new host takes its name.
         if (entry->owner.unbounded)
             release_machine(view, entry, changes);
         else
@@ -452,11 +454,10 @@ static void report_lost(struct record_view *view, struct machine_entry *entry,
                         struct manager_changes *changes)
 {
     char reason[RECORD_TEXT_SIZE];
-    snprintf(
-        reason, sizeof(reason),
-        "host '%s' doesn't answer, and the machine has no deadline, so it may still run there: "
-        "`ferry vm declare-dead` if it certainly doesn't",
-        entry->owner.host);
+    snprintf(reason, sizeof(reason),
+             "host '%s' doesn't answer, and the machine has no deadline, so it may still run "
+             "there: run `ferry vm declare-dead` if it has stopped",
+             entry->owner.host);
     manager_report_state(view, entry, "lost", reason, changes);
 }
 
@@ -465,7 +466,7 @@ static bool can_receive(const struct record_view *view, const char *to)
     return manager_host_is_alive(record_view_host(view, to));
 }
 
-// Gives a stopped machine to the host that has its disks, for its migration alone.
+// Assigns a stopped machine to the host that has its disks, only for an offline migration.
 static void manager_assign_offline(const struct record_view *view, struct owner_record *owner,
                                    struct change *change)
 {
@@ -493,10 +494,11 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_HOST_STATUS, to, target->status.mod);
-    change_compare(change, RECORD_HOST, to, target->host.mod); // a drain may begin
+    // Fails if the target begins to drain.
+    change_compare(change, RECORD_HOST, to, target->host.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *owner = entry->owner;
-    if (owner->migration.copies) // the target of an aborted one may have some left
+    if (owner->migration.copies) // an aborted migration's target may have stale copies
         cleanup_hosts_add_migration(view, &owner->pending_cleanup, &owner->migration);
     owner->migration = (struct migration_record){
         .stage = MIGRATION_RESERVED,
@@ -520,8 +522,8 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     show_owner(changes, entry, owner);
 }
 
-// Begins a migration that an operator has requested, if that is possible now. Else the request
-// stays.
+// Begins a migration that an operator has requested, if that is possible now. Otherwise the request
+// stays queued.
 static void begin_requested_migration(struct manager *manager, struct record_view *view,
                                       struct machine_entry *entry, const char *id,
                                       struct manager_changes *changes)
@@ -607,7 +609,8 @@ static void manager_migrate_stopped(struct manager *manager, struct record_view 
 
 // ---- after a restore ----
 
-// Only a missing host names further hosts, so it is enough to compare the settings.
+// Only the report of a missing host can add further hosts to wait for, so comparing the settings is
+// enough.
 static void end_hold(const struct record_view *view, struct manager_changes *changes)
 {
     struct change *change = next_change(changes, view);
@@ -670,7 +673,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
             report_lost(view, entry, changes);
             continue;
         }
-        // No host here runs what another cluster owns. Hosts with a copy confirm their cleanup.
+        // No host of this cluster runs a machine that another cluster owns. Hosts with a copy
+        // confirm their cleanup.
         free = free || (host_is_cluster(owner->host) && entry->tombstone.mod);
         if (free && entry->tombstone.mod)
             remove_machine(view, entry, changes);

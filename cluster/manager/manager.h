@@ -3,7 +3,7 @@
 //
 // One manager acts at a time. The manager record names it, and each of its changes compares that
 // record. So a manager that was replaced can't change anything. The owner records themselves are
-// the reservations of a host's resources, so a view shows everything that is promised.
+// the reservations of a host's resources, so a view shows everything that is reserved.
 //
 // A cluster that was restored from a backup is held at first. Machines start only after L (the
 // lease time) has passed, and when nothing is missing (cluster/records/restored.h).
@@ -23,7 +23,7 @@
 #include "cluster/records/view.h"
 
 enum {
-    MANAGER_CHANGES = 256,      // of one step
+    MANAGER_CHANGES = 256,      // most changes in one step
     MANAGER_RETRY_SECONDS = 10, // before a drain tries an aborted migration again
     MANAGER_SILENCE = 3,        // missing signs of life after which a manager is replaced
 };
@@ -31,8 +31,8 @@ enum {
 struct manager_watch {
     char host[NAME_LIMIT + 1];
     uint64_t status_mod, renewal_mod;
-    // Since when the host is silent, on this manager's CLOCK_BOOTTIME: when it saw the last change
-    // of these, or later. It never moves back. 0: never seen.
+    // When the host's silence began, on this manager's CLOCK_BOOTTIME: no earlier than when the
+    // manager saw these revisions change. Never decreases. 0: never seen.
     uint64_t observed_at;
     bool is_one_of_many; // see brakes_is_one_of_many()
 };
@@ -43,7 +43,7 @@ struct manager {
     size_t count, capacity;
     struct brakes brakes;
     uint64_t seen_at;  // time of the first view with `revision`; 0: no view yet
-    uint64_t revision; // of the last view
+    uint64_t revision; // the manager record of the last view
     uint64_t held_at;  // time of the first view of a cluster that is held; 0: none
     uint64_t manager_mod, manager_seen_at;
     uint64_t drain_tried_at; // when an aborted migration was last tried again
@@ -56,10 +56,10 @@ struct manager {
     // Whether a machine still fits on the host that an operator has chosen. NULL: always.
     bool (*fits)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                  const char *host);
-    // Returns what machines_unsettled() would, without a visit of all machines. NULL: that is used.
+    // A faster replacement for machines_unsettled() that doesn't visit all machines. May be NULL.
     const struct machine_entry **(*select)(void *opaque);
     void *opaque;
-    // Of the present step.
+    // State of the current step.
     const struct machine_entry **unsettled;
     struct migration_queue queue;
 };
@@ -87,19 +87,20 @@ void manager_free(struct manager *manager);
 int manager_observe(struct manager *manager, const struct record_view *view, uint64_t now);
 
 // This host's heartbeat has confirmed another host (NULL: any host) at `now`, and so has promised
-// that it isn't fenced for the length of a lease (docs/internals/failsafe.md). The caller passes
+// not to fence that host for the length of a lease (docs/internals/failsafe.md). The caller passes
 // all such promises after manager_observe(), and before a step.
 void manager_confirm(struct manager *manager, const char *host, uint64_t now);
 
-// Returns true if *change should be committed, to become the manager or to renew that. This only
-// keeps the number of managers near one. The cluster is safe with two managers, and without any.
-// With the failsafe mode a host leaves the role to others if a silent host may be fenced by them,
-// and not by this one.
+// Returns true if *change should be committed, to become the manager or to stay the manager. This
+// only keeps the number of managers near one. The cluster is safe with two managers, and without
+// any. In failsafe mode, a host leaves the role to other hosts if only they may fence a silent
+// host.
 bool manager_lead(struct manager *manager, const struct record_view *view, const char *host,
                   const char *instance, uint64_t now, struct change *change);
 
 // Fills in up to MANAGER_CHANGES changes, which may be committed in any order. The next step needs
-// a view that was read after their outcomes. The step uses the view for its work, and restores it.
+// a view that was read after their outcomes. The step modifies the view temporarily, and restores
+// it.
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,
                   const char *(*new_id)(void *opaque), void *id_opaque,
                   struct manager_changes *changes);

@@ -8,8 +8,8 @@
 #include "base/log.h"
 #include "cluster/records/own_disks.h"
 
-// The first use in a step gets the placement. The view may show new owners by then, which the store
-// can still refuse.
+// Fetches the placement on its first use in a step. The view may show new owners by then, which the
+// store can still refuse.
 static bool manager_have_placement(struct manager_driver *driver)
 {
     const struct manager_changes *changes = driver->changes;
@@ -21,7 +21,7 @@ static bool manager_have_placement(struct manager_driver *driver)
     return driver->placement != NULL;
 }
 
-// Each placement counts for the next ones of the same step.
+// Reserves the host's resources, so that later placements in the same step take them into account.
 static void manager_reserve(struct manager_driver *driver, const char *uuid, const char *host,
                             const char *migrating_to)
 {
@@ -107,8 +107,7 @@ static void take_operation(void *opaque, const struct record *record)
         open_operations_take(&driver->operations, record);
 }
 
-// Lets the changes have their own texts, because those of the view may be gone before they are
-// committed.
+// Copies the changes' strings, because the view's strings may be freed before the commit.
 static void keep_texts(struct manager_changes *changes)
 {
     for (unsigned i = 0; i < changes->count; i++) {
@@ -116,16 +115,16 @@ static void keep_texts(struct manager_changes *changes)
         for (unsigned k = 0; k < change->put_count; k++) {
             if (record_copy_texts(change->puts[k].key.kind, &change->puts[k].value) == 0)
                 continue;
-            change->put_count = k; // only these can be released
+            change->put_count = k; // free only the strings that were copied
             manager_free_texts(change);
-            changes->count = i; // the next step decides about the others again
+            changes->count = i; // the next step recomputes the remaining changes
             return;
         }
     }
 }
 
-// With many machines the manager rests longer, so that an idle cluster costs the same at any size.
-// It doesn't while a decision waits for its time: the end of a hold, or a drain's next try.
+// With many machines the manager sleeps longer, so that an idle cluster costs the same at any size.
+// The exception is a pending timed decision: the end of a hold, or a drain's next try.
 static uint64_t manager_rest_ns(const struct manager *manager, const struct record_view *view,
                                 uint64_t now)
 {
@@ -136,7 +135,7 @@ static uint64_t manager_rest_ns(const struct manager *manager, const struct reco
            (waits ? 0 : view->machine_count * MS_FOR_EACH_MACHINE * NSEC_PER_MSEC);
 }
 
-// A whole step visits the unsettled machines. If it has found nothing to do, the next one can wait
+// A full step visits the unsettled machines. If it has found nothing to do, the next step can wait
 // for a change of the records, or for the few decisions that depend on the time.
 static void manager_take_step(struct manager_driver *driver, struct record_view *view, uint64_t now)
 {
@@ -192,7 +191,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     open_operations_check(&driver->operations, view, now);
 }
 
-// All changes wait for the store together, so a step takes the time of one commit.
+// All changes are sent at once, so a step takes the time of one commit.
 static void manager_commit(struct manager_driver *driver)
 {
     struct manager_changes *changes = driver->changes;
@@ -216,7 +215,8 @@ static void manager_manage(struct manager_driver *driver)
     uint64_t now = clock_boottime_ns(); // must be later than the view
     record_client_learn(&driver->records, &view, &err);
     manager_plan(driver, &view, now);
-    // Each host does this, because each may get a question, or become the manager.
+    // Every host keeps its cache current, because any host may serve a placement query or become
+    // the manager.
     placement_cache_catch_up(driver->cache, driver->shared);
     shared_view_end(driver->shared);
     manager_commit(driver);
@@ -234,7 +234,7 @@ static void *manager_main(void *opaque)
         uint64_t pause = settings_pace_ns(&driver->settings) / 4;
         if (pause > 250 * NSEC_PER_MSEC)
             pause = 250 * NSEC_PER_MSEC;
-        // The others only have to notice when the manager is lost.
+        // Hosts that aren't the manager only have to notice when the manager is lost.
         sleeper_await_changes(&driver->thread.sleeper,
                               clock_boottime_ns() + (atomic_load(&driver->leads) ? 1 : 2) * pause);
     }
@@ -253,8 +253,8 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     if (!driver->changes)
         return error_set(err, ENOMEM, "out of memory");
     open_operations_init(&driver->operations);
-    int r =
-        sleeping_thread_start(&driver->thread, manager_main, driver, "the manager's thread", err);
+    int r = sleeping_thread_start(&driver->thread, manager_main, driver,
+                                  "starting the manager's thread", err);
     if (r) {
         free(driver->changes);
         return r;

@@ -15,17 +15,17 @@ struct manager_driver {
     const char *host, *boot_id, *lock_id;
     struct record_client records;
     struct shared_view *shared;
-    struct placement_cache *cache;    // of that view
+    struct placement_cache *cache;    // the placement of the shared view
     struct heartbeat_link *heartbeat; // has the promises of the failsafe mode; may be NULL
     struct settings_record settings;  // the thread keeps them up to date
 
     struct sleeping_thread thread;
     atomic_bool leads;
-    // Only for the thread.
+    // Used only by the thread itself.
     struct manager core;
-    struct placement *placement; // that of the cache, once the present step has needed it
-    uint64_t rest_changes;       // the view's counter at the last whole step
-    uint64_t rest_until;         // the next one can wait so long, unless the counter changes
+    struct placement *placement; // the cache's placement, once the current step has needed it
+    uint64_t rest_changes;       // the view's change counter at the last full step
+    uint64_t rest_until;         // no full step is needed until then, unless the counter changes
     struct open_operations operations;
     uint64_t operations_rereads; // the view's counter when `operations` began
     char instance[UUID_TEXT_SIZE];

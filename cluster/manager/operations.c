@@ -58,7 +58,7 @@ static struct operation_status operations_check_start(const struct record_view *
     return runs(view, entry) ? done() : say_state(entry);
 }
 
-// The end of a lost machine may need an operator, and its reason says so.
+// Stopping a lost machine may need an operator; the machine's reason says so.
 static struct operation_status operations_say_ending(const struct machine_entry *entry,
                                                      const char *text)
 {
@@ -83,16 +83,17 @@ static struct operation_status operations_check_migration(const struct record_vi
                               entry->state.reason[0] ? entry->state.reason
                                                      : "the migration was aborted");
     if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
-        return done(); // it was offline
+        return done(); // it was an offline migration
     if (strcmp(owner->host, to) == 0)
-        return runs(view, entry) ? done()
-                                 : operations_say(OPERATION_RUNNING, "it continues on '%s'", to);
+        return runs(view, entry)
+                   ? done()
+                   : operations_say(OPERATION_RUNNING, "the machine continues on '%s'", to);
     if (migration_is_under_way(owner) && strcmp(migration->target, to) == 0)
         return operations_say(OPERATION_RUNNING, "the migration is %s%s%.150s",
                               migration_stage_name(migration->stage),
                               entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
-        return operations_say(OPERATION_RUNNING, "it waits for its migration to '%s'", to);
+        return operations_say(OPERATION_RUNNING, "the machine waits for its migration to '%s'", to);
     return operations_say(OPERATION_CANCELLED,
                           "the request was withdrawn, or the machine has stopped");
 }
@@ -107,7 +108,8 @@ static struct operation_status operations_check_departure(const struct record_vi
     if (entry->tombstone.mod)
         return operations_say(OPERATION_CANCELLED, "the machine was deleted");
     if (owner_is_handed_over(&entry->owner))
-        return operations_say(OPERATION_RUNNING, "it is paused until '%s' says that it has it",
+        return operations_say(OPERATION_RUNNING,
+                              "the machine is paused until '%s' confirms that it has taken over",
                               operation->host);
     return operations_check_migration(view, entry, operation);
 }
@@ -150,7 +152,7 @@ struct operation_status operation_check(const struct record_view *view,
     if (strcmp(method, "vm.migrate") == 0)
         return operations_check_migration(view, entry, operation);
     if (entry->machine.desired_version != operation->desired_version)
-        return operations_say(OPERATION_CANCELLED, "the machine should be %s now",
+        return operations_say(OPERATION_CANCELLED, "the machine's desired state is now %s",
                               desired_state_name(entry->machine.desired));
     return entry->machine.desired == DESIRED_RUNNING ? operations_check_start(view, entry)
                                                      : check_stop(entry);
@@ -203,7 +205,7 @@ static void operations_take(struct open_operations *operations, const struct rec
     if (!record->value.mod || record->value.operation.state != OPERATION_RUNNING)
         return;
     if (array_reserve(operations->open, operations->count, operations->capacity))
-        return; // it is found again when all are read
+        return; // the next full read finds the operation again
     struct open_operation *one = &operations->open[operations->count];
     *one = (struct open_operation){.record = *record};
     if (record_copy(RECORD_OPERATION, &record->value, &one->record.value) == 0)
@@ -255,7 +257,7 @@ void open_operations_check(struct open_operations *operations, const struct reco
     pthread_mutex_unlock(&operations->lock);
 }
 
-// Copies the next one that has ended.
+// Copies the next operation that has ended.
 static bool next_ended(struct open_operations *operations, struct open_operation *out)
 {
     size_t i = 0;
@@ -318,7 +320,7 @@ static int take_loaded(void *context, struct record *record, uint64_t written_ms
     return 0;
 }
 
-// What is left at the limit is removed after the next reading.
+// Operations that remain when the time limit is reached are removed after the next full read.
 static void operations_remove_old(const struct loading *loading, uint64_t limit)
 {
     struct change change;

@@ -4,8 +4,8 @@
 
 #include "cluster/manager/placer.h"
 
-// A placement keeps each name that it has ever seen. So it is replaced after so many uses, and one
-// more for each machine.
+// A placement keeps each name that it has ever seen. So it is replaced after this many uses, plus
+// one per machine.
 enum { USES_MAX = 1000 };
 
 void placement_cache_init(struct placement_cache *cache)
@@ -27,8 +27,8 @@ static bool placement_cache_renew(struct placement_cache *cache, const struct re
     return entry && placer_set_machine(cache->placement, view, entry);
 }
 
-// Changes of hosts concern their machines, and rules can name a machine that comes or goes. Only
-// then all machines are visited.
+// Changes of hosts concern their machines, and rules can name a machine that comes or goes. All
+// machines are visited only in these two cases.
 static bool placement_cache_follow(struct placement_cache *cache, const struct shared_view *shared)
 {
     const struct record_view *view = &shared->view;

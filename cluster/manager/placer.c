@@ -17,7 +17,8 @@ static uint64_t version_add(uint64_t version, uint64_t number)
 
 static uint64_t placer_host_version(const struct record_view *view, const struct host_entry *host)
 {
-    uint64_t version = version_add(0, view->settings.generation); // revisions begin anew with it
+    // Revisions restart in a new generation.
+    uint64_t version = version_add(0, view->settings.generation);
     return host ? version_add(version_add(version, host->host.mod), host->status.mod) : version;
 }
 
@@ -30,7 +31,7 @@ static uint64_t placer_machine_version(const struct record_view *view,
     if (strcmp(holder, owner->host) != 0)
         version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
     version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
-    // A step of the manager shows a new epoch before it has a revision.
+    // During a manager step, the view shows a new epoch before the record has a new revision.
     return version_add(version_add(version, owner->mod), owner->epoch);
 }
 
@@ -40,7 +41,7 @@ static uint32_t placer_number_of(const json_t *facts, const char *key)
     return value > 0 && value <= UINT32_MAX ? (uint32_t)value : 0;
 }
 
-// Lists the pools that can take copies of disks. Returns their number. How much is free isn't known
+// Lists the pools that can take copies of disks. Returns their number. The free space isn't known
 // just after the start of a host.
 static unsigned placer_list_space(const struct host_record *host, const json_t *facts,
                                   struct placement_space space[FACTS_WORDS_LIMIT])
@@ -111,8 +112,8 @@ static const char *find_named(const struct record_view *view, const char *tenant
             strcmp(other->machine.tenant, tenant) == 0)
             return other->uuid;
     }
-    // A tenant that knows the UUID of another one's machine must not follow it, or keep it away
-    // from hosts.
+    // A tenant that knows the UUID of another tenant's machine must not be able to follow that
+    // machine, or keep it off hosts.
     const struct machine_entry *named = tenant[0] ? record_view_machine(view, name) : NULL;
     return named && strcmp(named->machine.tenant, tenant) != 0 ? "-" : name;
 }
@@ -147,7 +148,7 @@ static struct placement_space *add_copy(struct placement_machine *machine,
 }
 
 // Sums up the disks that a migration has to copy. The guest may fill them, so their whole size
-// counts. Leaves no copies if one of them can't be copied.
+// counts. Lists no copies if any disk can't be copied.
 static void placer_list_copies(struct placement_machine *machine,
                                struct placement_space copies[COPIES_LIMIT], const json_t *facts,
                                const json_t *description, const char *sizes)
@@ -189,7 +190,8 @@ static void placer_find_disks(struct placement_machine *machine,
     const char *home = own_disks_holder(owner);
     bool replaced = own_disks_holder_is_replaced(view, owner);
     const struct host_entry *host = record_view_host(view, home);
-    // Only a machine that has a host can migrate. Any other would start on the chosen host at once.
+    // Only a machine that has a host can migrate. Any other machine would start on the chosen host
+    // at once.
     bool may_copy = machine->host && (owner->stage != OWNER_ASSIGNED || owner->offline);
     // If the host is gone for good, an operator can restore the disks from a backup, and say where.
     bool gone =
@@ -203,7 +205,7 @@ static void placer_find_disks(struct placement_machine *machine,
         placer_list_copies(machine, copies, facts, constraints->description, owner->usage.disks);
 }
 
-// A machine that boots only needs what its model names, and takes any TSC frequency. One that
+// A machine that boots only needs what its model names, and takes any TSC frequency. A machine that
 // migrates also keeps the vendor and the frequency that it has on the host with these facts.
 static struct placement_processor placer_processor_of(const struct constraints *constraints,
                                                       bool would_migrate, const json_t *facts)
@@ -233,7 +235,7 @@ static placement_names placer_list_failed_targets(struct migration_record *migra
     return names;
 }
 
-// Returns -EINVAL for a machine that placement can't have.
+// Returns -EINVAL for a machine that placement rejects.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
                               const struct machine_entry *entry, uint64_t version)
 {
@@ -245,7 +247,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     struct constraints constraints;
     if (!entry->machine.mod || !entry->owner.mod)
         return -EINVAL;
-    if (!placed || owner->stage == OWNER_ASSIGNED) // it starts with its next sizes
+    if (!placed || owner->stage == OWNER_ASSIGNED) // the next start uses the pending sizes
         machine_record_advance(&wanted);
     if ((leaves || owner->offline) &&
         wanted.desired == DESIRED_STOPPED) // only its disks need space
@@ -253,7 +255,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (constraints_read(&constraints, wanted.tenant, wanted.placement, wanted.description))
         return -ENOMEM;
     if (name_by_uuid(view, wanted.tenant, &constraints))
-        version = 0; // it depends on other machines, so each update makes it anew
+        version = 0; // the machine depends on others, so each update rebuilds it
     bool would_migrate = leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline));
     // A guest that sees the CPU of its host can only migrate to a host with the same CPU.
     bool same_cpu = constraints.host_cpu && would_migrate;
@@ -282,13 +284,14 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .host_labels = constraints.host_labels.list,
         .pools = constraints.pools.list,
         .nets = constraints.nets.list,
-        .near = owner->ran ? NULL : constraints.near.list, // later it only needs its own disk
+        // After its first run, a machine doesn't need the image.
+        .near = owner->ran ? NULL : constraints.near.list,
         .avoided = placer_list_failed_targets(&migration, failed_targets),
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
         .version = version,
     };
-    // Of the two sides of a migration between clusters, only one is a host of this one.
+    // Of the two sides of a migration between clusters, only one is a host of this cluster.
     if (host_is_cluster(owner->host))
         machine.host = migrating ? owner->migration.target : NULL;
     if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
@@ -314,7 +317,7 @@ static bool placer_update_hosts(struct placement *placement, const struct record
         if (!same && placer_add_host(placement, entry, version))
             return false;
     }
-    return !placement_host_at(placement, at, &known_version); // else one was removed
+    return !placement_host_at(placement, at, &known_version); // false if a host was removed
 }
 
 static bool placer_update_machines(struct placement *placement, const struct record_view *view)
@@ -332,7 +335,7 @@ static bool placer_update_machines(struct placement *placement, const struct rec
         int r = same ? 0 : placer_add_machine(placement, view, entry, version);
         if (r == -ENOMEM)
             return false;
-        at += r == 0; // otherwise an old version of it is removed next
+        at += r == 0; // on failure, the machine's old entry is removed next
     }
     while ((known = placement_machine_at(placement, at, &known_version)))
         placement_remove_machine(placement, known);

@@ -12,7 +12,7 @@ enum { HOUR_MS = 3600000 };
 // One round through the records.
 struct round {
     struct record_cleaner *cleaner;
-    int oldest; // month that is kept; 0: all are
+    int oldest; // the oldest month to keep; 0: keep all
 };
 
 static bool is_over(const struct record_cleaner *cleaner)
@@ -59,7 +59,8 @@ static int remove_month(void *opaque, const struct record *sum, struct error *er
     return 0;
 }
 
-// Whether the time was set during the last day. It may be wrong, and would then remove all months.
+// Whether the clock was set during the last day. A wrong clock could cause all months to be
+// removed.
 static bool doubts_time(struct record_cleaner *cleaner, uint64_t time_ms)
 {
     uint64_t now = clock_boottime_ns() / NSEC_PER_MSEC;
@@ -85,7 +86,7 @@ static void sum_usage(struct record_cleaner *cleaner)
         r = record_client_visit(&cleaner->records, RECORD_USAGE_MONTH, "", oldest, 0, remove_month,
                                 &round, &err);
     if (r && r != -EAGAIN && !is_over(cleaner))
-        log_warning("usage can't be added to its month: %s", err.message);
+        log_warning("usage can't be added to the monthly total: %s", err.message);
 }
 
 static void trim_audit(struct record_cleaner *cleaner, enum record_kind kind, unsigned keep)
@@ -95,7 +96,7 @@ static void trim_audit(struct record_cleaner *cleaner, enum record_kind kind, un
     while (r > 0 && !is_over(cleaner))
         r = record_client_trim(&cleaner->records, kind, keep, &err);
     if (r < 0 && r != -EAGAIN)
-        log_warning("old entries of the audit can't be removed: %s", err.message);
+        log_warning("old audit log entries can't be removed: %s", err.message);
 }
 
 static void play_round(struct record_cleaner *cleaner)
@@ -119,7 +120,7 @@ static void *cleaner_main(void *opaque)
 int record_cleaner_start(struct record_cleaner *cleaner, struct error *err)
 {
     return sleeping_thread_start(&cleaner->thread, cleaner_main, cleaner,
-                                 "the thread that keeps records", err);
+                                 "starting the record cleaner's thread", err);
 }
 
 void record_cleaner_stop(struct record_cleaner *cleaner)

@@ -1,7 +1,7 @@
-// A thread on each host that, while the host is the manager, keeps the records of the past from
-// growing without limit. It adds ended intervals to the sums of their months, and removes old
-// months (cluster/records/usage.h) and old entries of the audit. Nothing waits for it, and two of
-// them at a time do no harm.
+// A thread on each host that, while the host is the manager, keeps historical records from growing
+// without limit. It adds ended intervals to the sums of their months, and removes old months
+// (cluster/records/usage.h) and old audit log entries. Nothing waits for it, and two cleaners at a
+// time do no harm.
 #pragma once
 
 #include <stdatomic.h>
@@ -13,10 +13,10 @@ struct record_cleaner {
     // Set before the start.
     struct record_client records;
     const atomic_bool *manages;
-    int months; // how many are kept, with the present one
+    int months; // months to keep, including the current month
 
     // For the thread only.
-    long offset_ms; // the last common time (record_client_time_ms()), less CLOCK_BOOTTIME
+    long offset_ms; // the last common time (record_client_time_ms()), minus CLOCK_BOOTTIME
     uint64_t doubted_until_ms; // CLOCK_BOOTTIME
 
     struct sleeping_thread thread;

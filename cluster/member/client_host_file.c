@@ -64,11 +64,10 @@ int client_host_file_load(struct client_host_file *file, const char *directory, 
     fclose(in);
     if (good && cluster && file->id && file->count)
         return 0;
-    return error_set(
-        err, EINVAL,
-        "'%s' is damaged, or of a later version: `ferry cluster remove` this host, and "
-        "let it join anew with an empty directory",
-        path);
+    return error_set(err, EINVAL,
+                     "'%s' is damaged, or from a newer version: `ferry cluster remove` this host, "
+                     "and let it join again with an empty directory",
+                     path);
 }
 
 int client_host_file_save(const struct client_host_file *file, const char *directory,

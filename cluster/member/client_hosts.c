@@ -66,13 +66,13 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
         key.kind == RECORD_MANAGER || key.kind == RECORD_REFUSED || key.kind == RECORD_TOKEN ||
         key.kind == RECORD_NETWORK)
         return false;
-    // Members decode these for the parts of hosts.
+    // Members must decode these records for filtered watches.
     if ((key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE) && op->kind == STORE_PUT)
         return op->value.length <= PART_RECORD_MAX;
-    // Others take a host without this record for a member.
+    // Without its host record, a client host would be mistaken for a member.
     if (key.kind == RECORD_HOST && op->kind == STORE_DELETE)
         return false;
-    // It counts what a tenant uses there, but neither creates nor removes one.
+    // A client host updates a tenant's record for accounting, but can't create or remove tenants.
     if (key.kind == RECORD_TENANT && op->kind == STORE_DELETE)
         return false;
     if ((key.kind == RECORD_AUDIT || key.kind == RECORD_REFUSAL) && op->kind == STORE_DELETE)
@@ -122,13 +122,13 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
                              const union record_value *before, const union record_value *after)
 {
     switch (kind) {
-    case RECORD_HOST: // others dial members, and a host's removal refuses the certificate there
+    case RECORD_HOST: // decides who is dialled, and which certificate a removal revokes
         return after->host.client && tls_subject_is(who, after->host.certificate);
     case RECORD_MACHINE:
         return origins_are_kept(before ? &before->machine : NULL, &after->machine);
-    case RECORD_TENANT: // only the count of its changes
+    case RECORD_TENANT: // only the change counter may differ
         return before && are_equal_limits(before->tenant.limits, after->tenant.limits);
-    case RECORD_IMAGE: // other hosts verify pieces by it
+    case RECORD_IMAGE: // other hosts verify pieces against this record
         return !before || !before->image.list[0] ||
                (strcmp(before->image.list, after->image.list) == 0 &&
                 before->image.size == after->image.size &&
@@ -143,9 +143,9 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
     }
 }
 
-// Others take a host with a lease for a member, unless its host record marks it as a client host.
-// In the failsafe mode they would wait for its answers. Agents write that record only after their
-// registration. So the member writes the mark, and the host has to repeat its request.
+// Other hosts treat a host with a lease as a member, unless its host record has the client flag. In
+// failsafe mode they would wait for its confirmations. But agents write the host record only after
+// registering. So the member sets the flag, and the host has to repeat its request.
 static enum store_status client_host_require_mark(struct member *member,
                                                   const struct tls_subject *who)
 {
@@ -156,10 +156,10 @@ static enum store_status client_host_require_mark(struct member *member,
     const struct mvcc_version *old = member_stored(member, key, strlen(key));
     if (stored_host_is_client(old))
         return STORE_OK;
-    if (old) // of an earlier member with this name, which may be drained
+    if (old) // the record of an earlier member with this name, which may be drained
         record_decode(RECORD_HOST, mvcc_value(old), &value, NULL);
     value.host.client = true;
-    // A removal refuses this certificate.
+    // Removing the host revokes this certificate.
     tls_subject_describe(who, member->options.own_tls, value.host.certificate,
                          sizeof(value.host.certificate));
     auto_free char *text = record_encode(RECORD_HOST, &value, clock_realtime_ns() / NSEC_PER_MSEC);
@@ -183,7 +183,8 @@ static enum store_status client_host_check_put(struct member *member, const stru
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key))
         return STORE_OK;
-    // Not for a renewal: a host that was replaced sends one, and would mark its successor.
+    // Not for a renewal: a host that was replaced still sends renewals, and would flag its
+    // successor.
     if (key.kind == RECORD_HOST_STATUS)
         return client_host_require_mark(member, who);
     if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
@@ -191,7 +192,8 @@ static enum store_status client_host_check_put(struct member *member, const stru
         return STORE_OK;
     const struct mvcc_version next = {.value = (uint8_t *)(uintptr_t)op->value.data,
                                       .length = (uint32_t)op->value.length};
-    if (key.kind == RECORD_HOST && !stored_host_is_client(&next)) // in another spelling
+    // The flag is encoded in an unusual way.
+    if (key.kind == RECORD_HOST && !stored_host_is_client(&next))
         return STORE_DENIED;
     const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);
     bool known = version && record_decode(key.kind, mvcc_value(version), &before, NULL) == 0;
@@ -347,7 +349,7 @@ enum store_status member_request_access(struct member *member, const struct requ
     uint32_t sum = member_clients_access_sum(member);
     if (sum != known)
         sum = put_lists(member, &lists);
-    // A host may only end its own token. Without a certificate, its id is believed.
+    // A host may only invalidate its own token. Without a certificate, its id is trusted.
     const struct tls_subject *subject = member_client_subject(request->client);
     uint64_t own_id;
     if (!subject || !subject_id(subject, &own_id) || own_id == id)
@@ -373,7 +375,7 @@ enum store_status member_request_host_renew(struct member *member, const struct 
     const uint8_t *csr = byte_reader_blob(body, CERTIFICATE_TEXT_MAX, &length);
     if (!csr || byte_reader_left(body))
         return STORE_INVALID;
-    // A client host only gets a certificate for the id in its present one.
+    // A client host only gets a certificate for the id in its current certificate.
     if (!member->options.own_tls)
         return STORE_NO_CA;
     if (!subject || !subject_is_client_host(subject) || !subject_id(subject, &id) ||

@@ -1,14 +1,14 @@
 // The members' side of client hosts, which run machines but hold no log and no store. Client hosts
 // have their own kind of record. They connect to the port for clients with a host's certificate,
-// whose unit marks them as client hosts.
+// whose organisational unit (OU) marks them as client hosts.
 //
 // They have only the rights that an agent needs. They may read and watch the records of machines
-// and hosts. They may write them too, but only those host records that have their own name.
-// Machines that they describe get no more of other hosts than those of an operator. They can't
-// admit hosts or clients, change members or read the whole store.
+// and hosts. They may write them too, but only those host records that have their own name. Their
+// machine descriptions have only an operator's access to other hosts' files. They can't admit hosts
+// or clients, change members or read the whole store.
 //
-// The certificate marks a client host, and not the store. Otherwise, a member that is behind could
-// take it for a host with all rights.
+// A client host is identified by its certificate, not by a record. Otherwise a lagging member could
+// mistake it for a host with all rights.
 #pragma once
 
 #include "base/tls/tls.h"
@@ -22,18 +22,18 @@ struct request;
 // What a client host may request, and what it may read, write and watch in the store.
 bool client_host_may_ask(enum protocol_request kind);
 bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *txn);
-// Whether a client host may replace a record (NULL: there is none) by another one. It can't name
-// files of hosts as if a user of a member had named them (cluster/records/origins.h), nor change
-// what a tenant may do, nor the entries of other hosts in the audit. Its host record must
-// say that it is a client host, and name its own certificate.
+// Whether a client host may replace a record (NULL: there is none) with a new version. It can't
+// raise the trust level of a path (cluster/records/origins.h), nor change what a tenant may do, nor
+// the entries of other hosts in the audit log. Its host record must say that it is a client host,
+// and name its own certificate.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
 // Returns STORE_DENIED unless the two functions above allow all of the transaction. A host can't
-// register before its host record marks it as a client host. If that mark is missing, this proposes
-// it, and returns STORE_BUSY or the reason why it couldn't.
+// register before its host record flags it as a client host. If the flag is missing, this function
+// proposes it, and returns STORE_BUSY or the reason why it couldn't.
 enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,
                                         const struct store_txn *txn);
-// `part_of` is the host whose part it asks for (host_part.h), or NULL.
+// `part_of` is the host whose filtered watch is requested (host_part.h), or NULL.
 bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,
                            enum store_span span, struct store_bytes end, const char *part_of);
 
@@ -49,6 +49,6 @@ enum store_status member_request_host_renew(struct member *member, const struct 
                                             struct byte_reader *body);
 // The checksum of what REQUEST_ACCESS would answer now.
 uint32_t member_access_sum(struct member *member);
-// Whether hosts or certificates may have been added, removed or revoked after this revision. They
-// have after revision 0.
+// Whether hosts or certificates may have been added, removed or revoked after this revision. Always
+// true for revision 0.
 bool member_access_has_changed(const struct member *member, uint64_t since);

@@ -1,4 +1,4 @@
-// A file of its own, because only ferryd makes certificates (cluster/member/subject.h).
+// This is a separate file, because only ferryd makes certificates (cluster/member/subject.h).
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

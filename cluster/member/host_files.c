@@ -24,7 +24,7 @@ int member_write_tls_file(const char *directory, const char *name, const char *t
     if (n < 0 || (size_t)n >= sizeof(path))
         return error_set(err, ENAMETOOLONG, "'%s': the path is too long", directory);
     if (mkdir(path, 0700) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "'%s' can't be made", path);
+        return error_set_errno(err, errno, "'%s' can't be created", path);
     return host_file_write(path, name, text, err);
 }
 

@@ -9,10 +9,10 @@
 #include "store/net/connection.h"
 
 enum {
-    NAMES_MAX = 4096,                // in a part
-    FIRST_NAMES_MAX = NAMES_MAX / 2, // when it begins, so that it can grow
-    NAME_BYTES = 128,                // for one name in a table of jansson
-    DECODED_MAX = 2 << 20,           // bytes of records for one answer; the member's loop waits
+    NAMES_MAX = 4096,                // in a filter
+    FIRST_NAMES_MAX = NAMES_MAX / 2, // at the start, leaving space to grow
+    NAME_BYTES = 128,                // memory for one name in a jansson object
+    DECODED_MAX = 2 << 20,           // bytes decoded for one answer, which blocks the member's loop
 };
 
 // JSON needs up to 6 bytes for a character, and 4 for a byte of the list of disks. The rest is for
@@ -172,7 +172,7 @@ static void part_write_machine(struct part_writer *out, const char *uuid)
     part_add_hosts_of(out, RECORD_TOMBSTONE, part_write_record(out, RECORD_TOMBSTONE, uuid));
 }
 
-// Adds the host or machine of a record to the part, if the record is a reason for that.
+// Adds the host or machine of a record to the filter, if the record matches.
 static void part_consider(struct part_writer *out, const struct record_key *key,
                           const struct mvcc_version *version)
 {
@@ -185,7 +185,7 @@ static void part_consider(struct part_writer *out, const struct record_key *key,
         part_write_machine(out, key->name);
 }
 
-// Writes all records of a kind whose names begin with `host` and a slash, if that isn't NULL.
+// Writes all records of a kind whose names begin with `host` and a slash, if `host` isn't NULL.
 static void part_write_range(struct part_writer *out, enum record_kind kind, const char *host)
 {
     char prefix[RECORD_KEY_SIZE];
@@ -197,7 +197,8 @@ static void part_write_range(struct part_writer *out, enum record_kind kind, con
         part_write(out, STORE_PUT, key, mvcc_newest(key));
 }
 
-// Checks a set of keys from the index. With `migrations`, it also reports those among them.
+// Checks a set of keys from the index. With `migrations`, it also reports the migrations among
+// them.
 static void part_search(struct part_writer *out, json_t *keys, bool migrations)
 {
     struct record_key parsed;
@@ -294,8 +295,8 @@ static bool part_news_add(struct part_news *news, uint64_t revision, uint16_t ma
     return true;
 }
 
-// Has a case for each reason for which host_part_write_change() writes to a part whose names the
-// record doesn't have.
+// Must cover every case in which host_part_write_change() passes a record that has none of the
+// filter's names.
 static bool event_is_for_all(const struct mvcc *mvcc, const struct mvcc_event *event,
                              const struct record_key *key)
 {
@@ -320,7 +321,7 @@ static bool part_news_take(struct part_news *news, const struct mvcc *mvcc,
     if (event_is_for_all(mvcc, event, &key))
         return part_news_add(news, event->revision, PART_MARKS);
     if (key.kind == RECORD_IMAGE_ORDER)
-        *strchr(key.name, '/') = 0; // the host's name stays
+        *strchr(key.name, '/') = 0; // keep only the host's name
     bool done = part_news_add(news, event->revision, part_mark_of(key.name));
     if (key.kind != RECORD_OWNER && key.kind != RECORD_TOMBSTONE)
         return done;
@@ -335,7 +336,7 @@ static bool part_news_take(struct part_news *news, const struct mvcc *mvcc,
 
 bool part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after)
 {
-    // With a later revision, the store has been replaced.
+    // If `after` is in the future, the store has been replaced.
     bool done = after >= mvcc->compacted && after <= mvcc->revision;
     *news = (struct part_news){0};
     for (size_t at = mvcc_event_find(mvcc, after + 1); done && at < mvcc->event_count; at++)

@@ -1,14 +1,15 @@
-// One host's part of the records, for a watch with PROTOCOL_WATCH_PART. It has:
+// The filter that selects one host's records, for a watch with PROTOCOL_WATCH_PART. It passes:
 //
-//   - the settings, the manager's record, the tenants, the networks, and the orders for the host
+//   - the settings, the manager's record, the tenants, the networks, and the host's image jobs
 //   - each machine whose owner record or tombstone names the host, or that the host has asked for
-//   - the host itself, the hosts that these machines name, and all that aren't known to be client
-//     hosts, because they could fence it
+//   - the host itself, the hosts that these machines name, and all hosts that aren't known to be
+//     client hosts, because they could fence it
 //
-// A host or machine enters the part with all its records, as they are at that revision. It never
-// leaves it. So after each revision the client has all records of it, or knows nothing about it.
+// When a host or machine is added to the filter, all its records are sent as of that revision.
+// Nothing is ever removed from the filter. So after each revision, the client has either all
+// records of a host or machine, or none.
 //
-// Besides, the client hears which machines of the whole cluster are sending their memory.
+// The client also learns which machines of the whole cluster are sending their memory.
 #pragma once
 
 #include <jansson.h>
@@ -16,24 +17,24 @@
 #include "base/ids.h"
 #include "cluster/member/part_index.h"
 
-// Bytes of an owner record or a tombstone. No real one has so many, whatever its texts are.
+// Size limit of an owner record or a tombstone, in bytes. No legitimate record can reach it.
 enum { PART_RECORD_MAX = 16 << 10 };
 enum { PART_MARKS = 4096 };
 
 struct host_part {
     char host[NAME_LIMIT + 1];
-    json_t *hosts, *machines;      // their names are the keys
+    json_t *hosts, *machines;      // sets of names
     uint8_t marks[PART_MARKS / 8]; // a bit for each name, by its hash: see struct part_news
     bool has_state;                // host_part_write_state() has ended
-    // The events are incomplete: the part is too large, memory was short, or a record can't be
+    // The events are incomplete: the filter is too large, memory was short, or a record can't be
     // decoded. The watch has to end.
     bool failed;
 };
 
-// Reads the rest of a request. The caller frees the part, also if this returns false.
+// Reads the rest of a request. The caller frees the filter, even if this returns false.
 bool host_part_decode(struct host_part *part, struct byte_reader *body);
 void host_part_free(struct host_part *part);
-// Returns the memory that its names need, roughly.
+// Returns the approximate memory use of the filter's names.
 size_t host_part_bytes(const struct host_part *part);
 
 // Writes the events that make up the present state, and returns their number. Call it first.
@@ -44,17 +45,17 @@ uint32_t host_part_write_state(struct host_part *part, const struct mvcc *mvcc,
 uint32_t host_part_write_change(struct host_part *part, const struct mvcc *mvcc,
                                 const struct mvcc_event *event, struct byte_writer *w);
 
-// The hosts and machines that some changes are about. A member finds them once. Then each watch
-// reads only those changes that may concern its part.
+// The hosts and machines that a batch of changes affects. A member computes this once, so that each
+// watch only reads the changes that may match its filter.
 struct part_news {
     struct part_news_item {
         uint64_t revision;
-        uint16_t mark; // the hash of a name; PART_MARKS: it concerns all parts
+        uint16_t mark; // the hash of a name; PART_MARKS: matches all filters
     } * items;         // the caller frees them
     size_t count, capacity;
 };
 
-// Reads the changes after a revision. Returns false if they are gone, or without memory.
+// Reads the changes after a revision. Returns false if they are compacted, or if out of memory.
 bool part_news_read(struct part_news *news, const struct mvcc *mvcc, uint64_t after);
 // Returns the first revision from `from` on for which host_part_write_change() may write something,
 // or UINT64_MAX. Changes of the manager's record don't count.

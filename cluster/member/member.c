@@ -79,8 +79,8 @@ int member_options_check(const struct member_options *o, struct error *err)
     if (o->heartbeat_ns < 10 * NSEC_PER_MSEC || o->election_min_ns < 2 * o->heartbeat_ns ||
         o->election_max_ns < o->election_min_ns || o->election_max_ns > 3600 * NSEC_PER_SEC)
         return error_set(err, EINVAL,
-                         "timeouts: a heartbeat is at least 10ms, and an election from twice "
-                         "that on");
+                         "timeouts: the heartbeat interval must be at least 10ms, and the election "
+                         "timeout at least twice as long");
     if ((!o->listen_peer && o->desired_role != DESIRED_ROLE_CLIENT) || o->listen_client_count == 0)
         return error_set(err, EINVAL,
                          "an address for peers (--listen-peer) and one for clients are needed");
@@ -131,7 +131,7 @@ static int open_files(struct member *member, struct error *err)
         return 0;
     }
     if (mkdir(member->options.directory, 0700) < 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "directory '%s' can't be made",
+        return error_set_errno(err, errno, "directory '%s' can't be created",
                                member->options.directory);
     int r = files_posix_open(&member->files, member->options.directory);
     if (r == -EWOULDBLOCK)

@@ -24,9 +24,10 @@
 
 struct connection;
 struct connection_callbacks;
-// The unit in certificates of clients that may only read.
+// The organisational unit (OU) in certificates of clients that may only read.
 #define MEMBER_UNIT_READ_ONLY "read-only"
-// Begins the unit in certificates of a tenant's clients, after "read-only " if they may only read.
+// The prefix of the OU in certificates of a tenant's clients, after "read-only " if they may only
+// read.
 #define MEMBER_UNIT_TENANT "tenant:"
 enum {
     MEMBER_CLIENT_SECONDS_MAX = 10 * 365 * 24 * 3600,
@@ -49,7 +50,7 @@ struct member_options {
     const char *advertise_peer; // NULL: the address in listen_peer
     const char *advertise_client;
     // Further addresses where members may be, besides those in the store. A member that answers
-    // there has to prove its id, as everywhere.
+    // there has to prove its id, as usual.
     const char *try_peers[MEMBER_TRY_PEERS_MAX];
     unsigned try_peer_count;
     bool bootstrap;   // create a new cluster if the directory is empty
@@ -110,7 +111,7 @@ int member_prepare(const struct member_options *options, struct error *err);
 int member_start(struct member **member, uv_loop_t *loop, const struct member_options *options,
                  struct error *err);
 uint64_t member_id(const struct member *member);
-// Whether this member is the only one, and has the store's data itself. So no other computer can
+// Whether this member is the only one, and has the store's data itself. Then no other computer can
 // reach the store without it.
 bool member_is_alone(const struct member *member);
 // Returns why a certificate isn't valid, as text for users, or NULL if it is valid. The second
@@ -133,8 +134,8 @@ void member_free(struct member *member);
 
 // Creates the directory of a new cluster with one member from a snapshot of another cluster (`ferry
 // store snapshot`). The new cluster has the snapshot's keys and leases, but none of its members.
-// `bytes` is the snapshot. The data goes to the place that `etcd` names, or to a log if it is NULL.
-// `change` may edit the state; then the cluster's CA is kept as well. It may be NULL.
+// `bytes` is the snapshot. The data goes to the URL and prefix in `etcd`, or to a log if it is
+// NULL. `change` may edit the state; then the cluster's CA is kept as well. It may be NULL.
 int member_restore(const char *directory, const json_t *etcd, const struct member_record *self,
                    const void *bytes, size_t length,
                    int (*change)(void *context, struct state_machine *machine), void *context,

@@ -4,8 +4,8 @@
 // member knows that from the key "\0gone/" with the id, as soon as it has applied the removal. A
 // client's certificate carries an id of its own, and the store records whether it was revoked.
 //
-// Both are lists of what is refused, not of what is allowed. So a member that is behind may accept
-// a certificate that others refuse, but it never refuses the peer that would bring it up to date.
+// Both are deny lists, not allow lists. So a member that is behind may accept a certificate that
+// others refuse, but it never refuses the peer that would bring it up to date.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -48,7 +48,7 @@ static const char *host_fault(struct member *member, const struct tls_subject *s
     if (!certificate_id_parse(subject->id, &id))
         return is_a_members_name(member, subject->name)
                    ? NULL
-                   : "its host isn't one of this cluster (any more)";
+                   : "its host isn't in this cluster (any more)";
     return member_was_removed(member, id) ? "its host was removed from the cluster" : NULL;
 }
 
@@ -57,8 +57,8 @@ static const char *client_fault(struct member *member, const struct tls_subject 
     struct client_record record;
     uint64_t id;
     if (!certificate_id_parse(subject->id, &id))
-        return "it wasn't made by this version of ferry, or for something else";
-    return find_client(member, id, &record) && record.revoked ? "it was taken back" : NULL;
+        return "it wasn't issued by this version of ferry, or is for another purpose";
+    return find_client(member, id, &record) && record.revoked ? "it was revoked" : NULL;
 }
 
 bool member_refuses_digest(struct member *member, const char *digest)
@@ -79,7 +79,7 @@ static const char *member_access_foreign_fault(struct member *member,
 {
     return member_refuses_digest(member, subject->digest)
                ? "its host was removed from the cluster"
-               : NULL; // the CA that made it decides how long it is valid
+               : NULL; // an external CA decides how long the certificate is valid
 }
 
 const char *member_certificate_fault(struct member *member, const struct tls_subject *subject)
@@ -167,7 +167,7 @@ static enum store_status propose_client(struct member *member, const struct requ
     return status;
 }
 
-// Writes what the certificate says about its owner's rights, or "" for all (member.h).
+// Writes what the certificate says about its owner's rights, or "" for all rights (member.h).
 static void format_unit(const struct client_record *record, char unit[TLS_NAME_SIZE])
 {
     bool tenant = record->tenant[0];

@@ -44,8 +44,8 @@ static int put_ca(struct mvcc *mvcc, const struct certificate_pair *ca, bool wit
 
 // Creates the state with which a member starts. A joining member starts empty, at index 0. The
 // first member starts with its own record, at index 1. So a joining member must get a snapshot
-// first, and can't take its own empty state for the cluster's. In etcd the CA's key is a part of it
-// (member_ca.c).
+// first, and can't mistake its own empty state for the cluster's. With etcd, the state includes the
+// CA's key (member_ca.c).
 static int create_first_machine(const struct member_record *self, const struct certificate_pair *ca,
                                 bool in_etcd, struct state_machine **out)
 {
@@ -74,7 +74,7 @@ static int create_first_machine(const struct member_record *self, const struct c
     return r;
 }
 
-// Writes the first data of a member: to etcd if `etcd` says where that is, otherwise to a log.
+// Writes the first data of a member: to etcd if `etcd` is given, otherwise to a log.
 static int create_first_data(const struct member *member, const json_t *etcd,
                              const struct wal_identity *identity, const struct raft_snapshot *first,
                              const struct member_record *founder, const struct certificate_pair *ca,
@@ -86,7 +86,7 @@ static int create_first_data(const struct member *member, const json_t *etcd,
     options.segment_bytes = member->options.segment_bytes;
     int r = create_first_machine(founder, ca, etcd != NULL, &machine);
     if (r)
-        return error_set_errno(err, -r, "the first keys can't be made");
+        return error_set_errno(err, -r, "the store's initial keys can't be created");
     r = etcd ? etcd_create(member->options.directory, etcd, identity->cluster, identity->member,
                            machine, err)
              : raft_backend_create(&options, identity, first, machine, err);
@@ -103,7 +103,7 @@ int member_bootstrap(struct member *member, struct error *err)
     struct uuid cluster;
     int r = member_new_id(&identity.member, err);
     if (!r && uuid_generate_random(&cluster))
-        r = error_set(err, EIO, "no random numbers");
+        r = error_set(err, EIO, "getrandom() failed");
     if (r)
         return r;
     memcpy(identity.cluster, cluster.bytes, sizeof(identity.cluster));
@@ -134,7 +134,7 @@ static int obtain_id(struct member *member, const char *secret, struct error *er
 {
     char line[128], digest[SECRET_DIGEST_SIZE], text[160];
     if (!secret_digest(secret, digest))
-        return error_set(err, EIO, "no SHA-256");
+        return error_set(err, EIO, "computing SHA-256 failed");
     bool same =
         bounded_read_file(line, sizeof(line), "%s/joining", member->options.directory) > 17 &&
         strncmp(line + 17, digest, sizeof(digest) - 1) == 0;
@@ -178,15 +178,15 @@ static int take_members(struct member *member, struct byte_reader *answer,
     member->is_client_host = true;
     for (unsigned i = 0; i < count; i++) {
         if (!member_record_read(answer, &other))
-            return error_set(err, EBADMSG, "the answer can't be understood");
+            return error_set(err, EBADMSG, "the answer is malformed");
         client_host_file_add(file, other.client);
         if (other.id == member->self.id)
             member->is_client_host = false;
     }
-    return answer->failed ? error_set(err, EBADMSG, "the answer can't be understood") : 0;
+    return answer->failed ? error_set(err, EBADMSG, "the answer is malformed") : 0;
 }
 
-// Reads the certificate for the request, and the CA's.
+// Reads the issued certificate and the CA's certificate.
 static int bootstrap_take_certificate(struct member *member, struct byte_reader *answer,
                                       const char *key, struct error *err)
 {
@@ -194,7 +194,7 @@ static int bootstrap_take_certificate(struct member *member, struct byte_reader 
     const uint8_t *own = byte_reader_blob(answer, 2 * CERTIFICATE_TEXT_MAX, &own_length);
     const uint8_t *ca = byte_reader_blob(answer, CERTIFICATE_TEXT_MAX, &ca_length);
     if (!own || !ca)
-        return error_set(err, EBADMSG, "the answer can't be understood");
+        return error_set(err, EBADMSG, "the answer is malformed");
     char *own_text = strndup((const char *)own, own_length);
     char *ca_text = strndup((const char *)ca, ca_length);
     int r = own_text && ca_text
@@ -205,7 +205,7 @@ static int bootstrap_take_certificate(struct member *member, struct byte_reader 
     return r;
 }
 
-// Members of a cluster in etcd also send where that is.
+// If the cluster uses etcd, the answer also has etcd's location.
 static int take_etcd(struct member *member, struct byte_reader *answer,
                      const struct client_host_file *cluster, struct error *err)
 {
@@ -215,7 +215,7 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     const uint8_t *text = byte_reader_blob(answer, ETCD_PLACE_MAX, &length);
     json_t *place = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
     if (!place)
-        return error_set(err, EBADMSG, "the answer can't be understood");
+        return error_set(err, EBADMSG, "the answer is malformed");
     struct etcd_file file;
     int r = etcd_file_take(&file, place, member->options.directory, err);
     memcpy(file.cluster, cluster->cluster, sizeof(file.cluster));
@@ -257,16 +257,16 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
     if (!r && status == STORE_DENIED)
         r = error_set(err, EACCES, "the token is wrong, used already, or expired");
     else if (!r && status == STORE_UNKNOWN)
-        r = error_set(err, EAGAIN,
-                      "no answer from %s: try again with the same token (if this host was let "
-                      "in, it still is)",
-                      address);
+        r = error_set(
+            err, EAGAIN,
+            "no answer from %s: try again with the same token (it stays valid for this host)",
+            address);
     else if (!r && status == STORE_MEMBERS_ENOUGH)
         r = error_set(err, EBUSY, "%s: join as a client host (--role client)",
                       store_status_text(status));
     else if (!r && status == STORE_INVALID && member->self.desired_role == DESIRED_ROLE_CLIENT)
         r = error_set(err, EPROTONOSUPPORT,
-                      "%s at %s: the cluster's version of ferry may know of no client hosts",
+                      "%s at %s: the cluster's version of ferry may not support client hosts",
                       store_status_text(status), address);
     else if (!r && status != STORE_OK && status != STORE_NO_LEADER)
         r = error_set(err, EAGAIN, "%s at %s", store_status_text(status), address);
@@ -299,7 +299,8 @@ int member_join(struct member *member, struct error *err)
             err, EINVAL,
             "'%s': the token is missing: `ferry cluster token` prints the whole command", o->join);
     if (!at)
-        return error_set(err, EINVAL, "'%s': where to join is missing: TOKEN@HOST:PORT", o->join);
+        return error_set(err, EINVAL, "'%s': the address to join is missing: TOKEN@HOST:PORT",
+                         o->join);
     if (!strchr(at, ':'))
         return error_set(err, EINVAL, "'%s' has no port: TOKEN@HOST:PORT is needed", at + 1);
     size_t length = (size_t)(at - o->join);
@@ -319,7 +320,7 @@ int member_join(struct member *member, struct error *err)
     if (etcd_file_exists(o->directory))
         return 0;
     memcpy(identity.cluster, file.cluster, sizeof(identity.cluster));
-    // This member knows no other one yet. The leader connects to it, because the request to join
+    // This member knows no peers yet. The leader connects to it, because the request to join
     // contains its address.
     struct raft_snapshot first = {.last = {0, 0}};
     struct member_record none = {.id = 0};

@@ -1,23 +1,23 @@
 // Keeps the key of the cluster's CA, which is only on the disks of voters, in DIR/tls/ca.key.
 //
-// With this key, one can create certificates for hosts. In the store, every learner, snapshot and
-// backup would contain it. Encrypting it there for each voter wouldn't help: the voter's own key is
-// in a file beside it, and any key that a voter ever had would still decrypt old copies. So the key
+// This key signs host certificates. If it were in the store, every learner, snapshot and backup
+// would contain it. Encrypting it there for each voter wouldn't help: the voter's own key is in a
+// file beside it, and any key that a voter ever had would still decrypt old copies. So the key
 // never goes through the log. Members send it to each other directly, over a connection whose
 // certificates prove which members they are.
 //
 // - A future voter gets the key from the leader. It only becomes a voter after it has reported that
 //   the key is on its disk (membership.c). So all voters have the key, and removing voters one by
 //   one can't lose it.
-// - A voter that has lost the key asks another one for it.
+// - A voter that has lost the key asks another voter for it.
 // - A member that isn't a voter any more removes the key after a while.
 //
 // Clusters that older versions created have the key in the store. Voters copy it from there. When
 // all voters have it, the leader deletes it from the store, together with the old revisions that
 // still contain it.
 //
-// In etcd the key is among the other data. Who can read that can write it too, and so decide which
-// machines run.
+// With etcd, the key is stored with the other data. Anyone who can read that data can also write
+// it, and so already controls the machines.
 //
 // Threads: everything runs on the loop's thread, except writing and removing the file, which a
 // thread of the pool does.
@@ -43,7 +43,7 @@ static const struct store_bytes old_key = {(const uint8_t *)MEMBER_CA_KEY_KEY,
                                            sizeof(MEMBER_CA_KEY_KEY) - 1};
 
 struct ca {
-    char *key; // NULL: this member doesn't have it
+    char *key; // NULL: this member doesn't have the key
     // The key that is being written. If it is NULL while `working`, the file is being removed.
     char *writing;
     uv_work_t work;
@@ -161,8 +161,8 @@ int member_ca_load(struct member *member, struct error *err)
     if (certificate_key_is_of(member->options.tls_ca, text))
         member->ca->key = strdup(text);
     else
-        log_warning("'%s' isn't the key of the CA in %s: another voter is asked for it", path,
-                    member->options.tls_ca);
+        log_warning("'%s' isn't the key of the CA in %s: requesting the key from another voter",
+                    path, member->options.tls_ca);
     explicit_bzero(text, sizeof(text));
     return 0;
 }

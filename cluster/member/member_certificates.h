@@ -16,7 +16,8 @@ bool member_ca_held(const struct member *member);
 // frees the certificate.
 enum store_status member_ca_sign(struct member *member, const char *request, uint64_t id,
                                  struct certificate_subject *subject, char **certificate);
-// Does that for a host. Its certificate carries its id, which is never used again.
+// Like member_ca_sign(), for a host. The host's certificate carries its id, which is never used
+// again.
 enum store_status member_ca_sign_host(struct member *member, const struct member_record *record,
                                       const char *request, char **certificate);
 // Whether a peer has the CA's key, can read it in the store, or doesn't need it. If not, this sends

@@ -22,15 +22,15 @@ enum {
     STALLED_TICKS = 1000, // until a client that doesn't read its answers is cut off
     REQUESTS_MAX = 1024,  // requests of one client in progress
     CLIENTS_MAX = 1024,   // connections, besides those of client hosts
-    HOST_CLIENTS = 8,     // further ones for each client host. An idle one has four.
-    PASSES_MAX = 32,      // handshakes a second that pass the others
+    HOST_CLIENTS = 8,     // extra connections per client host; an idle host has four
+    PASSES_MAX = 32,      // handshakes per second that may skip the queue
     // Limits for all clients together: unread answers, watches.
     QUEUED_MAX = 128 << 20,
     WAITING_BYTES_MAX = 64 << 20, // watches and waiting reads
     READING_BYTES = 4 << 20,      // waiting reads of one client
     JOIN_SECONDS = 60,            // time for a joining host to finish
-    // A client host probes its idle connections itself. A member's probes only free the places of
-    // dead hosts.
+    // A client host sends its own keepalive probes. A member's probes only free the connection
+    // slots of dead hosts.
     HOST_PROBE_SECONDS = 180,
     ANSWER_ID = 8,
 };
@@ -75,7 +75,7 @@ bool member_client_may_wait(const struct client *client, size_t bytes)
     const struct client *other;
     size_t own = 0;
     if (clients->waiting_bytes + bytes <= WAITING_BYTES_MAX / 4)
-        return true; // also if all are its own
+        return true; // even if all waiting bytes belong to this certificate
     LIST_FOREACH (other, &clients->list, link)
         if (other == client || has_same_certificate(other, client))
             own += other->reading_bytes + other->watch_bytes;
@@ -261,7 +261,7 @@ static void client_end(struct client *client, const char *reason)
     client_closed(client, client->connection, reason);
 }
 
-// How many connections there may be. A quarter of the descriptors is left for other parts.
+// How many connections there may be. A quarter of the descriptors is left for the rest of ferryd.
 static size_t member_clients_limit(const struct member *member)
 {
     size_t wanted = CLIENTS_MAX + (size_t)member->clients->client_hosts * HOST_CLIENTS;
@@ -283,7 +283,7 @@ static bool client_host_count_connection(struct client *client)
     const struct client *other;
     size_t limit = member_clients_limit(client->member), own = 0;
     if (clients->count <= limit / 4)
-        return true; // also if all are its own
+        return true; // even if all waiting bytes belong to this certificate
     LIST_FOREACH (other, &clients->list, link)
         own += other != client && has_same_certificate(other, client);
     return own < HOST_CLIENTS || share_allows(limit, clients->count - 1, own, 1);
@@ -300,7 +300,7 @@ static void client_ready(void *owner, struct connection *connection)
         fault = member_certificate_fault(member, &client->subject);
     if (!fault && connection_speaks(connection, PROTOCOL_CONTROL) &&
         subject_is_client_host(&client->subject))
-        fault = "a client host asks the store alone";
+        fault = "a client host may only access the store";
     if (!fault)
         connection_identified(connection);
     if (connection_speaks(connection, PROTOCOL_CONTROL) ||
@@ -317,7 +317,7 @@ static void client_ready(void *owner, struct connection *connection)
     if (!client->has_subject)
         return; // a host that is joining
     if (!fault && client->subject.client && member->options.hosts_only)
-        fault = "it is a client's, which is good for `ferry vm` and `ferry cluster` alone";
+        fault = "it is a client's, and only valid for `ferry vm` and `ferry cluster`";
     if (!fault && subject_is_client_host(&client->subject)) {
         connection_delay_probes(connection, HOST_PROBE_SECONDS);
         if (!client_host_count_connection(client)) {
@@ -397,8 +397,8 @@ static enum store_status handle_request(struct member *member, const struct requ
     return handle ? handle(member, request, body) : STORE_INVALID;
 }
 
-// Keeps a transaction for the next patch, and turns a patch into the transaction that it stands
-// for. A patch that doesn't fit stays what it is, and no handler takes it.
+// Keeps a transaction for the next patch, and turns a patch into the full transaction. A patch that
+// doesn't apply is left unchanged, and no handler accepts it.
 static void client_restore_txn(struct client *client, struct request *request,
                                struct byte_reader *body)
 {
@@ -465,8 +465,8 @@ static bool is_idler(const struct client *one, const struct client *other)
     return one->asked == other->asked ? one->active < other->active : !one->asked;
 }
 
-// Limits the number of clients: a new one replaces the one that has been idle for longest. An idle
-// client can connect again when it needs to. Returns false if all clients are busy.
+// Limits the number of clients: a new client replaces the client that has been idle for longest. An
+// idle client can connect again when it needs to. Returns false if all clients are busy.
 static bool limit_clients(struct member *member, const struct client *new)
 {
     struct client *client, *idlest = NULL;
@@ -476,13 +476,13 @@ static bool limit_clients(struct member *member, const struct client *new)
         if (client != new &&member_clients_is_idle(client) && (!idlest || is_idler(client, idlest)))
             idlest = client;
     if (idlest)
-        client_end(idlest, "there are too many clients, and it has asked for nothing for longest");
+        client_end(idlest, "there are too many clients, and this client was idle the longest");
     return idlest != NULL;
 }
 
 // The members' own hosts renew leases and run the manager, so their handshakes don't wait behind
 // those of all client hosts. An address proves nothing: guests may have it, too. So only a few
-// pass.
+// handshakes may skip the queue.
 static bool member_clients_let_pass(struct member *member, const struct connection *connection)
 {
     if (member->clients->passed == PASSES_MAX ||
@@ -537,7 +537,7 @@ static void member_clients_end_unauthenticated(struct member *member)
         unsigned seconds =
             connection_is_ready(client->connection) ? JOIN_SECONDS : MEMBER_AUTHENTICATION_SECONDS;
         if (connection_awaits_turn(client->connection))
-            client->since = member->ticks; // the delay is this member's
+            client->since = member->ticks; // this member caused the delay, so restart the timeout
         if (is_unauthenticated(client) &&
             member->ticks - client->since > member_ticks_of(member, seconds))
             client_end(client, "it didn't authenticate or join in time");
@@ -573,7 +573,7 @@ static void member_clients_check_access(struct member *member, bool leads, bool 
 }
 
 // Revocations are in the store, so they are checked when they change. Expiry is checked once a
-// second. It ends no connection of a host, so those are checked less often.
+// second. Expiry doesn't end a host's connection, so hosts are checked less often.
 static void member_clients_follow_access(struct member *member)
 {
     struct clients *clients = member->clients;

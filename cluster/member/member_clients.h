@@ -12,8 +12,8 @@ struct request {
     enum protocol_request kind;
 };
 
-// Handles a request, and answers it now or later. If it returns another status than STORE_OK, the
-// caller answers with that.
+// Handles a request, and answers it now or later. If it returns a status other than STORE_OK, the
+// caller answers with that status.
 typedef enum store_status request_handler(struct member *member, const struct request *request,
                                           struct byte_reader *body);
 
@@ -39,7 +39,7 @@ bool member_client_has_capacity(const struct client *client);
 // Whether all clients together have left so little unread that each of them has capacity.
 bool member_clients_keep_up(const struct member *member);
 // Counts a request in progress, with the bytes that it occupies. Returns false if the client, or
-// all with its certificate, already occupy too many.
+// all clients with its certificate, already occupy too many.
 bool member_client_begin(struct client *client, size_t bytes);
 void member_client_end(struct client *client, size_t bytes);
 // Returns the subject of the client's certificate, or NULL if it has none.
@@ -49,8 +49,8 @@ bool member_client_may_renew(struct client *client);
 // Calls member_end_token() for the client host that polls, until its token is gone. So each poll
 // repeats a removal that has failed, and the polls after that cost no search.
 void member_client_end_token(struct client *client, uint64_t id);
-// Returns member_access_sum(), usually without making the lists. A member's new address may count a
-// second later.
+// Returns member_access_sum(), usually without making the lists. A member's new address may take a
+// second to show.
 uint32_t member_clients_access_sum(struct member *member);
 
 // Whether no leader has been known for so long that clients shouldn't wait any more.

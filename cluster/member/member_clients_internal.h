@@ -8,7 +8,7 @@
 struct client {
     LIST_ENTRY(client) link;
     LIST_ENTRY(client) attended_link;
-    bool attended; // it is in that list
+    bool attended; // the client is in the list `attended`
     bool paused;   // its requests aren't read
     bool lags;     // a watch has events that aren't sent yet
     struct member *member;
@@ -19,7 +19,7 @@ struct client {
     uint64_t active;  // the tick of its last request, or in which it connected
     bool has_subject; // it has a certificate, described by `subject`
     struct tls_subject subject;
-    unsigned *host_counter; // in `of_hosts`, or NULL
+    unsigned *host_counter; // points into `of_hosts`, or NULL
     unsigned requests;      // in progress
     size_t reading_bytes, watch_bytes;
     unsigned watch_count;
@@ -30,7 +30,8 @@ struct client {
     uint32_t stalled_ticks;
     struct store_snapshot *streaming; // a snapshot being sent
     struct request stream_request;
-    // REQUEST_ACCESS_WAIT, if `client` is set there, and the checksum that the client knows.
+    // A pending REQUEST_ACCESS_WAIT (if its `client` is set), and the checksum that the client
+    // knows.
     struct request access_request;
     uint32_t access_sum;
     struct txn_base base; // for REQUEST_TXN_PATCH
@@ -42,7 +43,7 @@ struct clients {
     LIST_HEAD(, client) list;
     unsigned count;
     unsigned client_hosts; // in the store
-    unsigned passed;       // handshakes that have passed the others in this second
+    unsigned passed;       // handshakes that have skipped the queue in this second
     // Connections of client hosts, by a hash of the name. Several hosts may share a counter.
     unsigned of_hosts[HOST_COUNTERS];
     // The clients that a tick may have work for. The others cost no time.
@@ -55,14 +56,15 @@ struct clients {
     uint64_t watched_revision; // watches are served up to this revision
     uint64_t access_revision;  // certificates in use were checked up to this revision
     bool led;                  // this member was the leader at that check
-    uint32_t access_sum;       // member_access_sum() at that check, if it was
+    uint32_t access_sum;       // member_access_sum() at that check, if `led`
     uint64_t leaderless_ticks;
 };
 
-// member_clients.c
-// Lets the next ticks look after the client, until it has read everything and waits for nothing.
+// member_clients.c: Has the following ticks service the client, until it has read everything and
+// waits for nothing.
 void member_client_attend(struct client *client);
-// Whether a request of the client may wait, with these bytes. Each certificate has its part.
+// Whether a request of this size may be queued for the client. Each certificate has its own share
+// of the limit.
 bool member_client_may_wait(const struct client *client, size_t bytes);
 
 // member_watches.c

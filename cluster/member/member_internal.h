@@ -25,7 +25,7 @@
 
 enum {
     MEMBER_TICK_DIVIDER = 10,           // ticks per heartbeat
-    MEMBER_IDLE_TICKS = 5,              // that are counted together while no client asks
+    MEMBER_IDLE_TICKS = 5,              // ticks per timer wake-up while clients are idle
     MEMBER_AUTHENTICATION_SECONDS = 10, // time for a connection to authenticate
     // Time that the loop spends on clients between two ticks. It limits the delay of heartbeats.
     MEMBER_TURN_NS = 20 * 1000 * 1000,
@@ -43,7 +43,7 @@ struct member {
     struct wal_thread *wal_thread;
     struct raft *raft;
     struct state_machine *state_machine;
-    struct part_index part_index; // of that state machine
+    struct part_index part_index; // index of `state_machine` for filtered watches
     uint64_t id;
     struct wal_identity identity;
     struct member_record self;
@@ -51,7 +51,7 @@ struct member {
     struct connection_set connections;
     uv_stream_t *peer_listener, *client_listeners[4];
     uv_timer_t timer;
-    unsigned ticks_at_once; // that the timer counts when it fires next
+    unsigned ticks_at_once; // ticks to count when the timer next fires
     uv_async_t wal_event;
     uv_poll_t wal_poll;    // becomes readable when a write that the loop began has ended
     uint64_t run;          // random id of this process
@@ -79,9 +79,8 @@ struct member {
     struct etcd_store *etcd; // NULL with the members' own log
 };
 
-// member.c
-// Logs the reason, ends the member and notifies its owner. Afterwards, only member_stop() may
-// follow.
+// member.c: Logs the reason, ends the member and notifies its owner. Afterwards, only member_stop()
+// may follow.
 void member_end(struct member *member, int error, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 // Logs a refused connection, at most once a second.
@@ -96,19 +95,18 @@ const struct mvcc_version *member_stored(const struct member *member, const void
 int member_bootstrap(struct member *member, struct error *err);
 int member_join(struct member *member, struct error *err);
 
-// member_requests.c
-// Checks a transaction, and executes it like the back end's write(). Returns the same.
+// member_requests.c: Checks a transaction, and executes it like the back end's write(), with the
+// same result.
 enum store_status member_propose_txn(struct member *member, const struct store_txn *txn,
                                      const struct request *request);
-// Answers the client of a change, if it is still there. `answer` is that of the state machine.
+// Answers the client of a change, if it is still there. `answer` comes from the state machine.
 void member_answer_write(struct member *member, const struct request *request,
                          enum store_status status, const struct byte_writer *answer);
 // Answers with a hash of this member's copy at that position of its history.
 enum store_status member_answer_hash(struct member *member, const struct request *request,
                                      uint64_t position, uint64_t hash);
 
-// member_reads.c
-// Answers a read from this member's copy. Returns a refusal if it can't.
+// member_reads.c: Answers a read from this member's copy. Returns a refusal if it can't.
 typedef enum store_status read_handler(struct member *member, const struct request *request,
                                        const void *body, size_t length);
 read_handler member_answer_read; // `body` is an encoded transaction
@@ -118,14 +116,14 @@ void member_reads_free(struct member *member);
 // or STORE_OK.
 enum store_status member_read(struct member *member, const struct request *request,
                               read_handler *answer, const void *body, size_t length);
-// The same for a read that may take long, and may be answered later. Other reads pass it,
-// and the loop answers one at a time. So hosts keep their leases while many others start.
-// `continues`: the client has begun to read that revision.
+// Like member_read(), for a read that may take long, and may be answered later. Other reads
+// overtake it, and the loop answers one bulk read at a time. So hosts keep their leases while many
+// others start. `continues`: the client has begun to read that revision.
 enum store_status member_read_bulk(struct member *member, const struct request *request,
                                    read_handler *answer, bool continues, const void *body,
                                    size_t length);
 // The back end calls this when it knows the position of the reads up to `number`: an index of the
-// log, or a revision of etcd. If that is 0, the clients have to ask another member.
+// log, or a revision of etcd. If the position is 0, the clients have to ask another member.
 void member_reads_confirm(struct member *member, uint64_t number, uint64_t position);
 // Answers the reads up to the position that the copy has reached. Returns false if there are more
 // than the loop has time for.
@@ -151,9 +149,9 @@ void member_raft_tick(struct member *member);
 // Then the client gets the outcome later. `request` is NULL if no client waits for it.
 enum store_status member_propose(struct member *member, struct byte_writer *command,
                                  const struct request *request);
-// Does the same for a host's renewal. If another one was proposed just before, it waits for up to a
-// tenth of the renewal interval, or for another proposal. So the renewals of many hosts need few
-// writes to each member's disk, and not one each.
+// Like member_propose(), for a host's renewal. If another renewal was just proposed, the command is
+// held for up to a tenth of the renewal interval, or until another proposal. This batches the
+// renewals of many hosts into few disk writes.
 enum store_status member_propose_later(struct member *member, struct byte_writer *command,
                                        const struct request *request);
 // Functions of the back end.
@@ -169,5 +167,5 @@ void member_pending_skipped(struct member *member, struct raft_position last);
 // determined in foreseeable time.
 void member_pending_give_up(struct member *member);
 enum store_status member_status_of(int raft_error);
-// Returns false if this member had another state after it had applied entry `index`.
+// Returns false if this member had a different state after it had applied entry `index`.
 bool member_hash_matches(const struct member *member, uint64_t index, uint64_t chain);

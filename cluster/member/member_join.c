@@ -1,7 +1,7 @@
 // Join tokens, and the admission of hosts with them. A token admits one host. One transaction marks
 // the token as used and writes the member's record and its certificate. The token stays known until
-// the host is at work, but only for that host. So a host that was killed before it got the answer
-// can ask again with the same id.
+// the host is up and running, but only for that host. So a host that was killed before it got the
+// answer can ask again with the same id.
 #include <gnutls/crypto.h>
 #include <gnutls/gnutls.h>
 #include <inttypes.h>
@@ -23,7 +23,7 @@ enum {
     TOKEN_PREFIX = 7,
     TOKEN_KEY_SIZE = TOKEN_PREFIX + SECRET_DIGEST_SIZE - 1,
     TOKEN_UNUSED = 8, // length of the value: the time of expiry
-    TOKEN_USED = 16,  // length of the value: the same, and the member's id
+    TOKEN_USED = 16,  // length of the value: the time of expiry, and the member's id
     EXPIRED_AT_ONCE = 16,
     CERTIFICATE_PREFIX = 13,
     CERTIFICATE_KEY_SIZE = CERTIFICATE_PREFIX + 16,
@@ -81,8 +81,8 @@ enum store_status member_request_token(struct member *member, const struct reque
     if (body->failed || !byte_reader_string(body, secret, sizeof(secret)) ||
         !token_key(key, secret))
         return STORE_INVALID;
-    // The date of the host that asks may be wrong. The leader, which checks tokens, adds the
-    // lifetime to its own. Older clients send only a date.
+    // The requesting host's clock may be wrong. So the leader, which checks tokens, adds the
+    // lifetime to its own time. Older clients send only an expiry time.
     if (byte_reader_left(body)) {
         uint64_t seconds = byte_reader_u64(body);
         if (body->failed || seconds > UINT32_MAX)
@@ -153,8 +153,8 @@ static bool name_is_taken(struct member *member, const struct member_record *rec
     return namesake.found;
 }
 
-// Decides the role of a new host that leaves it to the cluster. A host that asks again keeps its
-// role.
+// Decides the role of a new host that leaves the choice to the cluster. A host that asks again
+// keeps its role.
 static enum store_status decide_role(struct member *member, struct admission *a)
 {
     struct member_record records[RAFT_MEMBERS_MAX], there;
@@ -318,8 +318,8 @@ static bool has_added_member(struct member *member, const struct member_record *
     return false;
 }
 
-// A new member needs to know where the data is, and the login there. Client hosts must not get it:
-// it gives all rights.
+// A new member needs etcd's URL and login. Client hosts must not get the login, because it grants
+// all rights.
 static void put_place(const struct member *member, struct byte_writer *w)
 {
     char *text = json_dumps(member->backend->place(member), JSON_COMPACT);

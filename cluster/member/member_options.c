@@ -1,5 +1,5 @@
-// A file of its own: `ferry` completes ferryd's options, and must not contain the member with its
-// libraries.
+// This is a separate file, because `ferry` needs ferryd's options for shell completion, but must
+// not link the member and its libraries.
 #include "base/clock.h"
 #include "base/ids.h"
 #include "cluster/member/member.h"
@@ -26,7 +26,7 @@ int member_new_id(uint64_t *id, struct error *err)
     while (*id == 0) {
         int r = random_bytes(id, sizeof(*id));
         if (r)
-            return error_set_errno(err, -r, "no random numbers");
+            return error_set_errno(err, -r, "getrandom() failed");
         *id &= INT64_MAX;
     }
     return 0;

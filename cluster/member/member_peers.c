@@ -23,7 +23,7 @@ enum {
     REFUSED_COPY = 5
 };
 
-// Refusals in a row, of a process whose member is connected by another one.
+// Consecutive refusals of a process, because another process with the same member id is connected.
 struct refusals {
     uint64_t first, last; // ticks; 0: none
 };
@@ -42,10 +42,11 @@ struct peer {
     uint64_t dialled;    // the tick of the last attempt
     uint32_t wait_ticks; // until the next attempt
     uint32_t tries;
-    uint32_t newest_command;              // the newest command version that it understands
-    uint8_t abilities;                    // PEER_HOLDS_CA and PEER_REQUIRED
-    uint64_t ca_again, certificate_again; // don't send it one before this tick
-    struct refusals copy;                 // of another process with the same id
+    uint32_t newest_command; // the newest command version that it understands
+    uint8_t abilities;       // PEER_HOLDS_CA and PEER_REQUIRED
+    // Earliest ticks for sending the CA's key or a certificate again.
+    uint64_t ca_again, certificate_again;
+    struct refusals copy; // refusals of a second process with this id
     struct promises promises;
 };
 
@@ -65,7 +66,7 @@ struct peers {
     LIST_HEAD(, inbound) inbound;
     // Index of the entry that last changed an address in a member's record.
     uint64_t addresses_index;
-    struct refusals refused_as_copy;     // of this member, by others
+    struct refusals refused_as_copy;     // refusals of this member by its peers
     struct raft_message_decoded message; // reused buffer
 };
 
@@ -136,7 +137,7 @@ static void set_address(struct member *member, uint64_t id, const char *address)
     if (!peer)
         peer = peer_create(member, id);
     if (!peer)
-        return; // the next hello brings it again
+        return; // the next hello repeats the address
     if (strcmp(peer->address, address) == 0)
         return;
     snprintf(peer->address, sizeof(peer->address), "%s", address);
@@ -236,11 +237,11 @@ static void member_peers_log_refusal(const struct peer *peer, const uint8_t *pay
             "the cluster uses commands that this version of ferry doesn't know: install the "
             "version that the other members run");
     else if (why == REFUSED_ID)
-        log_warning("at %s, where member %016" PRIx64 " was, there is %016" PRIx64
-                    " now: if its disk was lost, remove the old one",
+        log_warning("the address %s of member %016" PRIx64 " is now used by member %016" PRIx64
+                    ": if the old member's disk was lost, remove that member",
                     peer->address, peer->id, id);
     else
-        log_warning("at %s there is a member of another cluster", peer->address);
+        log_warning("the member at %s belongs to another cluster", peer->address);
 }
 
 // Handles the answer from an address in the options. The hello for that address named no member, so
@@ -272,7 +273,8 @@ static void member_peers_identify(struct peer *peer, struct connection *connecti
         memcpy(known->own_peer, peer->address, sizeof(known->own_peer));
 }
 
-// Notes which process of the peer is connected, and reminds it of what earlier ones promised.
+// Notes which process of the peer is connected, and reminds it of the state that its earlier
+// processes had made durable.
 static void meet(struct peer *peer, uint64_t run)
 {
     uint8_t reminder[PROMISES_FRAME];
@@ -285,7 +287,7 @@ static void meet(struct peer *peer, uint64_t run)
 static uint64_t silence_limit(const struct member *member)
 {
     uint64_t limit = member->options.election_max_ns;
-    // TCP repeats its first packet after this time.
+    // TCP retransmits its SYN after this time.
     return limit > NSEC_PER_SEC ? limit : NSEC_PER_SEC;
 }
 
@@ -324,9 +326,9 @@ static void report_copy(struct member *member, struct peer *peer,
     if (!peer || !refusals_prove_copy(&peer->copy, member, 1) ||
         !member_find_record(member, peer->id, &record))
         return;
-    peer->copy.last = 0; // the next report comes as late as this one
+    peer->copy.last = 0; // wait as long again before the next report
     snprintf(address, sizeof(address), "%s", connection_peer_address(connection));
-    address[strrchr(address, ':') ? strrchr(address, ':') - address : 0] = 0; // the port
+    address[strrchr(address, ':') ? strrchr(address, ':') - address : 0] = 0; // strip the port
     log_warning("'%s' exists twice: %s has a copy of its disk and was refused", record.name,
                 address);
     if (member->options.copied)
@@ -340,9 +342,10 @@ static void take_copy_refusal(struct peer *peer)
     struct error err = {0};
     if (!refusals_prove_copy(&member->peers->refused_as_copy, member, 2))
         return;
-    snprintf(what, sizeof(what),
-             "another computer runs as '%s', with a copy of its disk, as the member at %s says",
-             member->self.name, peer->address);
+    snprintf(
+        what, sizeof(what),
+        "another computer runs as '%s', with a copy of its disk, according to the member at %s",
+        member->self.name, peer->address);
     host_copy_found(member->options.directory, what, &err);
     member_end(member, ENOTUNIQ, "%s", err.message);
 }
@@ -400,9 +403,9 @@ static void peer_dial(struct peer *peer)
         peer_down(peer);
 }
 
-// Gives up an attempt to connect that takes too long. TCP waits longer and longer before it repeats
-// its first packet. So an attempt that began during a network failure could continue for as long
-// again after the failure.
+// Gives up an attempt to connect that takes too long. TCP retransmits its SYN with exponential
+// backoff. So an attempt that began during a network failure could continue for as long again after
+// the failure.
 static void give_up_late_dial(struct peer *peer)
 {
     const struct member *member = peer->member;
@@ -601,7 +604,7 @@ static bool take_hash(struct inbound *inbound, const uint8_t *payload, size_t le
     if (!member_hash_matches(member, index, chain))
         member_end(member, EIO,
                    "the store differs from that of member %016" PRIx64 " as of entry %" PRIu64
-                   ": remove one of them and let it join again",
+                   ": remove one of the two members and let it join again",
                    inbound->id, index);
     return true;
 }
@@ -656,8 +659,8 @@ static void member_peers_end_unauthenticated(struct member *member)
     }
 }
 
-// Removed members have been notified before (notify_removed()), so a correct one has closed its
-// connections by itself.
+// Removed members have been notified before (notify_removed()), so a well-behaved member has closed
+// its connections by itself.
 void member_peers_check_access(struct member *member)
 {
     struct inbound *inbound, *next;
@@ -718,8 +721,8 @@ bool member_peer_is_heard(const struct member *member, uint64_t id)
     return false;
 }
 
-// Whether messages for `id` may still be needed. A member that has connected to this one counts
-// too: a joining member's state may not contain its leader yet, but it has to answer it.
+// Whether messages for `id` may still be needed. A member that has connected to this member counts
+// too: a joining member's state may not contain its leader yet, but it has to answer the leader.
 static bool is_known(struct member *member, const struct raft_status *status, uint64_t id)
 {
     struct member_record record;

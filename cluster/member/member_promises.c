@@ -18,17 +18,17 @@ void promises_broken(struct member *member, const char *what)
     struct error err = {0};
     char text[512];
     snprintf(text, sizeof(text),
-             "its disk has forgotten %s: an older copy was put back, or the disk lost writes",
+             "its disk has forgotten %s: an older copy was restored, or the disk lost writes",
              what);
     // Without the file, a restarted member would detect the loss again, but it might vote before
     // that.
     if (host_file_write(member->options.directory, MARK, text, &err))
         log_error("%s", err.message);
     member_end(member, EUCLEAN,
-               "%s. Others rely on that, so this member must not go on: remove it from the cluster "
-               "(`ferry store members remove %016" PRIx64
-               "`, or `ferry cluster remove` for a host), "
-               "empty '%s', and let it join again as a new one",
+               "%s. Other members rely on that data, so this member must not continue: remove it "
+               "from the cluster (`ferry store members remove %016" PRIx64
+               "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
+               "new member",
                text, member->id, member->options.directory);
 }
 
@@ -39,10 +39,10 @@ int promises_check(const char *directory, struct error *err)
     if (n < 0 || (size_t)n >= sizeof(path) || access(path, F_OK) != 0)
         return 0;
     return error_set(err, EUCLEAN,
-                     "the member in '%s' must not start again: its disk had forgotten what others "
-                     "rely on ('%s' has the details). Remove it from the cluster (`ferry store "
-                     "members remove`, or `ferry cluster remove` for a host), empty the directory, "
-                     "and let it join again as a new one",
+                     "the member in '%s' must not start again: its disk has lost data that other "
+                     "members rely on ('%s' has the details). Remove it from the cluster (`ferry "
+                     "store members remove`, or `ferry cluster remove` for a host), empty the "
+                     "directory, and let it join again as a new member",
                      directory, path);
 }
 

@@ -31,8 +31,8 @@ struct promise {
 
 // What this member remembers of a peer.
 struct promises {
-    struct promise all;    // by all of its processes
-    struct promise before; // by the processes before runs[0]
+    struct promise all;    // the maximum over all of the peer's processes
+    struct promise before; // the maximum over the processes before runs[0]
     uint64_t runs[4];      // ids of its last processes, newest first
 };
 

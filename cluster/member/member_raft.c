@@ -112,7 +112,7 @@ enum store_status member_status_of(int raft_error)
 
 // ---- Proposals ----
 
-// Takes the command. Returns NULL if there is no memory.
+// Takes ownership of the command. Returns NULL if there is no memory.
 static struct pending *pending_create(struct byte_writer *command, const struct request *request)
 {
     struct pending *pending = command->failed ? NULL : calloc(1, sizeof(*pending));
@@ -169,7 +169,7 @@ enum store_status member_propose(struct member *member, struct byte_writer *comm
 }
 
 // For how many ticks renewals are gathered: a tenth of their interval, in whole heartbeats, and a
-// second at most. The time that one waits is lost to the deadline that it gives.
+// second at most. A renewal's waiting time is lost from the deadline that it grants.
 static uint64_t member_raft_hold_ticks(const struct member *member)
 {
     const char *key = record_kind_prefix(RECORD_SETTINGS);
@@ -275,7 +275,7 @@ static void note_lease(struct member *member)
     lease->expiring = false;
 }
 
-// Restarts the time of all store leases. The previous leader may have granted or renewed each of
+// Restarts the TTL of all store leases. The previous leader may have granted or renewed each of
 // them just before it failed.
 static void take_over_leases(struct member *member, uint64_t term)
 {
@@ -353,7 +353,7 @@ enum store_status member_renew_lease(struct member *member, const struct request
     if (!lease)
         return STORE_LEASE_NOT_FOUND;
     if (lease->expiring)
-        return STORE_BUSY; // its end was proposed, and may be committed or not
+        return STORE_BUSY; // the lease's expiry was proposed, and may still be committed
     uint64_t deadline = lease_deadline(lease);
     if (deadline > lease->deadline)
         lease->deadline = deadline;
@@ -372,7 +372,7 @@ static bool begin_write(struct member *member, const struct raft_write *write)
     if (!r)
         r = wal_thread_submit(member->wal_thread, batch);
     if (r) {
-        member_end(member, -r, "the log can't take what must be written");
+        member_end(member, -r, "appending to the write-ahead log failed");
         return false;
     }
     member->driver->write_number = write->number;
@@ -543,7 +543,7 @@ static void raise_version(struct member *member)
     store_command_set_version(&command, version);
     if (member_propose(member, &command, NULL) == STORE_OK) {
         member->driver->version_asked = version;
-        log_info("all members understand version %u of the commands: it is used from now on",
+        log_info("all members support version %u of the store's commands: switching to it",
                  version);
     }
 }

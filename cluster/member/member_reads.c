@@ -6,14 +6,14 @@
 #include "cluster/member/backend.h"
 
 enum { READING_BYTES_MAX = 64 << 20 }; // waiting reads of all clients
-enum { CONTINUATIONS_IN_A_ROW = 32 };  // then a client may begin, whatever the others ask for
+enum { CONTINUATIONS_IN_A_ROW = 32 };  // limit, so that new bulk reads aren't starved
 
 enum read_size { READ_SMALL, READ_BULK, READ_CONTINUATION };
 
 struct reading {
     TAILQ_ENTRY(reading) link;
     uint64_t number;
-    uint64_t position; // that the copy must have reached; 0: not known yet
+    uint64_t position; // position that the copy must reach; 0: not known yet
     read_handler *answer;
     enum read_size size;
     struct request request;
@@ -23,7 +23,7 @@ struct reading {
 
 struct reads {
     TAILQ_HEAD(, reading) list;  // in the order of their arrival
-    struct reading *unconfirmed; // the first one without a position; those behind it have none
+    struct reading *unconfirmed; // the first read without a position; later reads have none either
     unsigned continuations;      // answered since the last READ_BULK
     uint64_t last_number;
     size_t bytes;
@@ -126,11 +126,11 @@ bool member_reads_answer(struct member *member, uint64_t reached)
 {
     struct reading *reading, *next, *first[READ_CONTINUATION + 1] = {NULL};
     uint64_t began = clock_monotonic_ns();
-    unsigned large = 0; // that could be answered
+    unsigned large = 0; // large reads that are ready to be answered
     TAILQ_FOREACH_SAFE(reading, &member->reads->list, link, next)
     {
         if (!reading->position)
-            break; // those behind it came later
+            break; // the remaining reads arrived later
         const struct client *client = reading->request.client;
         if (reading->position > reached)
             continue;

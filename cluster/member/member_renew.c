@@ -30,7 +30,7 @@ struct renewal {
     uv_work_t work;
     bool working;
     int failed;
-    uint64_t again; // don't ask for one before this tick
+    uint64_t again; // don't request a certificate before this tick
     struct retired_list retired;
 };
 
@@ -83,7 +83,7 @@ static void member_renew_worked(uv_work_t *request, int status)
     if (member_reload_tls(member, &err))
         log_warning("renewing this host's certificate: %s", err.message);
     else
-        log_info("this host's certificate is a new one");
+        log_info("this host's certificate was renewed");
 }
 
 static void member_renew_take(struct member *member, const char *certificate)
@@ -92,7 +92,8 @@ static void member_renew_take(struct member *member, const char *certificate)
     if (member->renewal->working || !certificate)
         return;
     if (!certificate_is_for(o->tls_ca, certificate, o->tls_key)) {
-        log_warning("renewing this host's certificate: what came isn't one of the CA for its key");
+        log_warning("renewing this host's certificate: the new certificate isn't signed by the "
+                    "cluster's CA, or doesn't match the private key");
         return;
     }
     member->renewal->writing = strdup(certificate);

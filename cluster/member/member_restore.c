@@ -23,7 +23,7 @@ static int decode_machine(const void *bytes, size_t length, struct state_machine
             r = finished;
     }
     if (r == -EPROTONOSUPPORT)
-        return error_set(err, EPROTONOSUPPORT, "the snapshot is of another version of ferry");
+        return error_set(err, EPROTONOSUPPORT, "the snapshot is from another version of ferry");
     if (r)
         return error_set_errno(err, -r, "the snapshot can't be read");
     return 0;
@@ -122,7 +122,7 @@ int member_restore(const char *directory, const json_t *etcd, const struct membe
     else if (!r)
         r = write_log(directory, machine, &identity, err);
     if (r && !err->code)
-        error_set_errno(err, -r, "directory '%s' can't be made from the snapshot", directory);
+        error_set_errno(err, -r, "directory '%s' can't be created from the snapshot", directory);
     state_machine_destroy(machine);
     return r;
 }

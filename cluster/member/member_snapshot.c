@@ -9,20 +9,20 @@
 #include "cluster/member/member_peers.h"
 
 enum { BACKLOG_MAX = 8, KEEP_ENTRIES = 1000, AGAIN_SECONDS = 10 };
-// A large state is written again when the log has as many bytes since then. So snapshots are at
-// most half of what is written, and a start reads about twice the state. INTERVALS_MAX limits the
-// number of entries that a start applies.
+// A large state is snapshotted again once the log has grown by the size of the last snapshot. So
+// snapshots are at most half of what is written, and a start reads about twice the state.
+// INTERVALS_MAX limits the number of entries that a start applies.
 enum { SMALL_BYTES = 8 << 20, INTERVALS_MAX = 20 };
-// Entries as small as a host's renewal count with a part of their bytes. They never end, but leave
-// the state as large as it is.
+// Tiny entries, such as host renewals, count with only a fraction of their size. They are written
+// constantly, but don't grow the state.
 enum { TINY_ENTRY_BYTES = 512, TINY_ENTRY_DIVISOR = 4 };
 
 struct snapshots {
     struct store_snapshot *taking;
     bool taking_done;
     uint64_t again;  // after a failure: take no snapshot before this tick
-    uint64_t size;   // of the last one that was taken since the start; 0: none
-    uint64_t logged; // bytes of the entries that were applied since it began
+    uint64_t size;   // of the last snapshot since startup; 0: none
+    uint64_t logged; // bytes of the entries that were applied since that snapshot began
     // The batch of a received snapshot. It waits until the store is decoded.
     struct wal_batch *installing;
     uv_work_t decode;
@@ -123,11 +123,10 @@ void member_snapshot_tick(struct member *member)
 void member_snapshot_written(struct member *member, const struct wal_event *event)
 {
     if (event->error) {
-        member->snapshots->size = 0; // the next one doesn't wait for the log to grow
+        member->snapshots->size = 0; // the next snapshot doesn't wait for the log to grow
         if (event->error == -ECANCELED)
             return;
-        log_warning("no snapshot could be written: %s; it is tried again later",
-                    strerror(-event->error));
+        log_warning("writing a snapshot failed: %s; retrying later", strerror(-event->error));
         // Each attempt reads the whole store, and a full disk may stay full.
         member->snapshots->again = member->ticks + member_ticks_of(member, AGAIN_SECONDS);
         return;
@@ -198,9 +197,8 @@ int member_snapshot_load(const struct wal *wal, struct raft_position last, uint3
                          "install the version that the other members run");
     if (r == -EBADMSG || r == -EIO)
         return error_set(err, -r,
-                         "snapshot 'snap-%016lx-%016lx' is damaged (its contents have another "
-                         "checksum, or make no sense): remove this member and let a new one join "
-                         "in its place",
+                         "snapshot 'snap-%016lx-%016lx' is damaged (wrong checksum or invalid "
+                         "contents): remove this member and let a new member join instead",
                          last.index, last.term);
     return r ? error_set_errno(err, -r, "the snapshot of entry %lu can't be used", last.index) : 0;
 }

@@ -14,7 +14,7 @@ void member_snapshot_written(struct member *member, const struct wal_event *even
 // Stops the snapshot that is being taken, if there is one.
 void member_snapshot_cancel(struct member *member);
 // Replaces the state machine with that of a received snapshot, which ends with `last`. The batch
-// waits until a thread has decoded it.
+// waits until a thread has decoded the snapshot.
 void member_snapshot_install(struct member *member, struct wal_batch *batch,
                              struct raft_position last);
 int member_snapshot_load(const struct wal *wal, struct raft_position last, uint32_t newest,

@@ -53,7 +53,7 @@ json_t *member_client_hosts_json(struct member *member)
     return list;
 }
 
-// Adds the fields of the back end, which this takes over.
+// Adds the back end's fields, and takes ownership of them.
 static json_t *describe_more(json_t *object, json_t *own)
 {
     if (json_object_update_new(object, own) == 0)

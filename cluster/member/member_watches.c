@@ -31,18 +31,18 @@ struct watch {
     bool has_part;        // PROTOCOL_WATCH_PART
     bool is_manager_lazy; // the lazy key is the manager's record
     struct host_part part;
-    size_t counted; // its bytes in the limits of the client and of the member
+    size_t counted; // bytes charged to the client's and the member's limits
 };
 
-// Without the names of its part.
+// The watch's size in bytes, excluding its filter's names.
 static size_t watch_size(const struct watch *watch)
 {
     return sizeof(*watch) + watch->key.length + watch->end.length + watch->except.length +
            watch->lazy.length;
 }
 
-// Counts the memory that the watch has got since the last call. Returns false if its client may not
-// have so much.
+// Charges the memory that the watch has allocated since the last call. Returns false if its client
+// is over the limit.
 static bool watch_count_memory(struct watch *watch)
 {
     struct client *client = watch->request.client;
@@ -119,7 +119,7 @@ static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc,
                               struct byte_writer *w)
 {
     uint32_t count = 0;
-    uint64_t wanted = 0; // the next revision that may concern the part
+    uint64_t wanted = 0; // the next revision that may match the filter
     for (; *at < mvcc->event_count; ++*at) {
         const struct mvcc_event *event = mvcc_event_at(mvcc, *at);
         if (event->revision != *through && w->length > EVENTS_BYTES)
@@ -171,7 +171,8 @@ static bool serve_watch(struct watch *watch, const struct part_news *news)
             through = mvcc->revision;
         if (count || reports)
             count += watch_add_lazy(watch, mvcc, through, w);
-        if (w->failed && !watch->has_part) // a part has changed, so it can't try again
+        // A filtered watch can't retry, because its filter has changed.
+        if (w->failed && !watch->has_part)
             break;
         watch->next = through + 1;
         // All events of a revision are sent together, but a revision that deletes a range can be of
@@ -205,7 +206,7 @@ static void watch_keep(struct store_bytes *key, uint8_t **at)
     *at += key->length;
 }
 
-// Reads a request. The caller frees the part, also after a refusal.
+// Reads a request. The caller frees the filter, even after a refusal.
 static enum store_status watch_decode(struct watch *wanted, struct byte_reader *body)
 {
     const struct client *client = wanted->request.client;
@@ -233,11 +234,11 @@ static enum store_status watch_decode(struct watch *wanted, struct byte_reader *
         !client_host_may_watch(subject, wanted->key, wanted->span, wanted->end,
                                wanted->has_part ? wanted->part.host : NULL))
         return STORE_DENIED;
-    // A part needs more memory than other watches.
+    // A filtered watch needs more memory than other watches.
     return client->watch_count >= (wanted->has_part ? 1 : WATCHES_MAX) ? STORE_TOO_LARGE : STORE_OK;
 }
 
-// Answers with `answer`, and begins the watch. After STORE_OK it owns the part.
+// Answers with `answer`, and begins the watch. After STORE_OK the watch owns the filter.
 static enum store_status watch_begin(struct member *member, struct watch *wanted,
                                      const struct byte_writer *answer)
 {
@@ -265,7 +266,7 @@ static enum store_status watch_begin(struct member *member, struct watch *wanted
     return STORE_OK;
 }
 
-// The answer has the present state of the part, and the number of client hosts.
+// The answer has the current records that match the filter, and the number of client hosts.
 static enum store_status watch_begin_part(struct member *member, const struct request *request,
                                           const void *bytes, size_t length)
 {
@@ -357,7 +358,7 @@ void member_watches_free(struct client *client)
         watch_free(watch);
 }
 
-// Most changes concern few hosts. So the watches of the other hosts' parts don't read them.
+// Most changes concern few hosts. So the filtered watches of all other hosts skip them.
 void member_serve_watches(struct member *member)
 {
     const struct mvcc *mvcc = &member->state_machine->mvcc;

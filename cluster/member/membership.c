@@ -16,14 +16,14 @@ enum { LEAVING_SECONDS = 5 };
 struct membership {
     uint64_t removed_ticks;   // since this member was removed
     uint64_t addresses_again; // don't correct records before this tick
-    uint64_t tokens_again;    // the same for the search of used tokens
-    // What this member has begun as the leader of `term`. It isn't stored, so a removal that is
-    // given up leaves nothing behind.
+    uint64_t tokens_again;    // don't search for used tokens before this tick
+    // Removals that this member has begun as the leader of `term`. They aren't stored, so a removal
+    // that is abandoned leaves nothing behind.
     uint64_t term;
     uint64_t leads_since;   // the last tick in which it didn't lead yet
     uint64_t removal_index; // of the last removal that it has proposed
     struct leaving {
-        uint64_t id, until; // this member gets no vote before that tick
+        uint64_t id, until; // the member `id` gets no vote before the tick `until`
     } leaving[RAFT_MEMBERS_MAX];
 };
 
@@ -82,8 +82,8 @@ const char *member_client_address(struct member *member, const struct member_rec
 
 // ---- Correcting addresses ----
 
-// Proposes to replace a member's record, unless that changes meanwhile. Returns whether it was
-// proposed.
+// Proposes to replace a member's record, unless the record changes meanwhile. Returns whether it
+// was proposed.
 static bool membership_replace_record(struct member *member, const struct member_record *record)
 {
     uint8_t key[MEMBER_KEY_SIZE];
@@ -171,7 +171,7 @@ static void membership_end_used_tokens(struct member *member)
 // future voters have caught up.
 
 // Whether this member leads, and both the records and the configuration that it sees are final.
-// Each decision about members waits for that, so it never overlooks an earlier one.
+// Each decision about members waits for that, so it never overlooks an earlier decision.
 static bool membership_is_settled(struct member *member, struct raft_status *status)
 {
     struct membership *membership = member->membership;
@@ -419,8 +419,8 @@ static bool plan_has_candidate(const struct plan *plan)
     return plan->voters > 0;
 }
 
-// Whether a plan without a majority may have one in a moment. A new leader hasn't heard all members
-// yet, and a member that is up may get a vote when it has caught up.
+// Whether a plan without a majority may gain a majority in a moment. A new leader hasn't heard from
+// all members yet, and a member that is up may get a vote when it has caught up.
 static bool plan_may_gain_majority(struct member *member, const struct plan *plan)
 {
     for (unsigned i = 0; i < plan->count; i++)
@@ -432,8 +432,8 @@ static bool plan_may_gain_majority(struct member *member, const struct plan *pla
            member->options.election_max_ns;
 }
 
-// Takes the votes of these members, if the store can go on without them. Returns STORE_OK when
-// they have none.
+// Demotes these members to learners, if the store can continue without their votes. Returns
+// STORE_OK once none of them votes.
 static enum store_status membership_take_votes(struct member *member, const uint64_t *ids,
                                                unsigned count)
 {

@@ -30,9 +30,9 @@ request_handler member_request_remove, member_request_retire, member_request_rol
 // ---- member_join.c: join tokens and admission, the cluster's side ----
 
 request_handler member_request_token, member_request_join;
-// Removes the token with which a host has joined. Call it once the host is at work: then it has its
-// identity, and no other host may ask for that again. The removal may fail without a sign, so call
-// it again later. Returns false if the store has no such token (any more).
+// Removes the token with which a host has joined. Call it once the host is up and running: then it
+// has its identity, and no other host may ask for that identity again. The removal may fail
+// silently, so call this again later. Returns false if the store has no such token (any more).
 bool member_end_token(struct member *member, uint64_t id);
 // Converts the answer of a transaction into the answer to the administrative request that caused
 // it.

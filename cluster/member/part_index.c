@@ -6,7 +6,7 @@
 #include "cluster/records/records.h"
 
 // Without this limit and RECORD_NAMES_MAX, a client host could make the index far larger than the
-// store. Each part checks the records that exceed them.
+// store. Each filter checks the records that exceed them.
 enum { INDEX_NAMES_MAX = 1 << 17 };
 
 static bool version_has(const struct mvcc_version *version, const char *text)
@@ -31,7 +31,7 @@ bool stored_host_is_client(const struct mvcc_version *host)
     return version_has(host, "\"client\":true");
 }
 
-// That is a valid name between two quotes, and not the name of a field.
+// A candidate is a valid name between two quotes that isn't the name of a field.
 bool stored_record_next_name(const struct mvcc_version *version, size_t *at,
                              char name[NAME_LIMIT + 1])
 {
@@ -120,7 +120,8 @@ bool part_index_update(struct part_index *index, const struct mvcc *mvcc)
 {
     size_t at = mvcc_event_find(mvcc, index->revision + 1);
     bool done = true;
-    // The changes since then may be gone, or be more work than all records.
+    // Rebuild if the changes since the last update are compacted, or are more work than all
+    // records.
     if (!index->revision || index->revision < mvcc->compacted ||
         mvcc->event_count - at > mvcc->live) {
         done = part_index_build(index, mvcc);
@@ -128,7 +129,8 @@ bool part_index_update(struct part_index *index, const struct mvcc *mvcc)
     }
     for (; done && at < mvcc->event_count; at++) {
         const struct mvcc_event *event = mvcc_event_at(mvcc, at);
-        if (event->revision == event->key->versions[event->key->count - 1].mod) // its last one
+        // Only the key's latest event.
+        if (event->revision == event->key->versions[event->key->count - 1].mod)
             done = part_index_take(index, mvcc, event->key);
     }
     index->revision = mvcc->revision;

@@ -1,8 +1,8 @@
-// Where a member finds the records of a host's part (host_part.h), without visiting all records.
-// All watches share the index. It follows the store only when a watch begins, so it costs nothing
-// in between.
+// An index with which a member finds the records for a filtered watch (host_part.h), without
+// visiting all records. All watches share the index. It is updated only when a watch begins, so it
+// costs nothing in between.
 //
-// It may list more records than a part needs, but never fewer. Records are not decoded for it.
+// It may list more records than a filter needs, but never fewer. Records are not decoded for it.
 #pragma once
 
 #include <jansson.h>
@@ -10,19 +10,20 @@
 #include "base/ids.h"
 #include "store/state/mvcc.h"
 
-enum { RECORD_NAMES_MAX = 24 }; // texts in one record; real ones have fewer
+enum { RECORD_NAMES_MAX = 24 }; // indexed strings per record; legitimate records have fewer
 
 // All zero is an empty index. The sets are JSON objects, of which only the keys count.
 struct part_index {
     uint64_t revision; // of the store; 0: empty
     json_t *by_name;   // for each text that could be a host's name: the set of keys that have it
-    json_t *for_all;   // keys that each part has to check: migrations, and unusually many texts
-    json_t *members;   // names of the hosts that aren't known to be client hosts
+    // Keys that every filter must check: migrations, and records with too many strings.
+    json_t *for_all;
+    json_t *members; // names of the hosts that aren't known to be client hosts
 };
 
-// Makes the index that of the store's present revision. Returns false if memory is short.
+// Updates the index to the store's present revision. Returns false if memory is short.
 bool part_index_update(struct part_index *index, const struct mvcc *mvcc);
-// Empties it. Call this also when the store is replaced.
+// Empties the index. Call this also when the store is replaced.
 void part_index_clear(struct part_index *index);
 
 // ---- what records say, without decoding them; a version may be NULL ----

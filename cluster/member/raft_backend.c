@@ -36,7 +36,7 @@ static int raft_backend_open(struct member *member, struct error *err)
     member->loaded = (struct promise){.term = stored.hard_state.term, .index = stored.last_index};
     r = random_bytes(&member->run, sizeof(member->run));
     if (r)
-        return error_set_errno(err, -r, "no random numbers");
+        return error_set_errno(err, -r, "getrandom() failed");
     r = member_snapshot_load(member->wal, stored.snapshot.last, member->options.newest_command,
                              &member->state_machine, err);
     return r ? r : member_raft_create(member, err);
@@ -52,8 +52,8 @@ static void wal_event_arrived(uv_async_t *async)
 static void wal_became_readable(uv_poll_t *poll, int status, int events)
 {
     struct member *member = poll->data;
-    // After the end, nothing takes the outcome of the write, so the descriptor would stay readable
-    // and the loop would spin.
+    // Once the member has stopped, nothing consumes the outcome of the write, so the descriptor
+    // would stay readable and the loop would spin.
     if (member->stopping || member->ended)
         uv_poll_stop(poll);
     else
@@ -180,7 +180,7 @@ static enum store_status raft_backend_check_capacity(struct member *member,
     return STORE_OK;
 }
 
-// Whether the transaction only shows that a host is alive. That may take a little longer.
+// Whether the transaction is only a lease renewal, which may be delayed a little.
 static bool raft_backend_is_renewal(const struct store_txn *txn)
 {
     struct record_key key;
@@ -265,7 +265,7 @@ static enum store_status request_hash(struct member *member, const struct reques
 
 // ---- what `ferry store` shows ----
 
-// The names of the other voters that this member doesn't hear.
+// The names of the other voters that this member doesn't hear from.
 static json_t *silent_voters(struct member *member, const struct raft_status *status)
 {
     struct member_record records[RAFT_MEMBERS_MAX];

@@ -1,4 +1,5 @@
-// A file of its own: `ferry store restore` uses it, and none of what a running member needs.
+// This is a separate file, so that `ferry store restore` can use it without linking the code of a
+// running member.
 #include "cluster/member/backend.h"
 
 int raft_backend_create(const struct wal_options *options, const struct wal_identity *identity,
@@ -9,7 +10,7 @@ int raft_backend_create(const struct wal_options *options, const struct wal_iden
     byte_writer_init(&payload);
     int r = state_machine_encode(machine, &payload);
     if (r)
-        error_set_errno(err, -r, "the first snapshot can't be made");
+        error_set_errno(err, -r, "the first snapshot can't be created");
     else
         r = wal_create(options, identity, first, payload.data, payload.length, err);
     byte_writer_free(&payload);

@@ -1,5 +1,5 @@
-// What the subject of a certificate says about its owner. It is apart from the code that makes
-// certificates, which brings GnuTLS into a program: `ferry` loads that only when it needs it.
+// What the subject of a certificate says about its owner. This is separate from the code that makes
+// certificates, which brings GnuTLS into a program: `ferry` loads GnuTLS only on demand.
 #pragma once
 
 #include <stdbool.h>
@@ -15,7 +15,7 @@ bool certificate_id_parse(const char *text, uint64_t *id);
 bool subject_id(const struct tls_subject *subject, uint64_t *id);
 // Whether the owner may only read.
 bool subject_is_read_only(const struct tls_subject *subject);
-// Returns the tenant whose machines alone the owner may see, or "" if it may see all.
+// Returns the tenant to which the certificate is limited, or "" if it may see all machines.
 const char *subject_tenant(const struct tls_subject *subject);
-// Whether two certificates count as one for limits: the same one, or of one tenant.
+// Whether two certificates share their limits: they are identical, or belong to the same tenant.
 bool subject_is_same_party(const struct tls_subject *one, const struct tls_subject *other);

@@ -19,7 +19,7 @@ static bool decide_is_usable(const struct known_host *h)
 
 // ---- rules ----
 
-// Whether a rule speaks of a machine.
+// Whether a rule refers to a machine.
 static bool names_machine(const struct known_rule *rule, const struct known_machine *m)
 {
     if (rule->scope == PLACEMENT_MACHINE)
@@ -27,8 +27,8 @@ static bool names_machine(const struct known_rule *rule, const struct known_mach
     return rule->scope == PLACEMENT_LABEL && words_have(&m->labels, rule->value);
 }
 
-// Applies one rule between the machine and `other` to the host of `other`. `mine`: it is the
-// machine's own.
+// Applies one rule between the machine and `other` to the host of `other`. `mine`: the rule belongs
+// to the machine being placed.
 static void apply_rule(struct known_host *h, const struct known_rule *rule, bool mine,
                        unsigned number, const struct known_machine *other)
 {
@@ -40,7 +40,8 @@ static void apply_rule(struct known_host *h, const struct known_rule *rule, bool
         h->with_rules |= 1u << number;
 }
 
-// A machine on a host that must be left doesn't bind others. They go ahead, and it follows.
+// A machine that has to leave its host doesn't tie other machines to that host. They are placed
+// first, and it follows them.
 static bool is_anchor(const struct known_host *h)
 {
     return h && decide_is_usable(h);
@@ -64,8 +65,9 @@ static void decide_apply_machine(const struct known_machine *m, const struct kno
             apply_rule(h, &other->rules[i], false, i, other);
 }
 
-// Another machine must run with this one by its own rule, and may stay where it is. So this one has
-// to go there. `with_rules` can't express that, because its bits are this machine's own rules.
+// Another machine has a rule that it must run with this machine, and may stay on its host. So this
+// machine must go to that host. `with_rules` can't express that, because its bits are this
+// machine's own rules.
 struct pull {
     word host; // the host of these machines; 0: there are none
     bool several;
@@ -76,8 +78,8 @@ static void note_pull(struct pull *pull, const struct known_machine *m,
 {
     for (unsigned i = 0; i < other->rule_count; i++) {
         const struct known_rule *rule = &other->rules[i];
-        // Only a rule with this machine's name counts. Any machine with a label can meet a rule
-        // about it.
+        // Only a rule with this machine's name counts. A rule about a label can be met by any
+        // machine with that label.
         if (!rule->strict || rule->away || rule->scope != PLACEMENT_MACHINE ||
             rule->value != m->word)
             continue;
@@ -86,10 +88,10 @@ static void note_pull(struct pull *pull, const struct known_machine *m,
     }
 }
 
-// Resources for the machine and its companions. These must run on the same host, and have no host
-// where they may stay.
+// The resources needed by the machine and its companions: the machines that must run on the same
+// host, and have no host where they may stay.
 struct need {
-    uint64_t cpus, memory; // CPUs in thousandths; of all together
+    uint64_t cpus, memory; // totals; CPUs in thousandths
     unsigned companions;
 };
 
@@ -120,7 +122,7 @@ static void clear_hosts(struct placement *p)
     }
 }
 
-// The machine is about to fill this space with copies of its disks.
+// Reserves the space that the machine is about to fill with copies of its disks.
 static void promise_space(const struct known_machine *m)
 {
     for (unsigned i = 0; m->to && i < m->copies.count; i++) {
@@ -250,7 +252,7 @@ static bool decide_processor_fits(const struct placement_processor *has,
     if (needs->described && !has->described)
         snprintf(out, size, "it lacks KVM, or its ferry is too old for the machine's CPU model");
     else if (*needs->vendor && *has->vendor && strcmp(needs->vendor, has->vendor) != 0)
-        snprintf(out, size, "its CPU is of %s, and the machine's of %s", has->vendor,
+        snprintf(out, size, "its CPU is from %s, and the machine's from %s", has->vendor,
                  needs->vendor);
     else if (has->address_bits && needs->address_bits > has->address_bits)
         snprintf(out, size, "its CPU has physical addresses of %u bits, and the machine needs %u",
@@ -338,7 +340,7 @@ static int64_t share(uint64_t used, uint64_t capacity)
 }
 
 // How full the host would be with the machine, in thousandths. The fuller of its two resources
-// counts, and a quarter of their difference, because the rest of the other one can't be used.
+// counts, and a quarter of their difference, because the rest of the other resource can't be used.
 static int64_t fullness(const struct known_host *h, const struct known_machine *m)
 {
     bool here = m->at == h || m->to == h;
@@ -411,25 +413,26 @@ int placement_decide(struct placement *p, const char *id, struct placement_decis
 // ---- explanations ----
 
 static const struct {
-    const char *name, *of_many, *of_one; // NULL: the same words
+    const char *name, *of_many, *of_one; // `of_one` is NULL if it equals `of_many`
 } reasons[PLACEMENT_REASONS] = {
     [PLACEMENT_FITS] = {"fits", "fit", "fits"},
     [PLACEMENT_UNHEALTHY] = {"unhealthy", "don't answer", "doesn't answer"},
     [PLACEMENT_DRAINING] = {"draining", "are draining", "is draining"},
-    [PLACEMENT_OTHER_HOST] = {"other-host",
-                              "excluded (it is there already, or is bound to another host)", NULL},
+    [PLACEMENT_OTHER_HOST] =
+        {"other-host", "excluded (the machine is there already, or is bound to another host)",
+         NULL},
     [PLACEMENT_LABELS] = {"labels", "lack a label", "lacks a label"},
     [PLACEMENT_POOLS] = {"pools", "lack a pool", "lacks a pool"},
-    [PLACEMENT_DISKS] = {"disks", "can't get its disks, which are on another host", NULL},
-    [PLACEMENT_SPACE] = {"space", "lack space for its disks", "lacks space for its disks"},
-    [PLACEMENT_NETS] = {"nets", "lack a net", "lacks a net"},
-    [PLACEMENT_CPU_MODEL] = {"cpu-model", "have another CPU", "has another CPU"},
+    [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
+    [PLACEMENT_SPACE] = {"space", "lack space for the disks", "lacks space for the disks"},
+    [PLACEMENT_NETS] = {"nets", "lack a network", "lacks a network"},
+    [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU", "has an incompatible CPU"},
     [PLACEMENT_CPUS] = {"cpus", "lack CPUs", "lacks CPUs"},
     [PLACEMENT_MEMORY] = {"memory", "lack memory", "lacks memory"},
-    [PLACEMENT_COMPANIONS] = {"companions", "can't take its companions", NULL},
+    [PLACEMENT_COMPANIONS] = {"companions", "can't also take the machines that must run with it",
+                              NULL},
     [PLACEMENT_AWAY] = {"away", "are excluded by a rule", "is excluded by a rule"},
-    [PLACEMENT_WITH] = {"with", "are not where it must be with others",
-                        "is not where it must be with others"},
+    [PLACEMENT_WITH] = {"with", "don't satisfy a \"with\" rule", "doesn't satisfy a \"with\" rule"},
 };
 
 const char *placement_reason_name(enum placement_reason reason)
@@ -487,8 +490,8 @@ static void explain_disks(const struct placement *p, const struct known_host *h,
                  name, units_format_size(find_free_space(space), free_text, sizeof(free_text)));
     else if (pool)
         snprintf(out, size,
-                 "its disks are on %s, and the pool '%s' here takes no copies: it must be a "
-                 "directory of this host alone",
+                 "its disks are on %s, and the pool '%s' here takes no copies: it must be a local "
+                 "directory",
                  from, name);
     else
         snprintf(out, size, "its disks are only on %s, and can't be copied now", from);

@@ -1,12 +1,12 @@
 // Placement decides which host runs a machine, and explains why the others don't.
 //
-// It is pure code without clock, I/O or threads. The caller passes what it knows. The same
-// knowledge gives the same decision, in whatever order it came; among equal hosts the first name
-// wins. The caller records the decision in a transaction that compares what it has read.
+// It is pure code without clock, I/O or threads. The caller passes the hosts and machines. The same
+// input gives the same decision, in any order; among equal hosts the first name wins. The caller
+// records the decision in a transaction that compares what it has read.
 //
 // Filters exclude hosts, each with one reason: health, drain, labels, pools, disks, nets, CPU
-// model, resources, strict rules. Scores order the others: load, soft rules, locality. They are
-// whole thousandths, so that rounding is the same on all processors.
+// model, resources, strict rules. Scores rank the remaining hosts: load, soft rules, locality. They
+// are whole thousandths, so that rounding is the same on all processors.
 //
 // Rules bind both sides: if a machine must not run beside another one, neither is placed beside the
 // other.
@@ -23,7 +23,7 @@ enum { PLACEMENT_RULES_LIMIT = 16, PLACEMENT_REASON_SIZE = 200 };
 // A list of names that ends with NULL, or NULL for none. Labels are "key=value" or any other word.
 typedef const char *const *placement_names;
 
-// Space in a pool that each host has for itself.
+// Space in a local pool.
 struct placement_space {
     const char *pool;
     uint64_t bytes;
@@ -46,11 +46,11 @@ struct placement_host {
     uint64_t memory;
     uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: the policy's
     uint32_t cpu_level;               // of x86-64: 1 to 4
-    const char *cpu_id; // machines with the CPU "host" only migrate between equal ones; may be NULL
-    placement_names cpu_features; // beyond the level's
+    const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
+    placement_names cpu_features; // features beyond those of `cpu_level`
     struct placement_processor processor;
     placement_names labels, pools, nets;
-    const struct placement_space *space; // what is free for copies of disks
+    const struct placement_space *space; // free space for copies of disks
     unsigned space_count;
     uint64_t version; // for the caller: see placement_host_at()
 };
@@ -75,17 +75,17 @@ struct placement_machine {
     const char *host;         // where it runs or starts; NULL: nowhere
     const char *migrating_to; // the target of a migration, which has a reservation too; or NULL
     const char *only_on;      // the only host that may run it; NULL: any
-    uint32_t cpus;            // virtual ones
+    uint32_t cpus;            // vCPUs
     uint64_t memory;
     struct placement_processor processor;
     uint32_t cpu_level;                               // the lowest that will do; 0: any
     const char *cpu_id;                               // must be the same; NULL: any
-    placement_names cpu_features;                     // that it requires
+    placement_names cpu_features;                     // required features
     placement_names labels, host_labels, pools, nets; // the last three are required of its host
     placement_names near;                             // hosts that already have its data
-    placement_names avoided; // hosts that are only chosen if no other one fits
+    placement_names avoided; // hosts that are only chosen if no other host fits
     const char *disks_on;    // the only host that has its disks; NULL: they are in shared storage
-    // What another host needs for copies of them. None: they can't be copied now.
+    // The space that another host needs for copies of the disks. Empty if they can't be copied now.
     const struct placement_space *copies;
     unsigned copy_count;
     const struct placement_rule *rules;
@@ -100,7 +100,7 @@ struct placement_policy {
 
 struct placement;
 
-// Returns NULL without memory.
+// Returns NULL if out of memory.
 struct placement *placement_create(const struct placement_policy *policy);
 void placement_destroy(struct placement *placement);
 // These add a host or machine, or replace the one with that name or ID. They return 0, -EINVAL or
@@ -112,8 +112,8 @@ int placement_remove_machine(struct placement *placement, const char *id);
 // Changes only the host of a machine, and the target of its migration. Its version becomes 0.
 int placement_set_machine_host(struct placement *placement, const char *id, const char *host,
                                const char *migrating_to);
-// These return the name or ID with this index in their order, or NULL after the last one. By
-// *version the caller can tell what it has to replace.
+// These return the name or ID at this index in sorted order, or NULL after the last one. *version
+// tells the caller whether the entry is outdated.
 const char *placement_host_at(const struct placement *placement, unsigned index, uint64_t *version);
 const char *placement_machine_at(const struct placement *placement, unsigned index,
                                  uint64_t *version);
@@ -122,11 +122,11 @@ enum placement_reason {
     PLACEMENT_FITS,
     PLACEMENT_UNHEALTHY,
     PLACEMENT_DRAINING,
-    PLACEMENT_OTHER_HOST, // the machine is bound to another host, or should leave this one
+    PLACEMENT_OTHER_HOST, // the machine is bound to another host, or should leave this host
     PLACEMENT_LABELS,
     PLACEMENT_POOLS,
-    PLACEMENT_DISKS, // another host has the machine's disks, and this one can't get copies
-    PLACEMENT_SPACE, // for copies of the disks
+    PLACEMENT_DISKS, // another host has the machine's disks, and this host can't get copies
+    PLACEMENT_SPACE, // not enough space for copies of the disks
     PLACEMENT_NETS,
     PLACEMENT_CPU_MODEL,
     PLACEMENT_CPUS,
@@ -143,8 +143,8 @@ struct placement_decision {
     unsigned hosts, rejected[PLACEMENT_REASONS]; // number of hosts for each reason
 };
 
-// Chooses a host for a machine. If it has one already, this chooses the target of a migration, so
-// its present host is excluded. Returns 0 or -ENOENT.
+// Chooses a host for a machine. If the machine has a host already, this chooses the target of a
+// migration, so its present host is excluded. Returns 0 or -ENOENT.
 int placement_decide(struct placement *placement, const char *id,
                      struct placement_decision *decision);
 // Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.

@@ -16,7 +16,7 @@ struct words {
 struct known_space {
     word pool;
     uint64_t bytes;
-    uint64_t promised; // of a host, for the present decision: to machines that are migrating there
+    uint64_t promised; // for a host, during a decision: space reserved for incoming migrations
 };
 
 struct spaces {
@@ -45,7 +45,7 @@ struct known_host {
     struct spaces space;
     // For the present decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
-    word away;           // the machine or host because of which a strict rule excludes this one
+    word away;           // the machine or host that excludes this host through a strict rule
     int64_t rule_score;
 };
 
@@ -85,8 +85,8 @@ struct placement {
 };
 
 struct known_machine *placement_find_machine(const struct placement *p, const char *id);
-// Returns the first of the machines that matter to a machine without rules, beyond their share of a
-// host: those with rules, and those that migrate. They are in the order of their ids.
+// Returns the head of the list of machines that affect a machine without rules, other than by using
+// resources: machines with rules, and migrating machines. The list is sorted by id.
 const struct known_machine *placement_influential(struct placement *p);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);

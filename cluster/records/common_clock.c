@@ -22,7 +22,7 @@ static size_t count_before(const struct common_clock *clock, const struct record
     return count;
 }
 
-// The median of the hosts' times. Of two hosts the earlier one counts. `own` is one of the times.
+// The median of the hosts' times. With two hosts, the earlier time wins. `own` is one of the times.
 static uint64_t median_time(const struct common_clock *clock, const struct record_view *view,
                             uint64_t own)
 {
@@ -46,7 +46,8 @@ static uint64_t median_time(const struct common_clock *clock, const struct recor
     return low;
 }
 
-// Lets only hosts count that renew their leases now. After a pause all have to do so anew.
+// Drops hosts that have stopped renewing their leases. After a pause, all hosts must renew again to
+// count.
 static void forget_old(struct common_clock *clock, const struct record_view *view,
                        uint64_t boottime_ns)
 {
@@ -93,12 +94,12 @@ void common_clock_learn(struct common_clock *clock, const struct record_view *vi
     forget_old(clock, view, boottime_ns);
     if (!own || !counts(clock, own) || own->renewal.mod == clock->learned)
         return;
-    bool complete = clock->learned; // else perhaps not all others have renewed their leases yet
+    bool complete = clock->learned; // at first, not all other hosts may have renewed yet
     clock->learned = own->renewal.mod;
     if (!complete)
         return;
     if (labs((long)(realtime_ms - own->renewal.time_ms)) > TOLERANCE_MS)
-        return; // this clock was set since
+        return; // this host's clock was set after the renewal
     clock_correct(clock,
                   (long)(own->renewal.time_ms - median_time(clock, view, own->renewal.time_ms)),
                   boottime_ns, realtime_ms);

@@ -1,8 +1,9 @@
-// The time of most hosts, for what the cluster writes about usage (cluster/records/usage.h).
+// The common clock: the median of the hosts' clocks, used for usage records
+// (cluster/records/usage.h).
 //
 // Each renewal of a host's lease has the host's time. So a host sees by how much its own clock
-// differs from that of most others. Only hosts count that renew their leases now: after an outage,
-// the records of the others have the time before it.
+// differs from that of most others. Only hosts that are currently renewing count, because after an
+// outage the other hosts' records have stale times.
 //
 // Client hosts don't follow the renewals. The manager's record has the common time for them.
 // They get it every few seconds.
@@ -13,14 +14,14 @@
 #include "cluster/records/view.h"
 
 struct common_clock {
-    // Revisions of the store: hosts count that have renewed their leases after the first one.
+    // Store revisions. A host counts if it has renewed its lease after `since`.
     uint64_t since, next_since;
     uint64_t changed_at; // when these were last changed (CLOCK_BOOTTIME)
     uint64_t learned;    // the revision of this host's renewal that was last taken into account
     // By how much this host's clock is ahead. 0 if it is less than a minute, because renewals
     // aren't sent at the same time.
     long error_ms;
-    long offset_ms; // the common time, less CLOCK_BOOTTIME; 0: not known yet
+    long offset_ms; // the common time, minus CLOCK_BOOTTIME; 0: not known yet
 };
 
 // Learns from a view, whenever this host has renewed its lease. So a clock that was set changes the

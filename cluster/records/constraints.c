@@ -26,13 +26,13 @@ static int read_rule(const json_t *object, struct placement_rule *rule, struct e
     const json_t *strict = json_object_get(object, "strict");
     const json_t *weight = json_object_get(object, "weight");
     if (!whom || (with && away))
-        return error_set(err, EINVAL, "a rule has \"with\" or \"away\", one of them");
+        return error_set(err, EINVAL, "a rule needs either \"with\" or \"away\"");
     if ((strict && !json_is_boolean(strict)) ||
         (weight && (!json_is_integer(weight) || json_integer_value(weight) < 1 ||
                     json_integer_value(weight) > 1000)))
         return error_set(err, EINVAL,
-                         "a rule's \"strict\" is true or false, its \"weight\" a "
-                         "number from 1 to 1000");
+                         "a rule's \"strict\" must be true or false, and its \"weight\" a number "
+                         "from 1 to 1000");
     *rule = (struct placement_rule){
         .away = !with,
         .strict = !json_is_false(strict),
@@ -193,7 +193,7 @@ static void take_cpu(struct constraints *constraints)
             json_array_append_new(constraints->feature_names, json_string(f->name));
 }
 
-// Returns the word as it is among all tenants, or NULL without memory.
+// Returns the word qualified with the tenant's name, or NULL if out of memory.
 static const char *make_own(struct constraints *constraints, const char *tenant, const char *word)
 {
     json_t *text = json_sprintf("%s/%s", tenant, word);

@@ -23,7 +23,8 @@ struct constraints {
     unsigned rule_count;
     uint32_t cpu_level;                   // the lowest x86-64 level that will do; 0: any
     struct placement_processor processor; // the properties of the CPU model
-    bool host_cpu; // the guest sees the CPU of its host, so it can only go to equal ones
+    // The guest sees the CPU of its host, so it can only go to hosts with the same CPU.
+    bool host_cpu;
 };
 
 // Reads the texts of a machine's record, which may be NULL, and ignores what it doesn't know. Each

@@ -57,7 +57,7 @@ int word_list_check(const json_t *array, const char *what, struct error *err)
     json_array_foreach (array, i, one) {
         if (!word_is_valid(json_string_value(one)))
             return error_set(err, EINVAL,
-                             "\"%s\": a word is 1 to %d characters without blanks and commas", what,
+                             "\"%s\": a word is 1 to %d characters without spaces or commas", what,
                              FACTS_WORD_SIZE - 1);
     }
     return 0;
@@ -89,7 +89,7 @@ int facts_add_label(json_t *facts, const char *text, struct error *err)
 int facts_add_net(json_t *facts, const char *text, struct error *err)
 {
     if (!word_is_valid(text))
-        return error_set(err, EINVAL, "'%s' is not the name of a net", text);
+        return error_set(err, EINVAL, "'%s' is not the name of a network", text);
     return facts_append(facts, "nets", json_string(text), err);
 }
 
@@ -104,8 +104,7 @@ int facts_add_pool(json_t *facts, const char *text, struct error *err)
         return error_set(err, EINVAL, "'%s': a pool is NAME=/DIRECTORY or NAME=TYPE:WHERE", text);
     if (strcmp(name, "rbd") == 0)
         return error_set(err, EINVAL,
-                         "'%s': no pool can have this name, because rbd:POOL/IMAGE is an image of "
-                         "Ceph",
+                         "'%s': no pool can have this name, because rbd:POOL/IMAGE is a Ceph image",
                          text);
     // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): without '=', the name is empty
     size_t length = strlen(equals + 1);
@@ -253,7 +252,7 @@ int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], str
         const char *directory = json_string_value(json_object_get(pool, "path"));
         if (!name || !directory || strncmp(name, path, length) != 0 || name[length])
             continue;
-        // What follows '?' in the address of a server stays at its end.
+        // The query string of a server's URL stays at the end.
         size_t end = strstr(directory, "://") ? strcspn(directory, "?") : strlen(directory);
         n = snprintf(out, PATH_MAX, "%.*s/%s%s", (int)end, directory, path + length + 1,
                      directory + end);
@@ -309,8 +308,7 @@ const json_t *facts_find_pool(const json_t *facts, const char *path)
     return NULL;
 }
 
-// Directories need no help for files whose names the user has chosen: the machine's start makes
-// them.
+// A user-named file in a directory pool isn't a volume: the machine creates it when it starts.
 static bool facts_is_volume(const json_t *pool, const json_t *disk)
 {
     const char *path = json_string_value(json_object_get(disk, "path"));

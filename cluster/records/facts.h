@@ -49,12 +49,12 @@ json_t *facts_pool_names(const json_t *facts, bool local);
 int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], struct error *err);
 // Finds the pool of "POOL:FILE". NULL if the host has none of that name, or for a plain path.
 const json_t *facts_find_pool(const json_t *facts, const char *path);
-// Whether disks can be copied into and out of this pool when their machine migrates: it is a
-// directory that each host has for itself. `pool` may be NULL.
+// Whether disks can be copied into and out of this pool when their machine migrates: it is a local
+// directory. `pool` may be NULL.
 bool facts_pool_has_copies(const json_t *pool);
 // Returns one bit for each disk of the description (JSON text, or NULL) in such a pool.
 uint32_t facts_list_local(const json_t *facts, const char *description);
-// Whether the first writable disk is one of these. The machine's snapshots lie beside that disk.
+// Whether the first writable disk is in such a pool. The machine's snapshots lie beside that disk.
 bool facts_has_local_snapshots(const json_t *facts, const char *description);
 // Lists the volumes that must be made before the machine's start, as {pool, name, size}. `disks`
 // has one bit for each disk that the machine hasn't used yet. Returns a new array.

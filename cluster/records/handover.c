@@ -6,7 +6,7 @@
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/tombstones.h"
 
-// The source chooses its epoch, but must not reach those of the next generation here.
+// The source chooses the epoch, which must stay below the epochs of this cluster's next generation.
 #define EPOCH_MASK UINT64_C(0x3fffffff)
 
 const char *handover_decision_name(enum handover_decision decision)
@@ -55,7 +55,7 @@ void departure_begin(const struct record_view *view, const struct machine_entry 
 {
     struct owner_record *owner = handover_change_owner(entry, change);
     struct migration_record *migration = &owner->migration;
-    if (migration->copies) // the target of an aborted one may have some left
+    if (migration->copies) // an aborted migration's target may have stale copies
         cleanup_hosts_add_migration(view, &owner->pending_cleanup, migration);
     *migration = (struct migration_record){.stage = MIGRATION_RESERVED};
     snprintf(migration->id, sizeof(migration->id), "%s", id);
@@ -125,7 +125,8 @@ void arrival_begin(const struct record_view *view, const char *uuid,
     const struct host_entry *target = record_view_host(view, offer->target);
     change_compare(change, RECORD_OWNER, uuid, 0);
     change_compare(change, RECORD_TOMBSTONE, uuid, 0);
-    change_compare(change, RECORD_HOST, target->name, target->host.mod); // a drain may begin
+    // Fails if the target begins to drain.
+    change_compare(change, RECORD_HOST, target->name, target->host.mod);
     change_compare(change, RECORD_HOST_STATUS, target->name, target->status.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, uuid)->owner;
     owner->stage = OWNER_STARTED;
@@ -157,13 +158,13 @@ static const char *arrival_find_obstacle(const struct machine_entry *entry,
 {
     const struct migration_record *migration = &entry->owner.migration;
     if (!agreed)
-        return "the agreement has ended";
+        return "the target cluster no longer accepts machines from this cluster";
     if (entry->machine.desired != DESIRED_RUNNING)
-        return "the machine was stopped there";
+        return "the machine was stopped in the target cluster";
     if (!target || !target->status.mod ||
         incarnation_is_over(&target->status, migration->target_incarnation))
-        return "its host there is lost";
-    return migration->stage == MIGRATION_INCOMING ? NULL : "nothing has arrived";
+        return "the target host is lost";
+    return migration->stage == MIGRATION_INCOMING ? NULL : "the target has received nothing";
 }
 
 enum handover_decision arrival_decide(const struct record_view *view,

@@ -12,9 +12,10 @@
 //   deleted; or h1, aborted     <- answer
 //
 // These rules always hold:
-//   - The source's cluster asks for the decision only after it has committed the handover.
+//   - The source's cluster asks for the decision only after it has committed the transfer of
+//     ownership.
 //   - The target's store decides, once. It answers only what it has committed.
-//   - After the handover, only that answer or an operator gives the machine back. A record that is
+//   - After the transfer, only that answer or an operator gives the machine back. A record that is
 //     missing, of another offer, or from a backup is no answer.
 #pragma once
 
@@ -27,7 +28,8 @@ enum handover_decision {
 };
 
 const char *handover_decision_name(enum handover_decision decision);
-// Writes the name of the cluster in "paris:". Returns false if that is no valid name.
+// Extracts the cluster's name from a host name such as "paris:". Returns false if the name is
+// invalid.
 bool handover_cluster_name(const char *host, char name[NAME_LIMIT + 1]);
 
 // ---- the source's cluster ----
@@ -40,7 +42,7 @@ enum departure_action {
     DEPARTURE_OVER,
 };
 
-// Returns what is to do for the migration `id`. `entry` may be NULL.
+// Returns the next action for the migration `id`. `entry` may be NULL.
 enum departure_action departure_step(const struct machine_entry *entry, const char *id);
 
 // These add to *change.
@@ -49,10 +51,11 @@ void departure_begin(const struct record_view *view, const struct machine_entry 
 // After DEPARTURE_OFFER: the target has given a ticket, and its host at `address` listens.
 void departure_accept(const struct machine_entry *entry, const char *ticket, const char *address,
                       const char *token, struct change *change);
-// After DEPARTURE_OFFER: it won't listen.
+// After DEPARTURE_OFFER: the target won't receive the machine.
 void departure_abort(const struct machine_entry *entry, const char *reason, struct change *change);
-// The machine's process is paused, and asks whether the target may have it. Returns false if the
-// record doesn't wait for that. Then arbiter_step() has the answer.
+// Transfers ownership to the other cluster, when the paused machine asks whether the target may
+// take over. Returns false if the record doesn't expect that question. Then arbiter_step() has the
+// answer.
 bool departure_hand_over(const struct record_view *view, const struct machine_entry *entry,
                          uint64_t epoch, const char *id, struct change *change);
 // After DEPARTURE_ASK: deletes the machine here, or gives it back to its host. Returns false if
@@ -62,7 +65,8 @@ bool departure_settle(const struct machine_entry *entry, enum handover_decision 
 
 // ---- the target's cluster ----
 
-// Limits don't count read-only disks. So a machine may bring only a small one, such as its seed.
+// Quotas don't count read-only disks. So a machine may bring only one small read-only disk, such as
+// its seed.
 enum { ARRIVAL_READ_ONLY_LIMIT = 16 << 20 };
 
 struct arrival_offer {
@@ -76,13 +80,15 @@ struct arrival_offer {
 // ticket, and with the revision of the source's owner record as `migrate_revision`.
 void arrival_begin(const struct record_view *view, const char *uuid,
                    const struct arrival_offer *offer, struct change *change);
-// Whether an offer replaces the one in these records, which is of the same cluster. That makes a
-// new one only when it has given up the last. `revision` is as in machine_record.migrate_revision.
+// Whether a new offer replaces the same cluster's offer in these records. A cluster makes a new
+// offer only after abandoning its previous offer. `revision` is as in
+// machine_record.migrate_revision.
 bool arrival_is_replaced(const struct machine_entry *entry, uint64_t revision);
 // Whether these are the records of the offer that got this ticket. `entry` may be NULL.
 bool arrival_has_ticket(const struct machine_entry *entry, const char *ticket);
-// Decides who has the machine. If *change isn't empty afterwards, the result counts only when that
-// is committed. `agreed`: the administrator still accepts machines from there.
+// Decides which cluster owns the machine. If *change isn't empty afterwards, the result counts only
+// when the change is committed. `agreed`: the administrator still accepts machines from the source
+// cluster.
 enum handover_decision arrival_decide(const struct record_view *view,
                                       const struct machine_entry *entry, const char *ticket,
                                       bool agreed, struct change *change);

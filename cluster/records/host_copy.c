@@ -38,8 +38,8 @@ static void computer_find(struct computer *computer)
     host_copy_read_word("/etc/machine-id", computer->machine);
 }
 
-// A new installation of the operating system changes the machine ID, and some systems get another
-// one at each boot. So it only counts if the hardware has no UUID.
+// A new installation of the operating system changes the machine ID, and some systems get a new ID
+// at each boot. So the machine ID only counts if the hardware has no UUID.
 static bool computer_is_same(const struct computer *a, const struct computer *b)
 {
     if (a->dmi[0] && b->dmi[0])
@@ -68,12 +68,12 @@ static bool computer_read(const char *directory, struct computer *computer, char
 
 static int host_copy_refuse(const char *directory, const char *what, struct error *err)
 {
-    return error_set(err, ENOTUNIQ,
-                     "%s. A host must not exist twice, because its machines could run twice. For a "
-                     "new host, empty '%s' and let it join the cluster. If this computer replaces "
-                     "the other one, which never starts with these data again, remove '%s/" COMPUTER
-                     "' and start ferryd",
-                     what, directory, directory);
+    return error_set(
+        err, ENOTUNIQ,
+        "%s. A host must not exist twice, because its machines could run twice. For a new host, "
+        "empty '%s' and let it join the cluster. If this computer replaces the other computer, "
+        "which will never start with this data again, remove '%s/" COMPUTER "' and start ferryd",
+        what, directory, directory);
 }
 
 int host_copy_check(const char *directory, struct error *err)

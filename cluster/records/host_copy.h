@@ -4,12 +4,12 @@
 //
 // Two files in the directory help:
 //
-//   computer  the computer that uses the directory. Another one refuses to start with it, until a
-//             person removes the file. That is how a person confirms that a disk was moved, or
-//             which of two copies is the host. Then "starts" begins anew.
+//   computer  the computer that uses the directory. Any other computer refuses to start with it,
+//             until an operator removes the file. That is how the operator confirms that a disk was
+//             moved, or which of two copies is the host. Then "starts" begins anew.
 //   starts    the numbers of the last starts of ferryd. Each start has a random number, and the
 //             host's renewals carry it. A directory that doesn't have the number of the last
-//             renewal is older than that: it has been started elsewhere since.
+//             renewal is outdated: the host has been started elsewhere since.
 //
 // Computers with the same DMI UUID, such as clones of a virtual machine, aren't distinguished by
 // the first file. The cluster notices these while both run (member_peers.c, renewal.h).
@@ -25,10 +25,12 @@ int host_copy_check(const char *directory, struct error *err);
 // Whether host_copy_check() has noted this computer in the directory. Changes nothing.
 bool host_copy_is_own(const char *directory);
 // Notes that the directory is a copy, because another computer runs with the same data. From now on
-// host_copy_check() fails. `what` says what was found. Writes the message for people to `err`.
+// host_copy_check() fails. `what` says what was found. Writes the message for the operator to
+// `err`.
 void host_copy_found(const char *directory, const char *what, struct error *err);
 
-// More than one, because the renewals of the last starts may have failed, or may arrive late.
+// Several starts are kept, because the renewals of the last starts may have failed, or may arrive
+// late.
 enum { HOST_STARTS = 8 };
 struct host_starts {
     uint64_t numbers[HOST_STARTS]; // newest first; 0: none

@@ -47,7 +47,8 @@ int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct erro
     if (!fgets(name, NAME_LIMIT + 1, file))
         name[0] = 0;
     fclose(file);
-    return name_is_valid(name) ? 0 : error_set(err, EINVAL, "'%s' has no host's name", path);
+    return name_is_valid(name) ? 0
+                               : error_set(err, EINVAL, "'%s' doesn't contain a host name", path);
 }
 
 #define HOST_HISTORY_COPIES_DIRECTORY "history-copies" // of version 0.2.0

@@ -6,8 +6,8 @@
 #include "base/error.h"
 #include "base/ids.h"
 
-// Writes a small file there in one step, with a message on failure. Add each new name to the list
-// in host_directory.c, or the file survives `ferry cluster leave`.
+// Writes a small file in the data directory atomically, with a message on failure. Add each new
+// name to the list in host_directory.c, or the file survives `ferry cluster leave`.
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err);
 bool host_file_exists(const char *directory, const char *name);
 // A file that is missing is no error.
@@ -20,15 +20,15 @@ int host_file_remove(const char *directory, const char *name, struct error *err)
 // failure does no harm, and the next start tries again.
 void host_history_copies_remove(const char *directory);
 
-// This file is there from before `ferry cluster leave` changes the store. It is removed when the
-// host registers again. With it, a host whose records or member are gone knows that it has left.
+// This file is created before `ferry cluster leave` changes the store. It is removed when the host
+// registers again. With it, a host whose records or member are gone knows that it has left.
 #define HOST_LEAVING_FILE "leaving"
 // This file marks the directory of a host that has left its cluster.
 #define HOST_LEFT_FILE "left"
-// If that file is there, removes the files that ferryd has made, and no others. Then the host can
-// join a cluster again.
+// If HOST_LEFT_FILE exists, removes the files that ferryd has made, and no others. Then the host
+// can join a cluster again.
 int host_left_clear(const char *directory, struct error *err);
 // The file with the name that a host has in its cluster.
 #define HOST_NAME_FILE "name"
-// Reads it, or "" if there is none, as after an upgrade.
+// Reads the host's name, or "" if there is none, as after an upgrade.
 int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct error *err);

@@ -40,7 +40,7 @@ static bool host_knows_revision(const struct host_entry *host, uint64_t revision
 {
     if (!host->renewal.mod)
         return true; // confirmations only extend the deadline of a renewal
-    // Each view in which a host finds itself registered has the hosts that were there before it.
+    // Any view that contains a host's registration also contains all hosts that registered earlier.
     return revision <= host->renewal.seen || revision < host_status_since(&host->status);
 }
 

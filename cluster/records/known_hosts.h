@@ -4,10 +4,12 @@
 
 #include "cluster/records/view.h"
 
-// Whether the failsafe mode is on, or the host with this last renewal may not know that it is off.
+// Whether the failsafe mode is on, or the host with this last renewal may not know that the mode is
+// off.
 bool renewal_relies_on_failsafe(const struct renewal_record *last,
                                 const struct settings_record *settings);
-// Whether a host of version 0.2.0 has sent it. These report neither confirmations nor boots.
+// Whether a host of version 0.2.0 has sent the renewal. Such hosts report neither confirmations nor
+// boots.
 bool renewal_is_of_old_version(const struct renewal_record *last);
 // Whether the host has registered in this boot, and with this very data directory.
 bool host_status_is_local(const struct host_status_record *status, const char *boot_id,
@@ -28,7 +30,7 @@ bool host_is_booting(const struct host_entry *host);
 // Whether `peer` has registered after a boot, and later than the last renewal of `host`.
 bool host_has_missed_boot(const struct host_entry *host, const struct host_entry *peer);
 
-// Whether `by` may fence `host` if that is silent. With the failsafe mode, `host` must know `by`,
+// Whether `by` may fence `host` if `host` is silent. With the failsafe mode, `host` must know `by`,
 // or most members must have booted since its last renewal. The change must compare the settings,
 // the renewal and both status records of the view. `by` may be NULL: a host that isn't registered.
 bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,

@@ -112,7 +112,7 @@ void machine_counts_add(struct machine_counts *counts, const struct record_view 
     counts->deleted += !exists && entry->tombstone.mod ? sign : 0;
     counts->migrating += migration_takes_a_place(entry) ? sign : 0;
     counts->waiting += migration_is_waiting(view, entry) ? sign : 0;
-    if (machine_holder_is_in_doubt(view, entry)) // without memory, a warning lacks this machine
+    if (machine_holder_is_in_doubt(view, entry)) // if out of memory, the warning omits this machine
         json_set_change(counts->endangered, entry->uuid, sign > 0);
 }
 

@@ -14,7 +14,8 @@ struct machine_counts {
 // ...
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry);
 // Whether an operator has requested a migration of this machine that can still begin. It begins
-// when both hosts have a free place, so a later request between other hosts may come first.
+// when both hosts have a free migration slot, so a later request between other hosts may come
+// first.
 bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry);
 // Whether the machine's migration is under way, and counts for the limits.
 bool migration_takes_a_place(const struct machine_entry *entry);
@@ -25,7 +26,7 @@ const char *migration_source_of(const struct owner_record *owner);
 // migration, or as a source whose memory is still needed.
 bool machine_involves_host(const struct record_view *view, const struct machine_entry *entry,
                            const char *host);
-// Whether the host isn't empty because of this machine. On a drained host, migrations to the host
+// Whether this machine keeps the host from being empty. On a drained host, migrations to the host
 // and the only disks of stopped machines count, too.
 bool machine_occupies_host(const struct record_view *view, const struct machine_entry *entry,
                            const char *host);
@@ -38,7 +39,7 @@ bool machine_is_unsettled(const struct record_view *view, const struct machine_e
 // Visits all machines, and returns the unsettled ones, as record_view_select() does.
 const struct machine_entry **machines_unsettled(const struct record_view *view);
 
-// Adds a machine to the numbers, or takes it out if `sign` is -1. `entry` may be NULL. The numbers
+// Adds a machine to the counts, or takes it out if `sign` is -1. `entry` may be NULL. The counts
 // also depend on the status records of hosts.
 void machine_counts_add(struct machine_counts *counts, const struct record_view *view,
                         const struct machine_entry *entry, int sign);

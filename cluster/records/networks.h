@@ -20,7 +20,7 @@ json_t *networks_described_cards(const char *uuid, const struct machine_record *
 // The same for the cards in the cluster's networks, each with its address as "ip". With `is_brief`,
 // a card that the next start keeps is listed once. Returns NULL if there are none.
 json_t *networks_cards(const struct machine_entry *entry, bool is_brief);
-// The same for the cards of all machines in one network. Returns NULL without memory.
+// The same for the cards of all machines in one network. Returns NULL if out of memory.
 json_t *networks_cards_in(const struct record_view *view, const char *network, bool is_brief);
 // Writes the name of a card's member in `addresses`, and returns `out`.
 const char *networks_key_of(const json_t *card, char out[NETWORKS_KEY_SIZE]);

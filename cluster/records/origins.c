@@ -39,7 +39,7 @@ static int origins_visit_one(visit_name *visit, void *opaque, json_t *object, co
     return name && *name ? visit(opaque, object, key, use) : 0;
 }
 
-// The addresses that a guest reaches only by the will of an administrator (vmm/net_reach.h).
+// The addresses that a guest reaches only with an administrator's permission (vmm/net_reach.h).
 static int visit_reach(visit_name *visit, void *opaque, const json_t *net)
 {
     json_t *entry;
@@ -89,7 +89,7 @@ static int visit_devices(const json_t *description, visit_name *visit, void *opa
     return r;
 }
 
-// Calls `visit` for all names, until it returns something else than 0.
+// Calls `visit` for all names, until it returns non-zero.
 static int visit_names(json_t *description, visit_name *visit, void *opaque)
 {
     int r = origins_visit_one(visit, opaque, description, "kernel", USE_READ);
@@ -110,7 +110,8 @@ static void write_key(char key[KEY_SIZE], enum use use, const char *name)
     snprintf(key, KEY_SIZE, "%s %s", use_names[use], name);
 }
 
-// Finds the origin of a name. Who may write to a file may also read it. NULL: an old record.
+// Finds the trust level of a path. Write access implies read access. A NULL policy is from an old
+// record.
 static enum origin origin_of(const json_t *origins, enum use use, const char *name)
 {
     char key[KEY_SIZE];
@@ -129,7 +130,7 @@ static json_t *origins_load(const char *text)
 
 struct collection {
     const json_t *origins;
-    json_t *names; // the origin of each name, as an integer
+    json_t *names; // the trust level of each path, as an integer
 };
 
 static void origins_collect(struct collection *all, enum use use, const char *name)
@@ -147,7 +148,7 @@ static int collect_name(void *opaque, json_t *object, const char *key, enum use 
     return 0;
 }
 
-// Returns all names of a record with their origins. `record` may be NULL.
+// Returns all paths of a record with their trust levels. `record` may be NULL.
 static json_t *list_names(const struct machine_record *record)
 {
     json_auto_t *origins = origins_load(record ? record->origins : NULL);
@@ -209,8 +210,8 @@ int origins_add_directory(json_t *facts, const char *text, struct error *err)
     while (length > 1 && path[length - 1] == '/')
         length--;
     if (!path || role == ORIGIN_LOCAL || *path != '/' || length >= PATH_MAX)
-        return error_set(err, EINVAL, "'%s': say operator=/DIRECTORY[,ro] or admin=/DIRECTORY[,ro]",
-                         text);
+        return error_set(err, EINVAL,
+                         "'%s': expected operator=/DIRECTORY[,ro] or admin=/DIRECTORY[,ro]", text);
     json_t *list = json_object_get(facts, "directories");
     if (!list && json_object_set_new(facts, "directories", json_array()) == 0)
         list = json_object_get(facts, "directories");
@@ -267,12 +268,13 @@ void origins_protect(json_t *facts, const char *file)
 static int confine(const char *directory, const char *file, char out[PATH_MAX], struct error *err)
 {
     int r = confined_path_make(directory, file, out);
-    return r == -EPERM ? error_set(err, EPERM, "'%.60s': only ferry makes such files", file)
-           : r         ? error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file)
-                       : 0;
+    return r == -EPERM
+               ? error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file)
+           : r ? error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file)
+               : 0;
 }
 
-// Programs and servers of the storage get the name of such a volume, so it has no special
+// A volume's name is passed to storage tools and servers, so it must not contain special
 // characters. Directories are confined when the file is opened.
 static int resolve_volume(const json_t *facts, const json_t *pool, const char *name,
                           char out[PATH_MAX], struct error *err)
@@ -280,8 +282,8 @@ static int resolve_volume(const json_t *facts, const json_t *pool, const char *n
     const char *volume = name + pool_name_length(name) + 1;
     if (json_is_true(json_object_get(pool, "closed")))
         return error_set(err, EPERM,
-                         "'%.60s': clients can't use this pool here, because a key is in it (see "
-                         "ferryd's log)",
+                         "'%.60s': clients can't use this pool here, because it contains a private "
+                         "key (see ferryd's log)",
                          name);
     int r = facts_resolve(facts, name, out, err);
     if (r || !json_object_get(pool, "type"))
@@ -297,13 +299,13 @@ static int origins_refuse(enum use use, enum origin origin, const char *name, st
     if (use == USE_REACH)
         return error_set(err, EPERM,
                          "only an administrator can let a guest reach '%.60s' (\"allow\"), because "
-                         "hosts, link-local addresses or metadata services are there",
+                         "it includes hosts, link-local addresses or metadata services",
                          name);
     const char *slash = strrchr(name, '/');
     if (use == USE_TAP || use == USE_SOCKET || *name != '/')
-        return error_set(err, EPERM,
-                         "'%.60s': only users of a host may name this (`ferry vm create` there)",
-                         name);
+        return error_set(
+            err, EPERM,
+            "'%.60s': only users of a host may use this (run `ferry vm create` on the host)", name);
     return error_set(err, EPERM,
                      "'%.70s': this host doesn't offer it%s to the role %s (ferryd.conf: "
                      "host-dir = %s=%.*s)",
@@ -393,7 +395,7 @@ int origins_resolve_description(const json_t *facts, const char *origins, json_t
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const json_t *pool =
             facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
-        // No other caller may say this of a disk.
+        // Only this function may set a disk's "local" flag.
         json_object_set_new(disk, "local",
                             json_boolean(pool && !json_is_true(json_object_get(pool, "shared"))));
         // These volumes have got their size from the pool (facts_list_volumes), and the machine

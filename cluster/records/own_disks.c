@@ -50,7 +50,8 @@ bool own_disks_are_on(const struct record_view *view, const struct machine_entry
     if (!owner->mod || !entry->machine.mod || !owner->ran ||
         strcmp(own_disks_holder(owner), host->name) != 0)
         return false;
-    if (own_disks_holder_is_replaced(view, owner)) // it may not even have the pool now
+    // The reinstalled host may not even have the pool.
+    if (own_disks_holder_is_replaced(view, owner))
         return true;
     json_auto_t *facts = host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
     return own_disks_exist(facts, entry->machine.description);

@@ -20,5 +20,6 @@ static inline struct owner_claim owner_claim_of(const char *uuid, uint64_t epoch
     return (struct owner_claim){revision, (uint64_t)crc32c(0, uuid, strlen(uuid)) << 32 ^ epoch};
 }
 
-// Gets a host that was last confirmed at `at` (CLOCK_BOOTTIME), and its claim. NULL: any host.
+// Called for a host that was last confirmed at `at` (CLOCK_BOOTTIME), with its claim. NULL: any
+// host.
 typedef void promise_visitor(void *opaque, const char *host, uint64_t at, struct owner_claim claim);

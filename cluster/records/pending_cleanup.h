@@ -2,9 +2,10 @@
 // while it ran the machine, or took part in a migration, and its agent hasn't confirmed since that
 // nothing is left. Or it has had a machine that never ran, and may still have disks of it.
 //
-// The owner record lists a host from the moment when it no longer names it as owner, source or
-// target. When the machine is deleted, its tombstone takes over the list. The tombstone is removed
-// when each host has confirmed the cleanup, was declared dead, or was removed from the cluster.
+// The owner record lists a host from the moment when the record no longer names that host as owner,
+// source or target. When the machine is deleted, its tombstone takes over the list. The tombstone
+// is removed when each host has confirmed the cleanup, was declared dead, or was removed from the
+// cluster.
 #pragma once
 
 #include "cluster/records/view.h"

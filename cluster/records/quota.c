@@ -15,7 +15,8 @@ static int quota_check_number(const char *key, const json_t *value, struct error
 {
     if (json_is_null(value) || (json_is_integer(value) && json_integer_value(value) >= 0))
         return 0;
-    return error_set(err, EINVAL, "the limit \"%.60s\" must be a number from 0 on, or null", key);
+    return error_set(err, EINVAL, "the limit \"%.60s\" must be a non-negative number, or null",
+                     key);
 }
 
 static int check_labels(const json_t *labels, struct error *err)
@@ -107,8 +108,8 @@ static void quota_add(json_t *use, const char *key, uint64_t amount)
     json_object_set_new(use, key, json_integer(sum));
 }
 
-// Returns the size of all disks that a machine can write, as far as its description says so.
-// `unknown` becomes true if it doesn't for one of them.
+// Returns the size of all disks that a machine can write, as far as its description states the
+// sizes. Sets `unknown` if a size is missing.
 static uint64_t disk_size(const json_t *description, bool *unknown)
 {
     // The first disk of a machine from an image is made for it, with this size.
@@ -142,7 +143,7 @@ static uint64_t larger(uint64_t a, uint64_t b)
     return a > b ? a : b;
 }
 
-// Adds one machine. It counts with its next sizes already, because it can get them at any time.
+// Adds one machine. Its pending sizes already count, because they can take effect at any time.
 // Returns whether the size of one of its disks is unknown.
 static bool quota_add_machine(json_t *use, const struct machine_record *machine, bool exists,
                               bool runs)
@@ -178,7 +179,7 @@ json_t *quota_use(const struct record_view *view, const char *tenant, const json
         if (!machine->mod || strcmp(machine->tenant, tenant) != 0 ||
             (except && strcmp(entry->uuid, except) == 0))
             continue;
-        // It may still run after it was stopped or deleted, until it has no owner.
+        // A machine may still run after it was stopped or deleted, until it has no owner.
         bool deleted = entry->tombstone.mod;
         quota_add_machine(use, machine, !deleted,
                           owner_is_for_guest(&entry->owner) ||
@@ -204,7 +205,7 @@ struct comparison {
     const json_t *before, *after; // used by all, without and with the change
 };
 
-// A tenant that is over a limit already can still do what needs no more of it.
+// A tenant that is already over a limit can still make changes that don't increase that usage.
 static int quota_compare(const struct comparison *c, struct error *err)
 {
     const char *key;
@@ -222,7 +223,7 @@ static int quota_compare(const struct comparison *c, struct error *err)
             continue;
         return error_set(err, EDQUOT,
                          "the limit of tenant '%s' for %s is %s: its other machines have %s, and "
-                         "this one needs %s (`ferry cluster tenant show %s`)",
+                         "this machine needs %s (`ferry cluster tenant show %s`)",
                          c->tenant, strcmp(key, "cpus") == 0 ? "vCPUs" : key,
                          format(key, most, texts[0], sizeof(texts[0])),
                          format(key, others, texts[1], sizeof(texts[1])),
@@ -248,7 +249,7 @@ static int quota_check(const struct record_view *view, const char *uuid,
     if (!r && unknown && !was_unknown && json_object_get(limits, "disk"))
         r = error_set(err, EDQUOT,
                       "tenant '%s' has a limit for disks, so the size of each disk must be known: "
-                      "say --disk-size, or size= with --disk",
+                      "give --disk-size, or size= with --disk",
                       after->tenant);
     json_decref(now);
     json_decref(then);
@@ -270,7 +271,7 @@ int quota_reserve(const struct record_view *view, const char *uuid,
     int r = json_object_size(limits) ? quota_check(view, uuid, after, limits, err) : 0;
     if (!r)
         change_compare(change, RECORD_TENANT, name, tenant->tenant.mod);
-    // Without limits others needn't notice it.
+    // Without limits, concurrent changes needn't conflict on the tenant's record.
     if (!r && json_object_size(limits)) {
         struct tenant_record *record = &change_put(change, RECORD_TENANT, name)->tenant;
         *record = tenant->tenant;

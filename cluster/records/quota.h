@@ -1,5 +1,5 @@
 // Quotas: what the machines of a tenant may use together. The tenant's record has the limits, a
-// JSON object. A limit that is missing doesn't exist:
+// JSON object. A missing field means no limit:
 //
 //   {"machines": 10, "cpus": 40, "memory": BYTES, "disk": BYTES, "labels": {"license:sql": 4},
 //    "networks": "internet,10.1.0.0/16"}
@@ -31,17 +31,18 @@
 char *quota_text(const struct record_view *view, const char *tenant, const char *key);
 
 // Returns the list of networks that the tenant's machines may reach, in newly allocated memory.
-// NULL without a limit, for machines without a tenant, and without memory.
+// NULL without a limit, for machines without a tenant, and if out of memory.
 char *quota_networks(const struct record_view *view, const char *tenant);
-// Checks limits that a client has sent, of which null removes one.
+// Checks limits that a client has sent. A null value removes a limit.
 int quota_check_limits(const json_t *limits, struct error *err);
 // Returns what a tenant uses, in the form of limits, with all four numbers and the labels in
-// `limits` (may be NULL). Leaves out the machine `except` (a UUID; NULL: none). NULL without
+// `limits` (may be NULL). Leaves out the machine `except` (a UUID; NULL: none). NULL if out of
 // memory.
 json_t *quota_use(const struct record_view *view, const char *tenant, const json_t *limits,
                   const char *except);
-// Adds to a change that makes the machine `uuid` what `after` says: fails with -EDQUOT if the
-// tenant's machines would use more than they may. The view must have all machines of the tenant,
-// and be the one that the change was made from. Changes that only use less needn't call this.
+// Adds the quota check to a change that sets the record of machine `uuid` to `after`. Fails with
+// -EDQUOT if the tenant's machines would use more than they may. The view must have all machines of
+// the tenant, and be the one that the change was made from. Changes that only use less needn't call
+// this.
 int quota_reserve(const struct record_view *view, const char *uuid,
                   const struct machine_record *after, struct change *change, struct error *err);

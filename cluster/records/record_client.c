@@ -29,8 +29,8 @@ uint64_t record_client_time_ms(const struct record_client *records)
                   : clock_realtime_ns() / NSEC_PER_MSEC;
 }
 
-// This host's certificate is renewed now and then, but a store client keeps the one that it started
-// with.
+// This host's certificate is renewed now and then, but a store client keeps the certificate that it
+// started with.
 static void drop_old_certificate(struct record_client *records)
 {
     struct stat st;
@@ -72,7 +72,7 @@ static int record_client_open_client(struct record_client *records, struct error
     return record_client_connect_to(records, records->addresses, &records->client, err);
 }
 
-// A watch that brings nothing while the cluster is idle.
+// A watch that delivers nothing while the cluster is idle.
 static struct store_watch record_client_quiet_watch(uint64_t from)
 {
     return (struct store_watch){.prefix = RECORD_PREFIX,
@@ -82,7 +82,7 @@ static struct store_watch record_client_quiet_watch(uint64_t from)
 }
 
 // If many client hosts start at once, they get the records in turn. A host that gave up would lose
-// its place. So it waits for long, once it knows that the store answers.
+// its position in the queue. So it uses a long timeout, once it knows that the store answers.
 static int record_client_begin_turn(struct record_client *records, struct error *err)
 {
     uint64_t revision;
@@ -133,7 +133,7 @@ int record_client_watch(struct record_client *records, uint64_t from, struct sto
                         struct error *err)
 {
     const char *where = records->local ? records->local : records->addresses;
-    // A client host has no member of its own, so the connection that has just read is as good.
+    // A client host has no member of its own, so the watch reuses the connection of the last read.
     bool takes_over = records->without_renewals && records->client;
     int r = takes_over ? 0 : record_client_connect_to(records, where, client, err);
     if (r)
@@ -442,7 +442,7 @@ int record_client_read_owner(struct record_client *records, const char *uuid,
 
 static size_t add_hosts(struct record_key *keys, size_t count, const struct owner_record *owner)
 {
-    const char *last = owner_last_host(owner); // it has the logs
+    const char *last = owner_last_host(owner); // the last host has the logs
     const char *hosts[] = {owner->host, strcmp(last, owner->host) ? last : "",
                            owner->migration.target, owner->migration.source};
     for (size_t i = 0; i < sizeof(hosts) / sizeof(hosts[0]); i++) {
@@ -461,8 +461,8 @@ int record_client_read_machine(struct record_client *records, const char *name,
     record_view_clear(view);
     if (!name || strlen(name) >= RECORD_NAME_SIZE)
         name = "-"; // no machine has this name
-    // Machines of older versions may be named like another one's UUID. All machines have an owner
-    // record.
+    // Machines of older versions may be named like another machine's UUID. All machines have an
+    // owner record.
     struct uuid given;
     int r = uuid_parse(name, &given) == 0
                 ? record_client_get(records, RECORD_OWNER, name, &owner, err)
@@ -545,7 +545,7 @@ int record_client_list(struct record_client *records, enum record_kind kind, con
         struct record record = {0};
         if (record_key_parse(kv->key, &record.key) ||
             record_decode(kind, kv->value, &record.value, err))
-            continue; // of a later version
+            continue; // a record of a later version
         record.value.mod = kv->mod_revision;
         r = take(context, &record, record_written_ms(kv->value));
     }

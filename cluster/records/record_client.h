@@ -28,11 +28,12 @@ struct record_client {
 };
 
 void record_client_close(struct record_client *records);
-// Returns the time for record_view.time_ms: this host's, unless it is far from that of the others.
+// Returns the time for record_view.time_ms: this host's time, or the common clock's if the two are
+// far apart.
 uint64_t record_client_time_ms(const struct record_client *records);
 // Sets the addresses for later connections.
 void record_client_set_addresses(struct record_client *records, const char *addresses);
-// Learns the other hosts' addresses from a view, for the time when the local one doesn't answer.
+// Learns the other hosts' addresses from a view, in case the local member doesn't answer.
 int record_client_learn(struct record_client *records, const struct record_view *view,
                         struct error *err);
 
@@ -60,8 +61,9 @@ int record_client_read_owner(struct record_client *records, const char *uuid,
 int record_client_get(struct record_client *records, enum record_kind kind, const char *name,
                       struct record *record, struct error *err);
 // Reads records of one kind in the order of their names, from the one after `after` on, and up to
-// `limit` of them. Calls `take` for each, which then owns its strings, and can end that with an
-// error. `written_ms` is the time of the last change. Sets `more` if there are further ones.
+// `limit` of them. Calls `take` for each, which then owns its strings, and can stop the listing
+// with an error. `written_ms` is the time of the last change. Sets `more` if there are further
+// ones.
 int record_client_list(struct record_client *records, enum record_kind kind, const char *after,
                        unsigned limit,
                        int (*take)(void *context, struct record *record, uint64_t written_ms),
@@ -91,9 +93,10 @@ int record_client_revision(struct record_client *records, uint64_t *revision, st
 // store_client_ask_progress() asks for it, and it takes over the connection of `records`.
 int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
                         struct error *err);
-// Watches one host's part of the records (cluster/member/host_part.h) from now on, and takes over
-// the connection of `records`. `machines` is an array of UUIDs, or NULL. `state` gets the present
-// records as a frame of the watch. Returns -EINVAL if the host has to watch all records instead.
+// Starts a filtered watch of one host's records (cluster/member/host_part.h) from now on, and takes
+// over the connection of `records`. `machines` is an array of UUIDs, or NULL. `state` gets the
+// present records as a frame of the watch. Returns -EINVAL if the host has to watch all records
+// instead.
 int record_client_watch_part(struct record_client *records, const char *host,
                              const struct json_t *machines, struct store_client **client,
                              struct byte_reader *state, struct error *err);

@@ -708,7 +708,7 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
     if (!object)
         return NULL;
     char *text = NULL;
-    // Renewals are most of what an idle cluster writes, so they have nothing that is known anyway.
+    // Renewals are most of what an idle cluster writes, so they omit redundant fields.
     if (kind == RECORD_RENEWAL && !value->renewal.common_ms)
         json_object_del(object, "common_ms");
     if (kind == RECORD_RENEWAL && !value->renewal.unattended)
@@ -749,7 +749,7 @@ int record_decode(enum record_kind kind, struct store_bytes bytes, union record_
     if (!json_is_integer(version) || json_integer_value(version) < FORMAT_VERSION ||
         json_integer_value(version) > newest_format(kind))
         r = error_set(err, EPROTONOSUPPORT,
-                      "this version of ferry doesn't know its format: upgrade this host");
+                      "this version of ferry doesn't know the record's format: upgrade this host");
     if (!r)
         r = decode_fields(kind_fields[kind], object, value, err);
     if (!r)

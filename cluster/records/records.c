@@ -47,7 +47,7 @@ void record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_S
 }
 
 // Whether a record can have this name. Only names and requests can have a tenant before a slash.
-// Copies of images and orders always have two parts.
+// The names of image copies and image jobs always have two parts.
 static bool fits_kind(enum record_kind kind, const char *name)
 {
     const char *slash = strchr(name, '/');
@@ -112,7 +112,7 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
     const json_t *disk;
     uint32_t found = 0;
     size_t i;
-    // Without memory no disk counts as new: then a start may fail, but makes no empty disk.
+    // If out of memory, no disk counts as new: then a start may fail, but makes no empty disk.
     json_array_foreach (now ? json_object_get(next, "disks") : NULL, i, disk) {
         if (i < 32 && !has_run_with(now, new_disks, disk))
             found |= UINT32_C(1) << i;
@@ -130,7 +130,7 @@ void change_clear(struct change *change)
 void change_compare(struct change *change, enum record_kind kind, const char *name, uint64_t mod)
 {
     if (change->compare_count == CHANGE_COMPARES)
-        abort(); // a mistake in the caller, whose code has a fixed number of them
+        abort(); // a bug: each caller adds a fixed number of entries
     change->compares[change->compare_count++] =
         (struct change_compare){.key = record_key_of(kind, name), .mod = mod};
 }

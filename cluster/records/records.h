@@ -42,7 +42,7 @@ enum record_kind {
     RECORD_RENEWAL,     // by host name: rewritten by each renewal of the host's lease
     RECORD_MACHINE,     // by UUID: its desired state
     RECORD_OWNER,       // by UUID: the host that may run it
-    RECORD_STATE,       // by UUID: the last state that was observed, for people only
+    RECORD_STATE,       // by UUID: the last state that was observed, for display only
     RECORD_NAME,        // by tenant and machine name: its UUID
     RECORD_TOMBSTONE,   // by UUID: the machine is deleted, or is being deleted
     RECORD_OPERATION,   // by tenant and ID: a change that a client requested, and what became of it
@@ -56,7 +56,7 @@ enum record_kind {
     RECORD_HOST_COPY,   // by host name: another computer has a copy of its disk
     RECORD_IMAGE,       // by digest: an image that hosts can get from each other
     RECORD_IMAGE_COPY,  // by digest and host name: the host has the image, or is getting it
-    RECORD_IMAGE_ORDER, // by host name and digest: the host shall get the image, or remove it
+    RECORD_IMAGE_ORDER, // by host name and digest: a job to fetch or remove the image
     RECORD_NETWORK,     // by name: a network of the whole cluster
     RECORD_ADDRESSING,  // one: rewritten by each change that takes an address or a subnet
     RECORD_KINDS
@@ -72,16 +72,16 @@ struct record_key {
 
 enum { FAILSAFE_ASK_MS = 500 }; // between two questions to another host
 
-// Whether machines continue without the store while all hosts that could fence theirs confirm it
-// (docs/internals/failsafe.md). Hosts that haven't heard yet that it is off still rely on it.
-// NEVER is for clusters of versions without a heartbeat. It becomes ON after their upgrade.
+// Whether machines continue without the store while their host is confirmed by all hosts that could
+// fence it (docs/internals/failsafe.md). Hosts rely on the mode until they learn that it is off.
+// NEVER is for clusters of versions without a heartbeat, and becomes ON after their upgrade.
 enum failsafe_mode { FAILSAFE_NEVER, FAILSAFE_ON, FAILSAFE_OFF };
 
 struct settings_record {
     uint64_t mod;
     char cluster[UUID_TEXT_SIZE];
     uint32_t generation;            // the high half of all epochs
-    uint64_t lease_ns, deadline_ns; // of a host's lease; of its machines
+    uint64_t lease_ns, deadline_ns; // the host lease; the machine deadline
     uint64_t renew_ns, stop_ns;     // between renewals; for a machine to stop
     uint32_t drift_ppm;             // how much clocks may differ
     // The cluster was restored from a backup. Machines start only when each host of the old cluster
@@ -91,7 +91,8 @@ struct settings_record {
     // haven't been asked yet. The names are separated by spaces.
     char unasked[RECORD_TEXT_SIZE];
     enum failsafe_mode failsafe;
-    // The times after the second step of their change (cluster/manager/lease_upkeep.h), or 0.
+    // The lease times that apply after the second step of a change
+    // (cluster/manager/lease_upkeep.h), or 0.
     uint64_t next_lease_ns, next_deadline_ns, next_renew_ns;
 };
 
@@ -137,7 +138,7 @@ struct host_record {
     // Identifies its certificate, as tls_subject_is() expects it. It is "" if the cluster has none,
     // or if the host runs an older version.
     char certificate[80];
-    char problems[2 * RECORD_TEXT_SIZE]; // what doesn't run there, though machines do; or ""
+    char problems[2 * RECORD_TEXT_SIZE]; // optional services that have failed on the host, or ""
     // Its ferryd is dead or hangs. The manager copies this from the renewals, which placement and
     // client hosts don't follow.
     bool unattended;
@@ -160,7 +161,7 @@ struct host_status_record {
     bool fenced;
     bool revoked; // by an operator: the heartbeat can't renew the lease, so a fence will follow
     // After the fence an operator has confirmed that nothing runs there any more, not even machines
-    // without a deadline. The host's next registration ends this.
+    // without a deadline. The host's next registration clears the flag.
     bool declared_dead;
     // The host is known from a backup, and hasn't joined since the cluster was restored. It is also
     // fenced, but may still run machines.
@@ -173,11 +174,11 @@ struct host_status_record {
     // If a boot has ended the last incarnation, and no fence: the revision since which the host has
     // been registered without a fence. Otherwise 0.
     uint64_t unfenced_since;
-    // When the machines of the last incarnation that is over had stopped at the latest: its last
-    // renewal, and a deadline later (CLOCK_REALTIME). 0: there is none, or it isn't known.
+    // The latest time at which machines of the last ended incarnation could have run: its last
+    // renewal plus the deadline (CLOCK_REALTIME). 0: none, or unknown.
     uint64_t stopped_ms;
-    // The first incarnation of this identity. Another host had the name before. 0: none had it, or
-    // an older version has written the record.
+    // The first incarnation of this identity, if another host had the name before. 0: no other host
+    // had it, or an older version has written the record.
     uint64_t first;
 };
 
@@ -189,32 +190,31 @@ struct renewal_record {
     // The same time by the clocks of most hosts (cluster/records/common_clock.h); 0 if they
     // agree, and from older versions.
     uint64_t common_ms;
-    uint64_t seen; // revision up to which the host knows which others could fence it
-    // The number of ferryd's start there (struct registration); 0 from older versions.
+    uint64_t seen; // revision up to which the host knows which hosts could fence it
+    // ferryd's start number (struct registration); 0 from older versions.
     uint64_t start;
-    uint64_t settings_mod;          // of the times that the host uses; 0 from older versions
-    bool unattended;                // ferryd is dead or hangs
-    char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this one, or ""
+    uint64_t settings_mod; // revision of the settings that the host uses; 0 from older versions
+    bool unattended;       // ferryd is dead or hangs
+    char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this host, or ""
     uint64_t previous; // revision of the renewal before, if the host knows that it has succeeded
-    bool confirms;     // the host may have confirmed another one during the last lease
+    bool confirms;     // the host may have confirmed another host during the last lease
 };
 
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
 enum cluster_restart { CLUSTER_RESTART_ALWAYS, CLUSTER_RESTART_ON_FAILURE, CLUSTER_RESTART_NEVER };
 
-// What an operator has chosen for a migration. 0 is the default of each, also if the record
-// lacks the field.
+// What an operator has chosen for a migration. 0 or a missing field means the default.
 struct migration_options {
     uint64_t downtime_ns;
     uint64_t bandwidth; // bytes a second
-    uint32_t cpu_kept;  // thousandths of their time that slowed vCPUs keep at least
+    uint32_t cpu_kept;  // minimum share of time for throttled vCPUs, in thousandths
     bool no_snapshots;
 };
 
 struct machine_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1];   // each tenant has names of its own
-    char tenant[NAME_LIMIT + 1]; // to whom it belongs, or ""; never changes
+    char tenant[NAME_LIMIT + 1]; // the owning tenant, or ""; never changes
     enum desired_state desired;
     enum cluster_restart restart;
     // Its processes have no deadline. It starts on another host only after an operator has
@@ -225,23 +225,23 @@ struct machine_record {
     uint64_t desired_version;              // grows with each change of the desired state
     char host[NAME_LIMIT + 1];             // the only host that may run it, or ""
     char migrate_to[NAME_LIMIT + 1];       // target of a requested migration, or ""
-    uint64_t migrate_revision;             // the store's revision at that request: oldest first
+    uint64_t migrate_revision;             // revision of that request, which orders the queue
     struct migration_options migrate_with; // of the last request; not for a drain
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement; // constraints on its host (constraints.h); owned, may be NULL
-    char *origins;   // who has named files of hosts (origins.h); owned, NULL in old records
+    char *origins;   // path access policy (origins.h); owned, NULL in old records
     char *addresses; // of its cards in the cluster's networks (networks.h); owned, NULL without any
-    // What the machine will be from its next start on, if that differs: its description (owned),
-    // and its sizes. NULL and 0: nothing changes.
+    // Changes that take effect at the next start: the description (owned) and the sizes. NULL and
+    // 0: no change.
     char *next;
-    // The snapshot that it continues from at its next start, or "": a file as hosts find it, or
-    // NAME@EPOCH (cluster/worker/cluster_snapshots.h).
+    // The snapshot to restore at the next start, or "": a path, or NAME@EPOCH
+    // (cluster/worker/cluster_snapshots.h).
     char restore[RECORD_FILES_SIZE];
-    bool restore_force; // also if a disk has changed since
+    bool restore_force; // restore even if a disk has changed since the snapshot
     uint32_t next_cpus;
     uint64_t next_memory;
-    // It has come from another cluster, which knows this secret (handover.h); or "".
+    // The secret shared with the cluster that the machine came from (handover.h), or "".
     char ticket[UUID_TEXT_SIZE];
     // Former hosts remove their copies of these snapshots when the machine returns.
     char removed_snapshots[REMOVED_SNAPSHOTS_SIZE];
@@ -258,12 +258,12 @@ enum migration_stage {
     MIGRATION_RESERVED,  // the manager has chosen the target
     MIGRATION_INCOMING,  // the target listens at `address`
     MIGRATION_SWITCHING, // the source may pause the machine at any time
-    MIGRATION_DONE,      // the target owns the machine; the source keeps its copy until that runs
-    MIGRATION_ABORTED,   // the source still owns the machine
+    MIGRATION_DONE, // the target owns the machine; the source keeps its copy until the guest runs
+    MIGRATION_ABORTED, // the source still owns the machine
 };
 
 enum { RECORD_PLACE_SIZE = UUID_TEXT_SIZE + 12 };
-enum { DRAIN_TRIES_LIMIT = 5 }; // for one machine; then an operator has to act
+enum { DRAIN_TRIES_LIMIT = 5 }; // migration attempts per machine before an operator must act
 
 struct migration_record {
     enum migration_stage stage;
@@ -274,12 +274,13 @@ struct migration_record {
     uint64_t source_incarnation;
     char address[RECORD_ADDRESS_SIZE];
     char token[80];
-    uint32_t tries; // of a drain, in a row, with this one; 0 if an operator requested it
+    // Consecutive attempts of a drain, including this; 0 if requested by an operator.
+    uint32_t tries;
     char reason[RECORD_TEXT_SIZE]; // why the target has aborted it, or ""
     char place[RECORD_PLACE_SIZE]; // of the target's process, as in struct owner_record
     bool copies;                   // the target gets copies of disks that only the source has
     bool awaits_source;            // of an offline migration: the source has no process yet
-    char ticket[UUID_TEXT_SIZE];   // that another cluster has given for it (handover.h), or ""
+    char ticket[UUID_TEXT_SIZE];   // the other cluster's ticket (handover.h), or ""
     // The targets of this drain's earlier tries, separated by spaces.
     char failed_targets[(DRAIN_TRIES_LIMIT - 1) * (NAME_LIMIT + 1)];
 };
@@ -328,7 +329,8 @@ struct owner_record {
     // with OWNER_STARTED.
     bool unbounded;
     bool ran; // it has run before, so its disks have epoch files
-    // Except these: one bit for each disk, in the order of the description, that was added since.
+    // Disks without epoch files: one bit for each disk added since the last run, in the order of
+    // the description.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
     // The machine is stopped. It has this owner only for an offline migration: its processes are
@@ -336,15 +338,15 @@ struct owner_record {
     bool offline;
     struct disk_holder holder;
     struct disk_record disks;
-    // Migrations have copied its disks, so other hosts than the holder may have old ones.
+    // Migrations have copied its disks, so hosts other than the holder may have stale copies.
     bool copied;
     // This record is from a backup, so the machine may have been on another host since. An operator
-    // can name that one. Until it runs.
+    // can name that host. Cleared when the machine runs.
     bool restored;
-    // Where its process can be seen: "BOOT-ID/NUMBER" with the number of a PID namespace. If it is
-    // "", that is where the agent is.
+    // The PID namespace of the machine's process, as "BOOT-ID/NUMBER". "" means the agent's own
+    // namespace.
     char place[RECORD_PLACE_SIZE];
-    // Its host can't see that place, and nothing says that the process has ended. Only with
+    // Its host can't see that PID namespace, and nothing says that the process has ended. Only with
     // `unbounded`: an operator has to decide.
     bool unseen;
     struct cleanup_hosts pending_cleanup;
@@ -371,7 +373,7 @@ struct tenant_record {
 struct network_record {
     uint64_t mod;
     uint32_t id;                 // also the number of its VXLAN tunnel
-    char tenant[NAME_LIMIT + 1]; // the only one whose machines may use it, or ""
+    char tenant[NAME_LIMIT + 1]; // the only tenant whose machines may use it, or ""
     char subnet[20];             // "": ferry gives no addresses
     bool nat, encrypted;
     char uplink[16]; // an interface of each host; "": a tunnel connects the hosts
@@ -385,7 +387,7 @@ struct usage_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1]; // of the machine
     char tenant[NAME_LIMIT + 1];
-    char host[NAME_LIMIT + 1]; // that ran it, or ""
+    char host[NAME_LIMIT + 1]; // the host that ran the machine, or ""
     struct usage usage;        // with `stopped_ms`
     uint64_t end_ms;
 };
@@ -401,7 +403,7 @@ struct usage_month_record {
 
 struct token_record {
     uint64_t mod;
-    char name[NAME_LIMIT + 1];   // for people
+    char name[NAME_LIMIT + 1];   // a human-readable name
     char role[12];               // viewer, operator, admin
     char tenant[NAME_LIMIT + 1]; // "": all tenants
     char digest[65];             // SHA-256 of the secret, as hexadecimal digits
@@ -413,9 +415,9 @@ enum { AUDIT_CHANGES_KEPT = 10000, AUDIT_REFUSALS_KEPT = 2000 };
 
 struct audit_record { // RECORD_AUDIT, RECORD_REFUSAL
     uint64_t mod;
-    char who[100], origin[80]; // its address, or "" for users of the host
+    char who[100], origin[80]; // the caller, and its address ("" for local users)
     char tenant[NAME_LIMIT + 1];
-    char host[NAME_LIMIT + 1]; // that carried it out
+    char host[NAME_LIMIT + 1]; // the host that handled the request
     char method[40];
     char target[100]; // what it was about, such as the name of a machine
     char result[12];  // begun, done, failed, refused
@@ -426,7 +428,8 @@ struct audit_record { // RECORD_AUDIT, RECORD_REFUSAL
 struct refused_record {
     uint64_t mod;
     char host[RECORD_NAME_SIZE];
-    // The ID of its member, or "". A host that leaves needs the certificate until that is removed.
+    // The ID of the host's member, or "". A host that leaves needs the certificate until its member
+    // is removed.
     char member[17];
 };
 
@@ -440,7 +443,7 @@ struct host_copy_record {
 // The sizes of the texts are those of host/images/image_store.h.
 struct cluster_image_record {
     uint64_t mod;
-    char name[65];      // or ""; of several images with one name, the last changed one has it
+    char name[65];      // or ""; if images share a name, the last changed image wins
     char checksum[136]; // as its distribution publishes it, or ""
     char distribution[65], user[33], firmware[12];
     uint64_t size; // bytes, as the guest sees it
@@ -461,11 +464,11 @@ struct image_copy_record {
     uint64_t mod;
     enum image_copy_state state;
     char address[RECORD_ADDRESS_SIZE]; // of the host, for clients
-    char name[65];                     // that the image has there, or ""
+    char name[65];                     // the image's name on that host, or ""
     char dropped[RECORD_TEXT_SIZE];    // hosts that have sent it wrong pieces: "a b"
 };
 
-// The host removes the record when it has carried the order out.
+// The host removes the record when it has finished the job.
 struct image_order_record {
     uint64_t mod;
     char reason[RECORD_TEXT_SIZE]; // why it has failed, or ""
@@ -482,11 +485,11 @@ enum operation_state {
     OPERATION_RUNNING,
     OPERATION_DONE,
     OPERATION_FAILED,
-    OPERATION_CANCELLED, // also if a later change has replaced it
+    OPERATION_CANCELLED, // includes operations superseded by a later change
 };
 
-// It is written in the same transaction as the change. So a request that is repeated with its ID
-// has no further effect. cluster/manager/operations.h follows it to its end.
+// The record is written in the same transaction as the change. So a request that is repeated with
+// its ID has no further effect. cluster/manager/operations.h tracks the operation until it ends.
 struct operation_record {
     uint64_t mod;
     char uuid[UUID_TEXT_SIZE];   // of its machine, or ""
@@ -494,8 +497,8 @@ struct operation_record {
     char name[NAME_LIMIT + 1];   // of its machine or host, or ""
     char host[NAME_LIMIT + 1];   // the target of a migration, or ""
     char before[UUID_TEXT_SIZE]; // the machine's last migration at that time, or ""
-    uint64_t desired_version;    // of its machine since the change
-    uint32_t machines;           // how many a host had when it was drained
+    uint64_t desired_version;    // the machine's desired_version after the change
+    uint32_t machines;           // machines on the host when its drain began
     enum operation_state state;
     uint64_t begun_ms, ended_ms;   // CLOCK_REALTIME
     char reason[RECORD_TEXT_SIZE]; // why it has failed or was cancelled
@@ -504,17 +507,18 @@ struct operation_record {
 
 struct tombstone_record {
     uint64_t mod;
-    // No process of a later epoch ever ran. It is final once the owner record is deleted.
+    // No process of a later epoch ever ran. The value is final once the owner record is deleted.
     uint64_t epoch;
     char name[NAME_LIMIT + 1]; // of the machine, whose RECORD_NAME is deleted with it
     char tenant[NAME_LIMIT + 1];
     // Hosts that still have to confirm the cleanup, once the machine's other records are deleted.
     struct cleanup_hosts pending_cleanup;
     char reason[RECORD_TEXT_SIZE]; // why the last host needn't confirm, or ""
-    // What the cluster has made for the machine, as hosts find it, one place a line: the directory
+    // The files that the cluster has created for the machine, one location per line: the directory
     // of a machine from an image, and "POOL:" for volumes in this pool. The host that confirms the
-    // end removes them, unless they are to stay. Each writable disk has a line with TOMBSTONE_DISK
-    // before its path. If it still exists then, another machine may have it.
+    // deletion removes them, unless they are to stay. Each writable disk has a line with
+    // TOMBSTONE_DISK before its path. If such a disk is kept, another machine may use it
+    // afterwards.
     char files[RECORD_FILES_SIZE];
     // The keys of the volumes that the machine had last (struct pool_removal). Its detached volumes
     // stay, and so do copies that have diverged from `disks`. "": all of these are removed, too.
@@ -567,16 +571,16 @@ enum { RECORD_KEY_SIZE = 24 + RECORD_NAME_SIZE };
 //   of the record, and show the machine to everybody.
 // - Settings with the failsafe mode have version 4. An older manager would fence hosts that rely on
 //   confirmations.
-// No record has version 5 yet. A host that reads it can also take part in migrations with copies of
-// disks.
+// No record has version 5 yet. A host that reports version 5 can also take part in migrations with
+// copies of disks.
 enum {
     FORMAT_VERSION = 1,
     FORMAT_UNBOUNDED = 2,
     FORMAT_TENANT = 3,
     FORMAT_FAILSAFE = 4,
     FORMAT_COPIES = 5,
-    FORMAT_IMAGES = 6,   // no record has it either: the host follows orders for images
-    FORMAT_LIFTS = 7,    // no record has it: the host can restore a deadline that was lifted
+    FORMAT_IMAGES = 6,   // capability only: the host runs image jobs
+    FORMAT_LIFTS = 7,    // capability only: the host can restore a lifted deadline
     FORMAT_NETWORKS = 8, // machines with addresses, which an older host would forget
     FORMAT_NEWEST = FORMAT_NETWORKS
 };
@@ -594,10 +598,10 @@ int record_key_parse(struct store_bytes bytes, struct record_key *key);
 // Returns the prefix of all keys of a kind, as "ferry/hosts/" for RECORD_HOST.
 const char *record_kind_prefix(enum record_kind kind);
 
-// Returns JSON text, which the caller frees, or NULL without memory. `written_ms` is the time
+// Returns JSON text, which the caller frees, or NULL if out of memory. `written_ms` is the time
 // (CLOCK_REALTIME) for people who read the history; 0: none.
 char *record_encode(enum record_kind kind, const union record_value *value, uint64_t written_ms);
-// Returns that time of a stored value, or 0.
+// Returns the `written_ms` of a stored value, or 0.
 uint64_t record_written_ms(struct store_bytes bytes);
 // Fails if the bytes are no JSON object, have a newer format, or lack a field. The caller releases
 // the value with record_free().
@@ -605,13 +609,12 @@ int record_decode(enum record_kind kind, struct store_bytes bytes, union record_
                   struct error *err);
 // `value` is a union record_value, or the record of that kind in it.
 void record_free(enum record_kind kind, void *value);
-// Replaces the strings of another record in `value` by copies. Returns 0, or -ENOMEM and leaves
-// none.
+// Replaces the borrowed strings in `value` by copies. Returns 0, or -ENOMEM and leaves none.
 int record_copy_texts(enum record_kind kind, void *value);
 // Makes a copy that owns its strings. Returns 0 or -ENOMEM.
 int record_copy(enum record_kind kind, const union record_value *from, union record_value *to);
 
-// Makes the machine what it will be from its next start on. Only for copies that borrow their
+// Applies the changes that are pending for the next start. Only for copies that borrow their
 // strings, such as those in a change.
 void machine_record_advance(struct machine_record *machine);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
@@ -686,8 +689,8 @@ static inline uint64_t renewal_end_ms(const struct renewal_record *last,
     return time_ms ? time_ms + settings->deadline_ns / 1000000 : 0;
 }
 
-// Returns the host that has the machine or, if none has it, its last one, which keeps its logs. ""
-// if it hasn't run yet.
+// Returns the machine's host or, if it has none, its last host, which keeps its logs. "" if the
+// machine hasn't run yet.
 static inline const char *owner_last_host(const struct owner_record *owner)
 {
     return owner->stage == OWNER_STARTED ? owner->host : owner->home;
@@ -713,13 +716,14 @@ static inline bool host_is_cluster(const char *host)
     return host[0] && host[strlen(host) - 1] == ':';
 }
 
-// Whether the machine has left its host for another cluster, which decides who has it.
+// Whether the machine has left its host for another cluster, which decides which cluster owns it.
 static inline bool owner_is_handed_over(const struct owner_record *owner)
 {
     return host_is_cluster(owner->host) && owner->migration.stage == MIGRATION_DONE;
 }
 
-// Returns the owner's host or, after a handover, the host that may get the machine back.
+// Returns the owner's host or, after a transfer to another cluster, the host that may get the
+// machine back.
 static inline const char *owner_responsible_host(const struct owner_record *owner)
 {
     return owner_is_handed_over(owner) ? owner->migration.source : owner->host;
@@ -737,19 +741,19 @@ static inline bool owner_is_arriving(const struct owner_record *owner)
 int settings_check(const struct settings_record *settings, uint64_t election_max_ns,
                    struct error *err);
 // How long a host waits for the answer to a renewal: one to two renewal intervals. A slow answer
-// counts, but the deadline is that of the time before the renewal was sent.
+// counts, but the deadline is counted from the time before the renewal was sent.
 uint64_t settings_renewal_timeout_ns(const struct settings_record *settings);
-// The interval of what can't wait for a whole renewal interval: the next attempt after a failed
-// renewal, and the manager's sign of life. It is a tenth of the lease, or a second if that is
-// longer, but no longer than the renewal interval.
+// The interval for tasks that can't wait for a whole renewal interval: the next attempt after a
+// failed renewal, and the manager's sign of life. It is a tenth of the lease, or a second if that
+// is longer, but no longer than the renewal interval.
 uint64_t settings_pace_ns(const struct settings_record *settings);
 // Whether the failsafe mode works with these times (docs/internals/failsafe.md).
 int settings_check_failsafe(const struct settings_record *settings, struct error *err);
-// Both checks, and more, for a new cluster. Existing ones may have other settings, because earlier
-// versions have accepted more.
+// Runs both checks above, and stricter ones, for a new cluster. Existing clusters may fail them,
+// because earlier versions accepted more settings.
 int settings_check_new(const struct settings_record *settings, uint64_t election_max_ns,
                        struct error *err);
-// Returns the settings as they will be when a change of the times is complete.
+// Returns the settings as they will be when a change of the lease times is complete.
 struct settings_record settings_after_change(const struct settings_record *settings);
 // Returns true, and longer times in whole seconds, if the store is too slow for the settings: for
 // the renewals of so many hosts, or because a read has taken `answer_ns`.

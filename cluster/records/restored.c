@@ -17,11 +17,11 @@
 void restored_edit_owner(struct owner_record *owner, const struct host_status_record *host,
                          uint32_t generation, uint64_t time_ms)
 {
-    const struct record_view none = {0}; // all its hosts are lost
+    const struct record_view none = {0}; // an empty view, in which all hosts count as lost
     const struct owner_record old = *owner;
     owner->epoch = generation_first_epoch(generation);
     owner->restored = true;
-    // Another cluster may run the machine, so it still owns it (handover.h).
+    // Another cluster may run the machine, so that cluster remains the owner (handover.h).
     if (host_is_cluster(old.host))
         return;
     // No report covers a process that its host can't see, or one on a host that was replaced.
@@ -35,9 +35,10 @@ void restored_edit_owner(struct owner_record *owner, const struct host_status_re
                                    .copied = old.copied,
                                    .restored = true,
                                    .usage = old.usage};
-    // Only there are the disks that it has in a host's own pool.
+    // Only the last host has the machine's local disks.
     memcpy(owner->home, owner_last_host(&old), sizeof(owner->home));
-    // The machine ran on after the backup. How long isn't known, so its use ends now.
+    // The machine kept running after the backup for an unknown time, so its usage interval ends
+    // now.
     if (owner->usage.since_ms && !owner->usage.stopped_ms)
         owner->usage.stopped_ms = time_ms;
     cleanup_hosts_add_owner(&none, &owner->pending_cleanup, &old);
@@ -45,7 +46,8 @@ void restored_edit_owner(struct owner_record *owner, const struct host_status_re
 
 void restored_edit_host(struct host_status_record *status, bool was_held)
 {
-    // Nothing was started in a held cluster, so the host from before that still counts.
+    // Nothing was started in a held cluster, so the host from before the first restore still
+    // counts.
     if (!was_held || !status->former[0])
         memcpy(status->former, status->identity, sizeof(status->former));
     status->fenced = status->unreported = status->awaited = true;

@@ -26,7 +26,7 @@ bool restored_host_is_missing(const struct record_view *view, const struct host_
 // Whether no host and no other cluster is missing.
 bool restored_is_complete(const struct record_view *view);
 // Whether a process with this epoch must end before its host reports. `entry` may be NULL: the
-// cluster can't start a machine twice that it doesn't know.
+// cluster can't start a second copy of a machine that it doesn't know.
 bool restored_process_must_end(const struct record_view *view, const struct machine_entry *entry,
                                uint64_t epoch);
 // Fills in the change after which the cluster no longer waits for the host that had this name.
@@ -42,6 +42,6 @@ bool restored_name_host(const struct record_view *view, const struct host_entry 
 void restored_set_unasked(struct settings_record *settings, const char *cluster, bool unasked);
 // Fills in the change that leaves a machine to the cluster `to`, such as "paris:", which says that
 // it has the machine. Nothing is deleted because of that answer: an operator decides, as after a
-// handover without an answer (handover.h). `host` is the host that has asked.
+// transfer of ownership without an answer (handover.h). `host` is the host that has asked.
 void restored_leave_machine(const struct machine_entry *entry, const char *to, const char *host,
                             struct change *change);

@@ -75,9 +75,9 @@ int settings_check_failsafe(const struct settings_record *s, struct error *err)
     if (3 * renew + answers <= deadline)
         return 0;
     return error_set(err, EINVAL,
-                     "machines would stop before other hosts can confirm theirs (failsafe mode): "
-                     "with a deadline of %lu ms the renewal interval can be at most %lu ms, and "
-                     "with an interval of %lu ms the deadline must be at least %lu ms",
+                     "machines would stop before other hosts can confirm their host (failsafe "
+                     "mode): with a deadline of %lu ms the renewal interval can be at most %lu ms, "
+                     "and with an interval of %lu ms the deadline must be at least %lu ms",
                      deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew,
                      3 * renew + answers);
 }
@@ -89,10 +89,9 @@ int settings_check_new(const struct settings_record *s, uint64_t election_max_ns
     if (r)
         return r;
     if (s->stop_ns < least || s->renew_ns < least)
-        return error_set(
-            err, EINVAL,
-            "a machine can need 100 ms to stop, and so can a renewal: the stop time and "
-            "the renewal interval must be at least that long");
+        return error_set(err, EINVAL,
+                         "the stop time and the renewal interval must be at least 100 ms, because "
+                         "stopping a machine or renewing a lease can take that long");
     return settings_check_failsafe(s, err);
 }
 
@@ -113,7 +112,7 @@ struct settings_record settings_after_change(const struct settings_record *s)
 bool settings_propose(const struct settings_record *s, size_t hosts, bool in_etcd,
                       uint64_t answer_ns, struct settings_record *proposed)
 {
-    // Renewals a second that leave a store time for other work (docs/reference/benchmarks.md).
+    // Renewals per second that leave a store time for other work (docs/reference/benchmarks.md).
     const uint64_t rate = in_etcd ? 70 : 600, second = UINT64_C(1000000000);
     const uint64_t for_hosts = hosts * second / rate;
     if (for_hosts <= s->renew_ns && answer_ns <= settings_pace_ns(s) / 4)

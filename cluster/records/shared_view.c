@@ -16,15 +16,15 @@
 
 enum {
     CATCH_UP_MS = 500,
-    DOUBLINGS_MAX = 5, // of the pause after a failed read of everything
-    RESUMES_MAX = 3,   // watches in a row that bring nothing, until everything is read again
+    DOUBLINGS_MAX = 5, // backoff steps after a failed full read
+    RESUMES_MAX = 3,   // consecutive silent watches before a full read
 };
-#define ANSWER_NS (3 * NSEC_PER_SEC) // a watch that was asked and is silent for so long has ended
+#define ANSWER_NS (3 * NSEC_PER_SEC) // timeout of a progress request on the watch
 #define RETRY_NS  (200 * NSEC_PER_MSEC)
-#define CHECK_NS  (60 * NSEC_PER_SEC)  // a watch without any change
-#define ALL_NS    (300 * NSEC_PER_SEC) // a client host follows all records after their last use
+#define CHECK_NS  (60 * NSEC_PER_SEC)  // interval for checking an idle watch
+#define ALL_NS    (300 * NSEC_PER_SEC) // how long a client host keeps an unfiltered view
 
-// What the new connections of one client host cost a new leader, several times over.
+// A generous estimate of the time that a new leader needs for one client host's connections.
 #define HOST_TURN_NS (10 * NSEC_PER_MSEC)
 
 // ---- the watch ----
@@ -35,8 +35,8 @@ static bool concerns_machines(enum record_kind kind)
            kind == RECORD_MACHINE || kind == RECORD_OWNER || kind == RECORD_TOMBSTONE;
 }
 
-// Whether this host's agent has to know a change of this record. Hosts also give names to new
-// machines of others in their networks.
+// Whether this host's agent has to know a change of this record. New machines of other hosts count
+// too, because this host's networks give them names.
 static bool concerns_host(const struct shared_view *shared, const struct record_key *key)
 {
     const char *host = atomic_load(&shared->host);
@@ -101,7 +101,7 @@ static void shared_view_drop_sets(struct shared_view *shared)
     shared->sets = NULL;
 }
 
-// Adds a machine to one of `sets`, or takes it out. Without memory, all are dropped.
+// Adds a machine to one of `sets`, or takes it out. If out of memory, all sets are dropped.
 static void shared_view_change_set(struct shared_view *shared, const char *name,
                                    const struct machine_entry *entry, bool add)
 {
@@ -178,7 +178,7 @@ static void shared_view_count_host(struct shared_view *shared, const char *host,
     }
 }
 
-// Takes a record's machines out of the numbers and sets before a change, and adds them afterwards.
+// Takes a record's machines out of the counts and sets before a change, and adds them afterwards.
 static void shared_view_count(struct shared_view *shared, const struct record_key *key, int sign)
 {
     if ((key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS) &&
@@ -213,7 +213,7 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
         record_view_remove(&shared->migrations, &key);
     if (kind != STORE_PUT && !gone)
         return 0;
-    // Without memory the machine only counts as unknown.
+    // If out of memory, the machine only counts as unknown.
     if (gone && shared->is_part && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
     if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER)
@@ -290,7 +290,7 @@ static int take_changes(struct shared_view *shared, struct error *err)
 struct fresh_view {
     struct record_view view, migrations;
     json_t *absent;  // NULL: the view has all records
-    bool has_orders; // for this host; only a part shows that
+    bool has_orders; // this host has image jobs; only set for a filtered view
 };
 
 // Replaces the view, unless its read has ended with the error `r`. Frees what isn't needed.
@@ -303,7 +303,7 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
     // would seem not to have happened.
     if (!r && fresh->view.revision < old.view.revision &&
         fresh->view.settings.generation == old.view.settings.generation)
-        r = error_set(err, EAGAIN, "store: it has an older state than before");
+        r = error_set(err, EAGAIN, "store: its revision has gone backwards");
     if (!r) {
         pthread_rwlock_wrlock(&shared->lock);
         shared->view = fresh->view;
@@ -368,7 +368,7 @@ static int fresh_view_take_part(struct fresh_view *fresh, struct watch_frame *fr
     return r;
 }
 
-// Reads this host's part, and watches it. Returns -EINVAL if the member refuses that.
+// Starts a filtered watch of this host's records. Returns -EINVAL if the member refuses the filter.
 static int shared_view_watch_part(struct shared_view *shared, struct error *err)
 {
     struct fresh_view fresh = {0};
@@ -414,8 +414,8 @@ static bool shared_view_has_right_watch(struct shared_view *shared)
     return right;
 }
 
-// Returns 1 if a new watch of all records can go on where the last one has ended, 0 if not, or an
-// error. Client hosts do so, because many of them lose their watches together with the leader.
+// Returns 1 if a new watch of all records can resume where the last watch ended, 0 if not, or an
+// error. Client hosts resume, because many of them lose their watches together with the leader.
 static int shared_view_may_resume(struct shared_view *shared, struct error *err)
 {
     const struct settings_record *known = &shared->view.settings;
@@ -448,7 +448,7 @@ static int shared_view_watch_all(struct shared_view *shared, struct error *err)
 
 static int shared_view_connect(struct shared_view *shared, struct error *err)
 {
-    // The agent needs its part first, also if others wait for all records.
+    // The agent needs its filtered view first, even if other threads wait for all records.
     bool part = shared_view_part_is_enough(shared) ||
                 (shared_view_may_be_part(shared) && (shared->is_part || !shared->resumes));
     int r = part ? shared_view_watch_part(shared, err) : 0;
@@ -499,8 +499,8 @@ static void shared_view_ask(struct shared_view *shared, uint64_t revision)
     store_client_ask_progress(shared->watch, revision);
 }
 
-// Without renewals, the watch brings nothing for most revisions. So it has to be asked when a
-// thread waits for one.
+// Without renewals, the watch delivers nothing for most revisions. So a progress report is
+// requested when a thread waits for a revision.
 static void ask_for_wanted(struct shared_view *shared)
 {
     pthread_mutex_lock(&shared->progress);
@@ -512,7 +512,7 @@ static void ask_for_wanted(struct shared_view *shared)
 }
 
 // After a power failure, thousands of client hosts may want all records at once. Those that don't
-// get them in time wait longer and longer, and not all for the same time.
+// get them in time retry with exponential backoff and jitter.
 static uint64_t shared_view_retry_ns(const struct shared_view *shared)
 {
     uint64_t random = 0;
@@ -528,7 +528,7 @@ static void shared_view_init(struct shared_view *shared, const struct record_cli
     pthread_rwlockattr_t attributes;
     shared->records = *records;
     record_view_init(&shared->view);
-    // Otherwise readers that follow each other without a pause would keep the view from changing.
+    // Prefer writers. Otherwise a steady stream of readers would keep the view from being updated.
     pthread_rwlockattr_init(&attributes);
     pthread_rwlockattr_setkind_np(&attributes, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
     pthread_rwlock_init(&shared->lock, &attributes);
@@ -555,12 +555,12 @@ static void shared_view_free(struct shared_view *shared)
 // ---- from a part to all records, or to another part ----
 
 // A read can wait long for its turn, and the agent needs the records meanwhile. So another thread
-// reads the next view. That replaces the present one when its watch has caught up.
+// reads the next view, which replaces the current view when its watch has caught up.
 struct successor {
     struct shared_view next;
     const struct sleeper *sleeper; // of the view's thread
     pthread_t reader;
-    atomic_bool is_read; // also after a failure; then `next` has no watch
+    atomic_bool is_read; // also set after a failure; then `next` has no watch
     bool joined;
 };
 
@@ -678,8 +678,8 @@ static void shared_view_update(struct shared_view *shared)
         shared_view_end_watch(shared);
 }
 
-// All client hosts lose their watches with the leader. Their renewals are more urgent, so they come
-// back at different times. A thread that needs the view ends the pause.
+// All client hosts lose their watches with the leader. Their renewals are more urgent, so the
+// watches reconnect at different times. A thread that needs the view ends the pause.
 static void shared_view_await_turn(struct shared_view *shared)
 {
     uint64_t random = 0, most = shared->client_hosts * HOST_TURN_NS;
@@ -718,7 +718,7 @@ int shared_view_start(struct shared_view *shared, const struct record_client *re
 {
     shared_view_init(shared, records);
     return sleeping_thread_start(&shared->thread, follow_store, shared,
-                                 "the thread that follows the store", err);
+                                 "starting the thread that watches the store", err);
 }
 
 void shared_view_stop(struct shared_view *shared)
@@ -810,13 +810,13 @@ const char *shared_view_changed_machine(const struct shared_view *shared, uint64
     return shared->changes - number <= SHARED_VIEW_RECENT && uuid[0] ? uuid : NULL;
 }
 
-// Waits until the view has what the store has now.
+// Waits until the view has reached the store's current revision.
 static int await_present(struct shared_view *shared, struct record_client *records,
                          const struct record_view *last, bool all, struct error *err)
 {
     uint64_t revision, limit;
     if (!shared->thread.running)
-        return error_set(err, EBUSY, "this ferryd doesn't follow the store");
+        return error_set(err, EBUSY, "this ferryd isn't watching the store");
     if (all)
         shared_view_follow_all(shared);
     int r = record_client_revision(records, &revision, err);
@@ -824,8 +824,8 @@ static int await_present(struct shared_view *shared, struct record_client *recor
         return r;
     limit = clock_monotonic_ns() + CATCH_UP_MS * NSEC_PER_MSEC;
     pthread_mutex_lock(&shared->progress);
-    // The caller's own changes may be later than an old state. After a restore, revisions begin
-    // anew.
+    // A stale read may be older than the caller's own changes. After a restore, revisions aren't
+    // comparable.
     if (revision < last->revision && last->settings.generation == shared->generation)
         revision = last->revision;
     if (shared->records.without_renewals && shared->through < revision) {

@@ -4,9 +4,10 @@
 // again only if the watch fails. That happens if its member has lost the leader, or if a compaction
 // overtook the watch.
 //
-// A client host follows only its own part of the records (cluster/member/host_part.h). It follows
-// all of them while shared_view_begin() is called there, and if its member refuses the part. Only
-// shared_view_begin_part() can return a part. The old view is kept up to date until the new one is.
+// A client host uses a filtered watch (cluster/member/host_part.h). It switches to all records
+// while shared_view_begin() is in use on that host, or if the member refuses the filter. Only
+// shared_view_begin_part() can return a filtered view. During a switch, the old view is kept up to
+// date until the new view has caught up.
 //
 // shared_view_begin() returns what a linearizable read would have returned. For this it reads the
 // store's present revision, linearizably, and waits until the view has reached it. Reads of etcd
@@ -22,11 +23,11 @@
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/record_client.h"
 
-// Who sleeps until the records change. Renewals never count.
+// The threads that changes of the records wake. Renewals wake none of them.
 enum shared_view_follower {
     FOLLOWS_HOST,    // changes that this host's agent has to know
     FOLLOWS_ALL,     // changes of all hosts and machines
-    FOLLOWS_ORDERS,  // orders for this host to get or remove images
+    FOLLOWS_ORDERS,  // this host's image jobs
     FOLLOWS_RECORDS, // changes of all records, except that of the manager
     SHARED_VIEW_FOLLOWERS,
 };
@@ -50,18 +51,18 @@ struct shared_view {
     pthread_rwlock_t lock; // guards these; readers hold it while they use the view
     struct record_view view;
     bool is_part;
-    json_t *absent; // its keys: machines of the part that may have no records
-    struct record_view
-        migrations;   // beside a part: owner records of machines that send their memory
-    uint64_t changes; // of hosts, machines and settings, since the start
+    json_t *absent;                // set of machines in the filter that may have no records
+    struct record_view migrations; // with a filter: owner records of migrating machines
+    uint64_t changes;              // of hosts, machines and settings, since the start
     char recent[SHARED_VIEW_RECENT][UUID_TEXT_SIZE]; // a ring: see shared_view_changed_machine()
     uint64_t rereads;                                // how often everything was read
-    // Gets each operation that is written, because views don't hold these. After everything was
-    // read again, some may have been missed.
+    // Called for each operation that is written, because views don't hold operations. After
+    // everything was read again, some may have been missed.
     void (*operation)(void *context, const struct record *record);
     void *context;
 
-    // They change with the view. A reader of the view needs `progress` for them, too.
+    // The following fields change with the view. A reader of the view must also hold `progress` to
+    // use them.
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
     // Sets of machines. "HOST": see shared_view_machines_naming(). "HOST/disks": those whose own
@@ -74,23 +75,23 @@ struct shared_view {
     uint64_t through;    // the view has all changes up to this revision; 0: it was never read
     uint64_t wanted;     // another thread waits for this revision; 0: none
     uint32_t generation; // of the store
-    bool has_all;        // the view is no part
-    json_t *machines;    // that the part must have: an array of UUIDs, or NULL
+    bool has_all;        // the view is unfiltered
+    json_t *machines;    // UUIDs that the filter must include, or NULL
     const struct sleeper *followers[SHARED_VIEW_FOLLOWERS];
 
-    // Only for the thread.
-    struct store_client *watch; // NULL: it has ended
-    unsigned resumes;           // how many more watches may go on with this view
-    bool part_refused;          // by the member of the present watch
-    uint32_t client_hosts;      // in the cluster, when the last part was read
-    unsigned failures;          // in a row, to read everything
+    // Used only by the thread itself.
+    struct store_client *watch; // NULL: the watch has ended
+    unsigned resumes;           // how many more times the watch may be resumed
+    bool part_refused;          // the watched member has refused the filter
+    uint32_t client_hosts;      // their number at the last filtered read
+    unsigned failures;          // consecutive failures of a full read
     uint64_t asked;             // the watch has to report this revision
-    uint64_t silent_since;      // when it was asked, or has last brought something (CLOCK_BOOTTIME)
+    uint64_t silent_since;      // time of the last progress request or event (CLOCK_BOOTTIME)
     struct common_clock clock;
-    uint64_t changes_here;       // that this host's agent has to know
-    atomic_ulong orders;         // grows when this host may have new orders; other threads read it
+    uint64_t changes_here; // counts the changes that concern this host's agent
+    atomic_ulong orders;   // grows when this host may have new image jobs; other threads read it
     struct successor *successor; // NULL: no other view is being prepared
-    uint64_t successor_after;    // the next one begins no earlier (CLOCK_BOOTTIME)
+    uint64_t successor_after;    // earliest start of the next successor (CLOCK_BOOTTIME)
 };
 
 int shared_view_start(struct shared_view *shared, const struct record_client *records,
@@ -101,48 +102,48 @@ void shared_view_stop(struct shared_view *shared);
 // Sets the threads that changes wake. NULL: none.
 void shared_view_set_follower(struct shared_view *shared, enum shared_view_follower which,
                               const struct sleeper *sleeper);
-// Sets who gets the operations. NULL: they are dropped.
+// Sets the callback for operations. NULL: they are dropped.
 void shared_view_report_operations(struct shared_view *shared,
                                    void (*operation)(void *context, const struct record *record),
                                    void *context);
 
 // Lets *view refer to the records until shared_view_end(). No thread changes them meanwhile. *view
-// must be the caller's last view, or empty: an older state than that one, and than the changes that
-// the caller has committed since, isn't shown. `records` reads the store's revision. Returns 0,
-// -EAGAIN if the store doesn't answer, or -EBUSY if the view is behind. After an error there is
-// nothing to end.
+// must be the caller's last view, or empty: the result is never older than that view, or than the
+// changes that the caller has committed since. `records` reads the store's revision. Returns 0,
+// -EAGAIN if the store doesn't answer, or -EBUSY if the view is behind. After an error don't call
+// shared_view_end().
 int shared_view_begin(struct shared_view *shared, struct record_client *records,
                       struct record_view *view, struct error *err);
-// The same, and no other thread reads the records meanwhile. So the caller may change them for a
-// moment.
+// Like shared_view_begin(), with exclusive access. So the caller may change the records
+// temporarily.
 int shared_view_begin_alone(struct shared_view *shared, struct record_client *records,
                             struct record_view *view, struct error *err);
-// The same as shared_view_begin(), but the view may have only this host's part. Then `is_part` is
-// set, and a host or machine that is missing there may exist.
+// Like shared_view_begin(), but the view may be filtered. Then `is_part` is set, and a host or
+// machine that is missing from the view may still exist.
 int shared_view_begin_part(struct shared_view *shared, struct record_client *records,
                            struct record_view *view, struct error *err);
 // Whether the view has all records of this machine, or shows that it has none. Call it before
 // shared_view_end().
 bool shared_view_knows(const struct shared_view *shared, const char *uuid);
-// Returns the numbers of the view's machines. The caller releases `endangered`, and may read it
+// Returns the counts of the view's machines. The caller releases `endangered`, and may read it
 // until shared_view_end().
 struct machine_counts shared_view_counts(struct shared_view *shared);
 // Returns the machines of a tenant, as record_view_select() does. Call it before shared_view_end().
 const struct machine_entry **shared_view_machines_of(struct shared_view *shared,
                                                      const char *tenant);
-// The same for the machines whose records name a host: as owner, as source or target of a
-// migration, or for a pending cleanup.
+// Like shared_view_machines_of(), for the machines whose records name a host: as owner, as source
+// or target of a migration, or for a pending cleanup.
 const struct machine_entry **shared_view_machines_naming(struct shared_view *shared,
                                                          const char *host);
-// The same for those with machine_is_unsettled().
+// Like shared_view_machines_of(), for the machines with machine_is_unsettled().
 const struct machine_entry **shared_view_unsettled(struct shared_view *shared);
 // Returns the UUID of the machine whose record was replaced when `changes` had this number. NULL:
 // a machine came or went, something else has changed, or it was too long ago. Call it before
 // shared_view_end().
 const char *shared_view_changed_machine(const struct shared_view *shared, uint64_t number);
-// Lets the part have these machines soon, though no record may name this host. Takes ownership of
-// the array of UUIDs, which replaces the last one.
+// Asks for these machines to be added to the filter, even if none of their records names this host.
+// Takes ownership of the array of UUIDs, which replaces the previous array.
 void shared_view_follow_machines(struct shared_view *shared, json_t *uuids);
-// Lets the view have all records soon, and for some minutes.
+// Asks for an unfiltered view for the next few minutes.
 void shared_view_follow_all(struct shared_view *shared);
 void shared_view_end(struct shared_view *shared);

@@ -7,7 +7,7 @@
 #include "base/json_fields.h"
 #include "host/pools/pools.h"
 
-// Adds a line to the places, unless it is there already.
+// Adds a line to the list of locations, unless it is there already.
 static void add_place(char out[RECORD_FILES_SIZE], const char *path, size_t length)
 {
     size_t used = strlen(out);
@@ -98,7 +98,7 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     }
     find_disks(entry->machine.description, tombstone->files);
     find_disks(entry->machine.next, tombstone->files);
-    if (entry->owner.mod) // from now on nothing is counted for it
+    if (entry->owner.mod) // stop counting the machine's usage
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
     return tombstone;
 }
@@ -136,7 +136,7 @@ bool tombstone_deletes_disk_of(const struct machine_entry *entry, const struct m
 {
     const bool is_own = user == &entry->machine;
     if (!is_own && strcmp(user->name, entry->machine.name) == 0)
-        return false; // the machine of another tenant has such names for its own files
+        return false; // another tenant's machine may use the same names for its own files
     return tombstone_deletes_disk_in(user->description, &entry->machine, is_own) ||
            tombstone_deletes_disk_in(user->next, &entry->machine, is_own);
 }

@@ -1,9 +1,10 @@
-// The beginning of a machine's deletion. pending_cleanup.h has its end.
+// Starts the deletion of a machine. pending_cleanup.h completes it.
 #pragma once
 
 #include "cluster/records/view.h"
 
-// How the reason of a tombstone begins if no user has deleted the machine: another cluster has it.
+// The prefix of a tombstone's reason if the machine has migrated to another cluster, and wasn't
+// deleted by a user.
 #define TOMBSTONE_DEPARTED "it has migrated to "
 
 // Which of the disks that the cluster has made for a machine are deleted with the machine.

@@ -26,7 +26,8 @@ static struct change_put *find_put(struct change *change, enum record_kind kind)
     return NULL;
 }
 
-// When a machine had stopped at the latest whose host is lost. 0: it isn't lost, or unknown.
+// Returns the latest time at which a machine on a lost host could have run. 0: the host isn't lost,
+// or the time is unknown.
 static uint64_t lost_at(const struct record_view *view, const struct owner_record *owner)
 {
     return record_view_owner_is_over(view, owner)
@@ -191,7 +192,7 @@ int usage_month_parse(const char *text, int *month)
 
 // ---- sums ----
 
-// The length of what two spans of time have in common.
+// Returns the length of the overlap of two time spans.
 static uint64_t common(uint64_t from, uint64_t to, uint64_t other_from, uint64_t other_to)
 {
     from = later(from, other_from);

@@ -1,5 +1,4 @@
-// How the cluster counts what machines use: time, vCPUs, memory and disks. Prices are no part of
-// it.
+// How the cluster counts what machines use: time, vCPUs, memory and disks. Pricing is out of scope.
 //
 // The owner record of a machine says what it uses now, and since when. A change of this record
 // (a start, an end, a migration, a new size of a disk) also ends the present interval, in the same
@@ -28,16 +27,16 @@
 
 // What the agent knows about the process of a machine.
 struct usage_report {
-    bool ended;          // it has stopped running
+    bool ended;          // the machine has stopped running
     uint64_t stopped_ms; // when; 0: unknown
     bool knows_disks;
     uint64_t disk_mib;  // size of its writable disks
-    const char *disks;  // of each (struct usage); NULL: not known
+    const char *disks;  // size of each disk (struct usage); NULL: not known
     bool has_new_disks; // the disks were changed while it is stopped
 };
 
-// Finds out what is left of the disks of a stopped machine that gets another description. Returns
-// false if its disks have the same sizes as before, or if these aren't known.
+// Computes the remaining disk sizes of a stopped machine whose description changes. Returns false
+// if its disks have the same sizes as before, or if these aren't known.
 bool usage_remove_disks(const struct usage *usage, const json_t *before, const json_t *after,
                         char disks[DISK_SIZES_SIZE], struct usage_report *report);
 
@@ -46,7 +45,7 @@ bool usage_remove_disks(const struct usage *usage, const json_t *before, const j
 void usage_follow(const struct record_view *view, struct change *change,
                   const struct usage_report *report);
 
-// Returns what a machine uses by now. If its host is lost, it doesn't run any more.
+// Returns what a machine uses now. A machine on a lost host counts as stopped.
 struct usage usage_now(const struct record_view *view, const struct owner_record *owner);
 
 // ---- months ----

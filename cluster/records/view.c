@@ -52,7 +52,7 @@ size_t record_view_search(const void *entries, size_t count, size_t size, const 
     return low;
 }
 
-// Finds the entry of that name, or inserts an empty one. Returns NULL without memory.
+// Finds the entry of that name, or inserts an empty one. Returns NULL if out of memory.
 static void *view_obtain(void **entries, size_t *count, size_t *capacity, size_t size,
                          const char *name)
 {
@@ -104,7 +104,7 @@ static struct network_entry *obtain_network(struct record_view *view, const char
 
 // Where a view keeps one record.
 struct slot {
-    void *record; // a struct of the record's kind; NULL without memory
+    void *record; // a struct of the record's kind; NULL if out of memory
     size_t size;  // 0 for kinds that views don't hold
 };
 

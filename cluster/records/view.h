@@ -2,8 +2,8 @@
 // records by host name and by machine UUID.
 //
 // Decisions that are based on a view must compare the revisions of the records in it, because the
-// store may have changed since. A part that takes one view after another never goes back to an
-// older one.
+// store may have changed since. A thread that reads successive views never goes back to an older
+// view.
 #pragma once
 
 #include <jansson.h>
@@ -39,8 +39,8 @@ struct network_entry {
 
 struct record_view {
     uint64_t revision;
-    // CLOCK_REALTIME, for what changes that are based on this view say about usage (usage.h). The
-    // caller of a step sets it just before; 0: they say nothing.
+    // The timestamp (CLOCK_REALTIME) for usage accounting in changes based on this view (usage.h).
+    // The caller sets it just before each step. 0: no accounting.
     uint64_t time_ms;
     struct settings_record settings;
     struct manager_record manager;
@@ -66,8 +66,8 @@ void record_view_remove(struct record_view *view, const struct record_key *key);
 // Applies a change that was committed at `revision`, and copies its strings. Returns 0 or -ENOMEM.
 int record_view_apply(struct record_view *view, const struct change *change, uint64_t revision);
 
-// Adds copies of all records except machines to a view that has none of them. If `host`
-// isn't NULL, only that one gets its facts. Returns 0 or -ENOMEM.
+// Adds copies of all records except machines to a view that has none of them. If `host` isn't NULL,
+// only that host's facts are copied. Returns 0 or -ENOMEM.
 int record_view_copy_hosts(struct record_view *to, const struct record_view *from,
                            const char *host);
 // Adds copies of a machine's records. Returns 0 or -ENOMEM.
@@ -79,9 +79,9 @@ const struct machine_entry *record_view_machine(const struct record_view *view, 
 const struct tenant_entry *record_view_tenant(const struct record_view *view, const char *name);
 const struct network_entry *record_view_network(const struct record_view *view, const char *name);
 // Returns the machines whose UUIDs are the keys of `set`, in the view's order, and then NULL. The
-// caller frees the array. Returns NULL without memory.
+// caller frees the array. Returns NULL if out of memory.
 const struct machine_entry **record_view_select(const struct record_view *view, json_t *set);
-// Returns the index of the first machine behind this UUID, for lists that are read in pages.
+// Returns the index of the first machine after this UUID, for lists that are read in pages.
 size_t record_view_machines_after(const struct record_view *view, const char *uuid);
 
 // Whether the incarnation of the owning host is over. False for OWNER_NONE.
@@ -92,7 +92,7 @@ bool record_view_owner_has_stopped(const struct record_view *view,
                                    const struct owner_record *owner);
 
 // Whether the host's last renewal is older than a lease, by `time_ms` of the view. Clocks can be
-// wrong, so this is a hint for people, and no proof.
+// wrong, so this is a hint for operators, not a proof.
 bool record_view_renewal_is_old(const struct record_view *view, const struct host_entry *host);
 
 // Finds the index of `name`, or where to insert it. The entries have `size` bytes each, begin with

@@ -68,8 +68,8 @@ static void show_progress(const struct image_progress *progress, void *opaque)
 
 // ---- new files ----
 
-// Chooses the path under which this host writes the file, and removes what a process left there
-// that was killed. -EBUSY if another process of this host writes it.
+// Chooses the path under which this host writes the file, and removes any file that a killed
+// process left there. -EBUSY if another process of this host writes it.
 static int begin_file(const char *path, char unfinished[PATH_MAX], struct error *err)
 {
     char host[65] = "";
@@ -205,8 +205,8 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
                    disks[count - 1].path[0] == '/'
                ? 0
                : error_set(err, EINVAL,
-                           "a machine from an image has two disks in files: the first "
-                           "one is its own, the last one is its seed");
+                           "a machine from an image needs two disk files: its system disk first, "
+                           "and its cloud-init seed last");
 }
 
 // The disk comes last: if it exists, all other files do.
@@ -344,7 +344,8 @@ static int cluster_disk_give_up(const struct machine_removal *removal, const jso
     return r;
 }
 
-// No step depends on the one before, so a file that stays keeps no other one from being removed.
+// The steps are independent, so one file that can't be removed doesn't prevent the removal of the
+// others.
 int cluster_disk_remove(json_t *made, struct error *err)
 {
     const char *machine = json_field_text(made, "uuid"),

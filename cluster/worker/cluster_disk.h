@@ -2,9 +2,9 @@
 // removes them after its deletion. ferryd does that in a process of its own
 // (cluster/worker/worker_program.h).
 //
-// Several hosts may do this at the same time, for example if one is lost meanwhile and continues
-// after another one has the machine. So each host writes to a file of its own, and only the first
-// complete one gets the name. A file that exists is never changed, except an incomplete disk
+// Several hosts may do this at the same time, for example if a lost host resumes after another host
+// has taken over the machine. So each host writes to a file of its own, and only the first complete
+// file gets the final name. A file that exists is never changed, except an incomplete disk
 // (cluster/worker/early_start.h).
 #pragma once
 
@@ -20,12 +20,12 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
                                  struct error *err);
 
 // `description` is the machine's, with "volumes" to make in pools, and what to "restore"
-// (cluster_snapshots.h). Changes it. Writes a line to standard output for each step. If the
-// description has "cluster", its image comes from `source`. If its "image" has "only_fills", this
-// only completes a disk. Returns 0 or -errno with a message.
+// (cluster_snapshots.h). The description is modified. Writes a line to standard output for each
+// step. If the description has "cluster", its image comes from `source`. If its "image" has
+// "only_fills", this only completes a disk. Returns 0 or -errno with a message.
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
 // `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
-// right to "disks", and those "copies" that are leftovers by what is "expected". With "keys"
-// (struct pool_removal), other volumes and diverged copies stay. With "departed", only what a
-// migration has copied is removed. Returns 0 or -errno with a message.
+// right to "disks", and those "copies" that are stale according to "expected". With "keys" (struct
+// pool_removal), other volumes and diverged copies stay. With "departed", only what a migration has
+// copied is removed. Returns 0 or -errno with a message.
 int cluster_disk_remove(json_t *made, struct error *err);

@@ -19,10 +19,10 @@
 
 struct survey {
     const json_t *request, *machines;
-    // By inode, because machines can have several names for a file. Each has "path", "file",
-    // "local" and "uses" as in the request. If a pool has marks for it: "marked", and perhaps
-    // "made_for". A directory of "snapshots" is listed like a file. An unused volume of other
-    // storage than a directory has its name as "file", and "pool" and "size".
+    // Indexed by inode, because machines can have several names for a file. Each has "path",
+    // "file", "local" and "uses" as in the request. If a pool has marker files for it: "marked",
+    // and perhaps "made_for". A directory of "snapshots" is listed like a file. An unused volume of
+    // other storage than a directory has its name as "file", and "pool" and "size".
     json_t *files;
     json_t *problems; // of pools
 };
@@ -31,7 +31,7 @@ struct survey {
 struct finding {
     const json_t *entry;
     const char *file;
-    const json_t *use;     // as a disk, or NULL
+    const json_t *use;     // the file's use as a disk, or NULL
     const json_t *machine; // NULL: the cluster doesn't know its machine
     struct uuid machine_uuid;
     struct disk_evidence evidence;
@@ -39,8 +39,8 @@ struct finding {
     struct disk_facts facts;
     struct stat status;
     bool is_missing;
-    bool is_copy;       // of the disk in `use`, which another host holds
-    bool has_snapshots; // the file is their directory
+    bool is_copy;       // a copy of the disk in `use`, which another host holds
+    bool has_snapshots; // the file is a snapshot directory
 };
 
 static bool survey_flag(const json_t *object, const char *name)
@@ -50,7 +50,7 @@ static bool survey_flag(const json_t *object, const char *name)
 
 // ---- finding files ----
 
-// Returns NULL without memory, or if the name isn't UTF-8.
+// Returns NULL if out of memory, or if the name isn't UTF-8.
 static json_t *survey_add(struct survey *survey, const char *path, const char *file, bool is_local)
 {
     char inode[48];
@@ -64,8 +64,8 @@ static json_t *survey_add(struct survey *survey, const char *path, const char *f
     return json_object_get(survey->files, key);
 }
 
-// If `name` is an epoch file or a mark, adds the disk that it belongs to. Also adds directories of
-// snapshots. `folder` is "" or ends with '/'.
+// If `name` is an epoch file or a marker file, adds the disk that it belongs to. Also adds
+// directories of snapshots. `folder` is "" or ends with '/'.
 static void survey_add_marked(struct survey *survey, const json_t *pool, const char *folder,
                               const char *name)
 {
@@ -297,7 +297,7 @@ static bool finding_is_file(const struct finding *f)
     return managed_disk_is_file(&(struct disk_config){.path = (char *)f->file});
 }
 
-// With `lock`, the result holds until the caller closes that. Only then can this fail.
+// With `lock`, the result holds until the caller closes the lock. Only then can this fail.
 static int finding_make(struct finding *f, const struct survey *survey, const json_t *entry,
                         int *lock, struct error *err)
 {
@@ -333,7 +333,7 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
 static bool finding_is_listed(const struct finding *f)
 {
     if (f->has_snapshots && f->facts.state == DISK_STATE_CURRENT)
-        return false; // `ferry snapshot ls` has them
+        return false; // `ferry snapshot ls` lists these
     if (f->use && survey_flag(f->machine, "home"))
         return !f->is_missing || !survey_flag(f->use, "new");
     return !f->is_missing && (f->is_copy || survey_flag(f->entry, "marked"));
@@ -355,7 +355,7 @@ static void finding_check_current(const struct finding *f, struct error *problem
     else if (disk_evidence_judge_start(&f->evidence, &f->expected, slot) ==
              DISK_VERDICT_UNCLAIMABLE)
         error_set(problem, ESTALE, "%s",
-                  f->evidence.copy ? "the file is a copy that a migration has left"
+                  f->evidence.copy ? "the file is a copy that a migration left behind"
                                    : "its '.epoch' file is missing, damaged or another machine's");
     else
         managed_disk_check(&disk, &f->expected, is_new, problem);
@@ -366,9 +366,9 @@ static void finding_check(const struct finding *f, struct error *problem)
     if (f->facts.state == DISK_STATE_CURRENT)
         finding_check_current(f, problem);
     else if (f->has_snapshots && f->machine && f->facts.state == DISK_STATE_DETACHED)
-        error_set(problem, ESTALE,
-                  "snapshots have stayed behind: the machine has them again when it returns to "
-                  "this host");
+        error_set(
+            problem, ESTALE,
+            "snapshots were left behind: the machine gets them back when it returns to this host");
     else if (f->facts.state == DISK_STATE_UNKNOWN && f->evidence.change == DISK_TOUCHED)
         error_set(
             problem, ESTALE,
@@ -376,7 +376,7 @@ static void finding_check(const struct finding *f, struct error *problem)
     else if (f->facts.state == DISK_STATE_DIVERGED)
         error_set(problem, ESTALE, "the copy may have data that the machine's disk lacks");
     else if (f->facts.state == DISK_STATE_UNKNOWN)
-        error_set(problem, ESTALE, "the cluster's records don't explain the file");
+        error_set(problem, ESTALE, "the cluster's records don't account for the file");
     else if (f->facts.state == DISK_STATE_INCOMPLETE && !f->facts.is_needed)
         error_set(problem, ESTALE, "a migration has left the copy incomplete");
 }
@@ -507,7 +507,7 @@ static int survey_remove(const struct survey *survey, json_t **result, struct er
     return r;
 }
 
-// Gives the file the mark and the label that a migration would have left just now.
+// Labels the file as an old copy, as if a migration had just left it behind.
 static int survey_outdate(const struct survey *survey, json_t **result, struct error *err)
 {
     struct finding f = {0};
@@ -521,8 +521,8 @@ static int survey_outdate(const struct survey *survey, json_t **result, struct e
     if (!f.use || !f.is_copy || f.facts.state == DISK_STATE_DETACHED ||
         f.facts.state == DISK_STATE_INCOMPLETE)
         return error_set(err, EINVAL,
-                         "'%s' is no copy of a disk that another host has: its state is '%s'", path,
-                         disk_state_names[f.facts.state]);
+                         "'%s' isn't a copy of a disk that another host has: its state is '%s'",
+                         path, disk_state_names[f.facts.state]);
     if (!disk || f.expected.is_restored || !survey_flag(f.machine, "alive"))
         return error_set(err, EBUSY,
                          "nothing proves that host '%s' has a newer copy of '%s': start or restart "
@@ -557,8 +557,8 @@ static bool survey_has_doubt(const struct survey *survey, const json_t *machine)
     return false;
 }
 
-// "old" is the user's word that snapshots and the disks of stopped machines exist. While their
-// holder is lost, an old copy may be all that is left.
+// With "old", the user confirms that the current snapshots and the disks of stopped machines exist.
+// While their holder is lost, an old copy may be all that is left.
 static bool finding_may_be_pruned(struct finding *f, const struct survey *survey)
 {
     f->facts.is_requested = f->is_copy && f->facts.state == DISK_STATE_OLD &&
@@ -577,7 +577,8 @@ static int survey_prune(const struct survey *survey, json_t **result, struct err
         struct finding f;
         struct error why = {0};
         auto_close int lock = -1;
-        finding_make(&f, survey, entry, NULL, &why); // so only candidates get locked
+        // Check without a lock first, so that only candidates get locked.
+        finding_make(&f, survey, entry, NULL, &why);
         if (finding_may_be_pruned(&f, survey) &&
             finding_make(&f, survey, entry, &lock, &why) == 0 &&
             finding_may_be_pruned(&f, survey) && finding_delete(&f, &why) == 0)

@@ -89,7 +89,7 @@ int cluster_machine_find_version(const char *reference, const json_t *images,
 // ---- the directory for the machine's files ----
 
 // Collects the names of the shared or the local pools that are directories, which disks from images
-// need. Fails if `wanted` is another pool (NULL: none is wanted).
+// need. Fails if `wanted` is a pool of another type (NULL: none is wanted).
 static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, struct error *err)
 {
     json_t *names = json_array();
@@ -131,13 +131,13 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
         snprintf(name, NAME_LIMIT + 1, "%s", json_string_value(json_array_get(names, 0)));
     else if (count)
         error_set(err, EINVAL,
-                  "the cluster has %zu %s pools: say with --pool which one gets the disk "
-                  "(`ferry cluster hosts` lists them)",
+                  "the cluster has %zu %s pools: choose one for the disk with --pool (`ferry "
+                  "cluster hosts` lists them)",
                   count, shared ? "shared" : "local");
     else
         error_set(err, EINVAL,
                   "no host has a pool for the disk: start ferryd with --host-pool "
-                  "NAME=/DIRECTORY[,local], or say --pool /DIRECTORY, which all hosts must have");
+                  "NAME=/DIRECTORY[,local], or give --pool /DIRECTORY, which all hosts must have");
     json_decref(names);
     return -err->code;
 }
@@ -190,8 +190,8 @@ static int add_user_data(json_t *seed, const char *path, struct error *err)
         return r;
     if (length > USER_DATA_LIMIT)
         r = error_set(err, EFBIG,
-                      "user data '%s': a cluster keeps at most %d KiB: let it download the rest "
-                      "(#include)",
+                      "user data '%s': a cluster keeps at most %d KiB: let cloud-init download the "
+                      "rest (#include)",
                       path, USER_DATA_LIMIT >> 10);
     else if (json_object_set_new(seed, "user_data", cluster_machine_encode(data, length)) != 0)
         r = error_set(err, ENOMEM, "out of memory");
@@ -207,7 +207,7 @@ static json_t *cluster_machine_list_keys(const struct login_keys *login)
     return keys;
 }
 
-// Describes who may log in. The guest makes its own SSH host key: a private key doesn't belong into
+// Describes who may log in. The guest makes its own SSH host key: a private key doesn't belong in
 // the cluster's store.
 static int describe_seed(struct machine_config *config, struct login_options *login, json_t **out,
                          struct error *err)
@@ -323,7 +323,7 @@ void cluster_machine_free(struct cluster_machine *machine)
 int cluster_machine_read(struct cluster_machine *machine, const json_t *description,
                          struct error *err)
 {
-    // Without a choice, machines from an image have an agent.
+    // By default, machines from an image have a guest agent.
     bool chooses = !machine->image || json_object_get(description, "guest_agent");
     int r = machine_config_from_json(&machine->config, description, err);
     if (!r && chooses)
@@ -331,7 +331,7 @@ int cluster_machine_read(struct cluster_machine *machine, const json_t *descript
     return r;
 }
 
-// Completes the description by what the options say besides.
+// Adds the remaining options to the description.
 static int cluster_machine_complete(struct cluster_machine *machine, json_t **image,
                                     struct error *err)
 {
@@ -367,7 +367,7 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
     json_t *image = NULL;
     snprintf(config->name, sizeof(config->name), "%s", name);
     if (uuid_generate_random(&config->uuid)) { // a placeholder; ferryd chooses the real one
-        error_set(err, EIO, "this host gives no random bytes");
+        error_set(err, EIO, "getrandom() failed");
         return NULL;
     }
     int r = volumes_choose_names(config, name, err);

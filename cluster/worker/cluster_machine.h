@@ -1,9 +1,9 @@
 // New machines of a cluster, as `ferry vm create` and `vm.create` describe them for its hosts.
 //
-// The own disk of a machine from an image begins as a copy of the image, and is in a pool, as other
-// disks of the cluster. So only the host that starts a machine for the first time needs the image:
-// later ones find all files in the pool. Before the first start, ferryd makes the files there
-// (cluster/worker/cluster_disk.h). What that needs is in the description:
+// The own disk of a machine from an image begins as a copy of the image, and is in a pool, like
+// other disks of the cluster. So only the host that starts a machine for the first time needs the
+// image: later hosts find all files in the pool. Before the first start, ferryd makes the files
+// there (cluster/worker/cluster_disk.h). Everything needed for that is in the description:
 //
 //   "disks"   the first one is the machine's own, the last one is its seed (host/images/seed.h)
 //   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
@@ -21,13 +21,12 @@
 struct cluster_machine {
     struct machine_config config; // without `memory`, the machine gets the usual size
     struct new_machine_options options;
-    const char *image; // "debian:12"; NULL: the machine starts from no image
-    const char *pool;  // where its disk will be: a pool, or a directory; NULL: the only pool
-    const json_t
-        *hosts; // with an image: the cluster's, with their pools, as cluster.hosts has them
-    const json_t *images; // that hosts of the cluster have, as image.copies has them; may be NULL
+    const char *image;    // "debian:12"; NULL: the machine starts from no image
+    const char *pool;     // where its disk will be: a pool, or a directory; NULL: the only pool
+    const json_t *hosts;  // with an image: the hosts and their pools, from cluster.hosts
+    const json_t *images; // the cluster's images, from image.copies; may be NULL
     struct image_pull_options transfer; // how the search for the image is shown
-    bool for_others;                    // the caller must not learn what the files of this host are
+    bool for_others; // don't reveal anything about this host's files to the caller
 };
 
 // Returns 0 or -ENOMEM.
@@ -39,7 +38,7 @@ int cluster_machine_read(struct cluster_machine *machine, const json_t *descript
 // Completes and checks the machine. Returns its description for vm.create, or NULL with a message.
 json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,
                                  struct error *err);
-// Refuses paths that are only valid on this host, and files that are no disks
+// Refuses paths that are only valid on this host, and files that aren't disks
 // (host/machines/image_check.h).
 int cluster_machine_check_files(struct machine_config *config, struct error *err);
 

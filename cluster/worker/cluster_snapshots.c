@@ -30,7 +30,7 @@
 #include "vmm/disks/disk_epoch.h"
 
 enum {
-    ANSWER_MS = 8000, // then the caller hears that the job goes on
+    ANSWER_MS = 8000, // after this, the caller is told that the job is still running
     FREEZE_MS = 20000,
 };
 
@@ -73,11 +73,10 @@ static int place_find(struct place *place, const struct machine_config *config, 
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && config->disks[i].path[0] == '/')
             return place_name(config->disks[i].path, &config->uuid, place->directory, err);
-    return error_set(
-        err, ENOTSUP,
-        "a cluster keeps snapshots beside a disk in a file, and '%s' has none. Save its memory "
-        "to a file (ferry snapshot %s ./FILE)",
-        machine, machine);
+    return error_set(err, ENOTSUP,
+                     "a cluster keeps snapshots next to a disk file, and '%s' has none. Save its "
+                     "memory to a file (ferry snapshot %s ./FILE)",
+                     machine, machine);
 }
 
 int cluster_snapshots_remove_directory(const char *directory, bool only_old, struct error *err)
@@ -125,7 +124,7 @@ static int job_open(const struct place *place, int flags)
     return -EPERM;
 }
 
-// The text always has the same size. So a full file system can't keep a failure from its report.
+// The text has a fixed size, so a failure can be recorded even on a full file system.
 static int job_write(int job, const char *kind, const char *text)
 {
     char line[sizeof(((struct error *)0)->message) + 16] = {0};
@@ -153,10 +152,11 @@ static int job_begin(const struct place *place, const char *verb, const char *na
     if (!r)
         return job;
     close(job);
-    return r == -EAGAIN ? error_set(err, EBUSY,
-                                    "another command is working on the machine's snapshots: wait "
-                                    "for it")
-                        : error_set_errno(err, -r, "%s in '%s'", doing, place->directory);
+    return r == -EAGAIN
+               ? error_set(
+                     err, EBUSY,
+                     "another command is working on the machine's snapshots: wait for it to finish")
+               : error_set_errno(err, -r, "%s in '%s'", doing, place->directory);
 }
 
 // The next command may begin when the caller has the result.
@@ -182,7 +182,7 @@ static json_t *job_describe(const struct place *place)
     bool runs = job >= 0 && job_is_locked(job);
     if (job >= 0 && pread(job, line, sizeof(line) - 1, 0) < 0)
         line[0] = 0;
-    runs = runs || (job >= 0 && job_is_locked(job)); // it may have begun meanwhile
+    runs = runs || (job >= 0 && job_is_locked(job)); // a job may have started in the meantime
     for (char *at = line; *at; at++)
         if (*at < ' ' || *at > '~')
             *at = '?';
@@ -207,7 +207,8 @@ struct order {
     struct agent_client *agent; // while the guest's file systems are frozen
 };
 
-// Fails if this host has other files than the machine has used last, as when a mount is missing.
+// Fails if this host doesn't have the files that the machine last used, for example because a mount
+// is missing.
 static int order_check_disks(const struct order *order, struct error *err)
 {
     const struct machine_config *config = &order->config;
@@ -222,7 +223,7 @@ static int order_check_disks(const struct order *order, struct error *err)
     return r;
 }
 
-// The machine thaws them when the connection ends.
+// The machine thaws the file systems when the connection ends.
 static int order_freeze(void *opaque, struct error *err)
 {
     struct order *order = opaque;
@@ -275,7 +276,7 @@ static int order_copy_stopped(struct order *order, struct snapshot_copy *copy, s
             disks[count++] = fd;
         r = fd < 0 ? error_set_errno(err, -fd, "disk '%s'", path)
                    : block_image_claim(fd, path, true, err);
-        if (!r) // otherwise it may be an old copy, or one that locks don't protect
+        if (!r) // without this check, the file could be a stale or unprotected copy
             r = disk_epoch_read(path, &order->config.uuid, &epoch, err);
     }
     if (!r)
@@ -336,7 +337,8 @@ static int order_remove(struct order *order, struct error *err)
     return snapshot_remove(&order->place.home, order->name, err);
 }
 
-// Copying can take longer than a client waits. So a child does it, and goes on alone if need be.
+// Copying can take longer than a client waits. So a child process copies, and continues in the
+// background if necessary.
 static int order_run(struct order *order, const char *verb,
                      int (*work)(struct order *order, struct error *err), json_t **result,
                      struct error *err)
@@ -366,7 +368,7 @@ static int order_run(struct order *order, const char *verb,
     return -err->code;
 }
 
-// The job comes first: a client that sees its end must also see its snapshot.
+// Read the job first: a client that sees the job finished must also see its snapshot.
 static int order_list(const struct order *order, bool has_place, json_t **result, struct error *err)
 {
     json_auto_t *answer = has_place ? job_describe(&order->place)
@@ -457,7 +459,7 @@ int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, con
 {
     struct order order = {.request = request};
     if (snapshot && !snapshot_name_is_valid(snapshot))
-        return error_set(err, EINVAL, "'%.60s' is not a name of a snapshot", snapshot);
+        return error_set(err, EINVAL, "'%.60s' is not a name for a snapshot", snapshot);
     if (machine_config_init(&order.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = order_read_description(&order, err);
@@ -559,9 +561,9 @@ static int restore_replace(const struct place *place, int job, const char *name,
         r = restore_check_start(place->home.config, false, err);
     if (!r)
         r = snapshot_restore_claim(&restore, err);
-    if (!r) // with the locks, no start can come between this and the new files
+    if (!r) // the locks keep the machine from starting until the files are replaced
         r = snapshot_has_run_since(&place->home, restore.record, epoch, err);
-    // If this host was cut off from NFS for long, another one may have removed the copies.
+    // If this host was cut off from NFS for long, another host may have removed the copies.
     if (!r && (pwrite(job, "b", 1, 0) != 1 || fdatasync(job) != 0))
         r = error_set_errno(err, errno, "the lock of the snapshots may be lost");
     if (!r && json_object_set_new(restore.record, "epoch", json_integer((json_int_t)epoch)) != 0)

@@ -26,7 +26,7 @@
 // The worker's task "snapshots". `request` has the "action" (list, create, verify or remove), the
 // parameters of its method, "machine" (a name for messages), its "description" with this host's
 // paths, the "runtime_dir", whether it "runs", what is "expected" of its disks, and its
-// "new_disks". *result is that of the method.
+// "new_disks". *result is the method's result.
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
 // Does what disk_export_open() does, for the machine of such a request.
 int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
@@ -34,7 +34,7 @@ int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, con
 // Removes DISK.ferry-UUID with all snapshots. With `only_old`, fails with -EPERM instead unless a
 // migration has copied all of them.
 int cluster_snapshots_remove_directory(const char *directory, bool only_old, struct error *err);
-// The same for the directories beside these disks of a deleted machine.
+// Removes the snapshot directories beside these disks of a deleted machine.
 int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, bool only_old,
                                  struct error *err);
 
@@ -43,8 +43,8 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 // The worker's task "send-snapshots", for a description with this host's paths. Descriptor 3 is the
 // socket to the machine. Returns at once, and a detached process does the work.
 int cluster_snapshots_send(json_t *description, struct error *err);
-// For a machine of version 0.2.0, which can't send snapshots: asks that process by its socket, and
-// fails if there are any. The process is of no use afterwards.
+// For a machine of version 0.2.0, which can't send snapshots: asks the sender process through its
+// socket, and fails if there are snapshots. The process is of no use afterwards.
 int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err);
 // Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
 // each disk that is copied. Otherwise this host reaches them already.
@@ -55,9 +55,10 @@ void cluster_snapshots_receive(int socket, const struct machine_config *config,
                                const char *removed);
 
 // ---- restoring ----
-// The machine's record asks for it with NAME@EPOCH, where EPOCH is that of the machine's last
-// start. Disks with a later epoch stay as they are, because the machine has run since the request.
-// So a host that comes late, or repeats the restore, can't take away what the guest has written.
+// The machine's record requests a restore with NAME@EPOCH, where EPOCH is that of the machine's
+// last start. Disks with a later epoch stay as they are, because the machine has run since the
+// request. So a host that comes late, or repeats the restore, can't overwrite what the guest has
+// written.
 
 void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, size_t size);
 // Whether the text is such a request, and not a file.

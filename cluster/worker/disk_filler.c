@@ -58,13 +58,13 @@ static int disk_filler_lock(struct disk_filler *filler, int flags, struct error 
     filler->chunks = fd;
     int r = block_image_lock(fd, filler->path, false, err);
     return r == -EAGAIN
-               ? error_set(err, EAGAIN, "another process, perhaps on another host, fills '%s'",
+               ? error_set(err, EAGAIN, "another process, perhaps on another host, is filling '%s'",
                            filler->path)
                : r;
 }
 
-// NFS refuses a process whose host has lost its locks only the files that it had locked. The mark
-// is such a lock, and doesn't keep the machine away.
+// When a host has lost its NFS locks, the server only refuses I/O to files that were locked. So
+// take a probe lock, which doesn't conflict with the machine's lock.
 static void disk_filler_take_disk(struct disk_filler *filler, int fd)
 {
     filler->disk = fd;
@@ -114,7 +114,7 @@ static int disk_filler_write_files(struct disk_filler *filler, uint64_t size)
                                          : block_incomplete_write_header(filler->chunks, header);
     if (r || !(filler->marks = malloc(header->chunks)))
         return r ? r : -ENOMEM;
-    memset(filler->marks, 1, header->chunks); // the zeros between the pieces are there
+    memset(filler->marks, 1, header->chunks); // the all-zero chunks between the pieces need no copy
     for (uint32_t i = 0; i < filler->list.count; i++)
         filler->marks[disk_filler_chunk_of(filler, i)] = 0;
     disk_filler_count(filler);
@@ -150,7 +150,7 @@ void disk_filler_tidy(const char *path)
     struct block_incomplete_header header;
     struct stat st;
     auto_close int chunks = disk_filler_open_file(path, BLOCK_INCOMPLETE_CHUNKS, 0);
-    // The machine stops syncing marks when it reads the header, so the name must be durable.
+    // The machine stops syncing chunk flags when it reads the header, so the name must be durable.
     if (chunks < 0 || lstat(path, &st) != 0 || !S_ISREG(st.st_mode) || sync_directory_of(path))
         return;
     if (block_incomplete_read_header(chunks, &header) == 0) {
@@ -198,8 +198,8 @@ static int disk_filler_load_list(struct disk_filler *filler, struct error *err)
     if (!piece_list_is_valid(&filler->list, filler->marks ? filler->header.list : digest) ||
         (filler->marks && (filler->list.size - 1) / PIECE_SIZE + 1 != filler->header.chunks))
         return error_set(err, EBADMSG,
-                         "the image %.12s has other contents than when the disk was begun: delete "
-                         "the machine, and create it again",
+                         "the image %.12s has other contents than when the disk was created: "
+                         "delete the machine, and create it again",
                          filler->digest);
     disk_filler_note_use(filler, 0); // ferry reads the partition table before the start
     return 0;
@@ -260,7 +260,7 @@ static void disk_filler_choose(struct disk_filler *filler, struct filler_batch *
     for (uint32_t i = last + 1; i <= last + PIECES_READ_AHEAD && i < filler->list.count; i++)
         if (!filler->is_used[i])
             disk_filler_consider(filler, i, batch);
-    if (batch->count) // other pieces would only make its sync longer
+    if (batch->count) // more pieces would only delay the sync that the guest waits for
         return;
     for (uint32_t i = 0; i < filler->list.count && batch->count < BATCH; i++)
         disk_filler_consider(filler, i, batch);

@@ -2,8 +2,8 @@
 // The image may still be arriving in the store. Each piece is verified before it is written, and
 // those that the guest waits for come first.
 //
-// Only one process of all hosts fills a disk at a time: it locks DISK.chunks. It can be ended at
-// any time, and the next one continues. All functions with `err` return -errno with a message.
+// Only one process of all hosts fills a disk at a time: it locks DISK.chunks. It can be killed at
+// any time, and the next process continues. All functions with `err` return -errno with a message.
 #pragma once
 
 #include "devices/block/block_incomplete.h"
@@ -14,9 +14,9 @@ struct disk_filler {
     const struct image_store *store;
     int disk, chunks; // -1 until the disk is open
     struct block_incomplete_header header;
-    uint8_t *marks;   // of the chunks
-    uint32_t missing; // chunks without a mark
-    uint64_t log_at;  // where the next number of a used chunk will be
+    uint8_t *marks;   // 1 for each chunk that is filled
+    uint32_t missing; // chunks that aren't filled yet
+    uint64_t log_at;  // offset of the next entry in the log of used chunks
     // The image.
     char digest[IMAGE_DIGEST_SIZE];
     struct piece_source source;
@@ -33,15 +33,15 @@ void disk_filler_close(struct disk_filler *filler);
 
 // Opens the incomplete disk that an earlier process has left. Returns 0.
 int disk_filler_open(struct disk_filler *filler, struct error *err);
-// Opens the image, again if it was open. Returns 0, also if the store has nothing of it now.
-// `list.entries` is set once it was found.
+// Opens or reopens the image. Returns 0 even if the image store has none of it yet. `list.entries`
+// is set once the image was found.
 int disk_filler_set_image(struct disk_filler *filler, const char *digest, struct error *err);
 // Makes an incomplete disk of `size` bytes for that image. Returns false if it can't, for example
 // because another host is faster, or the file system has no symbolic links.
 bool disk_filler_create(struct disk_filler *filler, uint64_t size);
 // Copies some of the pieces that have arrived. Returns their number.
 int disk_filler_step(struct disk_filler *filler, struct error *err);
-// Gives a disk that lacks nothing its name. Returns 0.
+// Renames a complete disk to its final name. Returns 0.
 int disk_filler_finish(struct disk_filler *filler, struct error *err);
-// For a disk that has its name: does what a process may have left undone after that.
+// Finishes any cleanup that was interrupted after the disk got its final name.
 void disk_filler_tidy(const char *path);

@@ -17,15 +17,15 @@
 
 // A smaller image arrives in a quarter of a second at 1 Gbit/s, so its machine just waits.
 enum { FEWEST_PIECES = 128 };
-#define STALL_NS  (3 * NSEC_PER_SEC) // without a piece, until the status says so
+#define STALL_NS  (3 * NSEC_PER_SEC) // time without a piece until a stall is reported
 #define REOPEN_NS (100 * NSEC_PER_MSEC)
 
-// Memory that both processes have. The child writes it.
+// Memory shared by both processes. Only the child writes it.
 struct early_child {
     _Atomic enum image_step step;
     _Atomic uint64_t done, total;
     atomic_bool has_begun;
-    // For when it has ended.
+    // The child's results, valid after it has exited.
     char digest[IMAGE_DIGEST_SIZE];
     struct error err;
 };
@@ -33,13 +33,13 @@ struct early_child {
 struct early_run {
     const struct early_start *start;
     struct early_child *child;
-    pid_t pid;               // 0: it has ended
+    pid_t pid;               // 0: the child has exited
     int process;             // its pidfd
     int changes, last_watch; // inotify, and its newest watch
     struct disk_filler filler;
-    bool waits; // for the whole image, because no incomplete disk could be made
+    bool waits; // wait for the whole image; no incomplete disk could be created
     uint64_t opened_ns, copied_ns, printed_ns;
-    char line[256]; // that was printed last
+    char line[256]; // the last line printed
 };
 
 // ---- the child ----
@@ -73,7 +73,7 @@ static int early_run_collect(struct early_run *run, int flags, struct error *err
         return 0;
     *err = run->child->err;
     return err->code ? -err->code
-                     : error_set(err, EIO, "the process that gets the image was killed");
+                     : error_set(err, EIO, "the process that fetches the image was killed");
 }
 
 // ---- the status ----
@@ -183,7 +183,7 @@ static bool early_run_watch(struct early_run *run, int fd)
 }
 
 // Waits until a piece arrives, the guest asks for a chunk, or the child ends. No event reports that
-// the image has other files. So this polls until the disk and the image are open, and rarely
+// the image's files were replaced. So this polls until the disk and the image are open, and rarely
 // afterwards.
 static void early_run_await(struct early_run *run)
 {
@@ -211,7 +211,7 @@ static int early_run_loop(struct early_run *run, struct image *image, struct err
             early_run_await(run);
     }
     r = r < 0 ? r : disk_filler_finish(filler, err);
-    if (!r) // the child still stores the image, but the machine doesn't need that
+    if (!r) // the child is still storing the image, but the machine needn't wait
         early_run_collect(run, 0, &(struct error){0});
     return r;
 }
@@ -225,7 +225,7 @@ int early_start_run(const struct early_start *start, struct image *image, struct
     if (run.child == MAP_FAILED)
         return error_set(err, ENOMEM, "out of memory");
     fflush(stdout);
-    run.pid = fork(); // before the disk is locked, or the child would keep the lock
+    run.pid = fork(); // fork before locking the disk, or the child would inherit the lock
     if (run.pid == 0)
         early_child_run(&run, parent);
     int r = run.pid < 0 ? error_set_errno(err, errno, "starting a process") : 0;

@@ -1,7 +1,7 @@
 // Lets a machine of a cluster start before its image has arrived (docs/internals/images.md).
 //
-// A child process gets the image. This one watches the store. As soon as other hosts send a large
-// image, it makes an incomplete disk, and fills it (cluster/worker/disk_filler.h).
+// A child process gets the image. The parent watches the image store. As soon as other hosts send a
+// large image, the parent creates an incomplete disk, and fills it (cluster/worker/disk_filler.h).
 #pragma once
 
 #include "host/images/image_store.h"
@@ -22,6 +22,7 @@ struct early_start {
     int (*prepare)(void *opaque, const struct image *image, uint64_t *size, struct error *err);
 };
 
-// Returns 0 when the disk is complete. Returns 1 with `image` if that has come before the disk was
-// begun: then the caller copies it. Else -errno with a message. No other thread may run.
+// Returns 0 when the disk is complete. Returns 1 with `image` if the whole image arrived before the
+// disk was created: then the caller copies the image. Else -errno with a message. No other thread
+// may run.
 int early_start_run(const struct early_start *start, struct image *image, struct error *err);

@@ -26,7 +26,7 @@ static int worker_store_text(const char *text, char path[PATH_SIZE], struct erro
 {
     int fd = memfd_create("parameter", MFD_CLOEXEC);
     if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
-        return error_set_errno(err, errno, "a file in memory");
+        return error_set_errno(err, errno, "creating a memory file");
     snprintf(path, PATH_SIZE, "/proc/self/fd/%d", fd);
     return 0;
 }
@@ -157,7 +157,7 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
     int r = ask(params, &result, err);
     json_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
                        : json_pack("{s:o}", "result", result);
-    *err = (struct error){0}; // the answer has it
+    *err = (struct error){0}; // the error is in the answer
     r = json_file_write(STDOUT_FILENO, answer);
     json_decref(answer);
     return r ? error_set(err, EIO, "the answer can't be written") : 0;

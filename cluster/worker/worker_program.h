@@ -1,6 +1,6 @@
-// `ferryd __worker TASK [FILE]`: what ferryd does in a process of its own, because storage and the
-// servers of images may not answer. It is an entry of ferryd itself, so both are always of the same
-// version. Users never call it.
+// `ferryd __worker TASK [FILE]`: the tasks that ferryd runs in a process of its own, because
+// storage and the servers of images may not answer. It is an entry point of ferryd itself, so both
+// are always of the same version. Users never call it.
 //
 // FILE, or else standard input, is a JSON object:
 //
@@ -23,7 +23,8 @@
 
 #define WORKER_PROGRAM "__worker"
 
-// What needs the cluster's records, which this folder doesn't know (cluster/images/image_tasks.h).
+// Callbacks for tasks that need the cluster's records, which this folder can't access
+// (cluster/images/image_tasks.h).
 struct worker_cluster {
     cluster_image_source *source;
     int (*report_images)(json_t *cluster, struct error *err); // the task "report-images"

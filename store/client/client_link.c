@@ -206,8 +206,8 @@ int store_link_next(struct store_link *link, struct store_route *route, uint64_t
         if (length < 0) {
             store_link_close(link);
             return error_set(err, EBADMSG,
-                             "store: the answer of %s is damaged or of another version: check that "
-                             "a member has this address, as seen from here",
+                             "store: the answer of %s is damaged or from another version: check "
+                             "that a member has this address, as seen from here",
                              link->address);
         }
         if (length > 0) {

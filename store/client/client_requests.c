@@ -231,11 +231,11 @@ static int client_decode_result(struct store_result *result, const struct store_
                                 const struct byte_reader *answer, struct error *err)
 {
     if (store_result_decode(result, answer->data + answer->offset, byte_reader_left(answer)))
-        return error_set(err, EBADMSG, "store: the answer can't be understood");
+        return error_set(err, EBADMSG, "store: the answer is malformed");
     if (store_result_fits(result, txn))
         return 0;
     store_result_free(result);
-    return error_set(err, EBADMSG, "store: the answer is to another question");
+    return error_set(err, EBADMSG, "store: the answer doesn't match the request");
 }
 
 int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,

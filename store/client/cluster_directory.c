@@ -48,7 +48,7 @@ static int cluster_access_read_addresses(struct cluster_access *access, struct e
     }
     fclose(file);
     if (!r && !access->count)
-        r = error_set(err, EINVAL, "'%s' names no address", path);
+        r = error_set(err, EINVAL, "'%s' contains no address", path);
     return r;
 }
 

@@ -53,7 +53,7 @@ enum store_status store_admin_ask(struct store_client *client, enum protocol_req
     *object = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
     if (*object)
         return STORE_OK;
-    error_set(err, EBADMSG, "store: the answer can't be understood");
+    error_set(err, EBADMSG, "store: the answer is malformed");
     return STORE_UNKNOWN;
 }
 
@@ -129,7 +129,7 @@ enum store_status store_admin_token(struct store_client *client, uint64_t second
     if (ca && tls_ca_fingerprint(tls_source(ca), fingerprint, err))
         return STORE_INVALID;
     if (random_bytes(random, sizeof(random))) {
-        error_set(err, EIO, "no random numbers");
+        error_set(err, EIO, "getrandom() failed");
         return STORE_BUSY;
     }
     hex_format(random, sizeof(random), token);
@@ -159,9 +159,9 @@ int store_token_parse(const char *token, size_t length, const char *ca,
     if (!has_ca)
         return 0;
     if (!ca)
-        return error_set(err, EINVAL,
-                         "the token is of a cluster that uses TLS: give --tls-cert, --tls-key and "
-                         "--tls-ca");
+        return error_set(
+            err, EINVAL,
+            "the token is for a cluster that uses TLS: give --tls-cert, --tls-key and --tls-ca");
     int r = tls_ca_fingerprint(tls_source(ca), bytes, err);
     if (r)
         return r;
@@ -176,10 +176,9 @@ int store_token_split(const char *token, size_t length, char secret[STORE_SECRET
                       uint8_t fingerprint[TLS_FINGERPRINT_BYTES], struct error *err)
 {
     if (length == STORE_SECRET_SIZE - 1)
-        return error_set(
-            err, EINVAL,
-            "the token names no CA: it is of a cluster without TLS, which a host joins "
-            "with --insecure");
+        return error_set(err, EINVAL,
+                         "the token names no CA: it is for a cluster without TLS, which a host "
+                         "joins with --insecure");
     if (length != STORE_TOKEN_SIZE - 1 || token[STORE_SECRET_SIZE - 1] != '.')
         return error_set(err, EINVAL, "'%.*s': not a token (`ferry cluster token` makes one)",
                          (int)length, token);

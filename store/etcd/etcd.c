@@ -181,7 +181,7 @@ static void take_streams(struct etcd *etcd)
         bool understood = take_lines(call);
         call->busy = false;
         const struct etcd_result broken = {.outcome = ETCD_UNKNOWN,
-                                           .message = "etcd's answer can't be understood"};
+                                           .message = "etcd's answer is malformed"};
         if (call->cancelled)
             call_free(call);
         else if (!understood)
@@ -254,7 +254,7 @@ static void authenticated(void *context, const struct etcd_result *result)
     const struct etcd_result failure = {
         .outcome = ETCD_REFUSED,
         .code = result->code == ETCD_UNAVAILABLE ? ETCD_UNAVAILABLE : ETCD_UNAUTHENTICATED,
-        .message = result->message ? result->message : "etcd gives no token"};
+        .message = result->message ? result->message : "etcd returned no authentication token"};
     // The calls are moved to a list of their own, because done() may start or cancel others.
     LIST_FOREACH_SAFE (call, &etcd->calls, link, next) {
         if (call->sent)

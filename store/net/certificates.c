@@ -106,7 +106,7 @@ int certificate_make_ca(const char *cluster, struct certificate_pair *ca, struct
     *ca = (struct certificate_pair){0};
     int code = certificates_make_key(&key, &ca->key);
     if (code < 0)
-        return certificates_failed(err, code, "making the CA's key");
+        return certificates_failed(err, code, "generating the CA's key");
     snprintf(name, sizeof(name), "ferry cluster %.40s", cluster);
     code = gnutls_x509_crt_init(&certificate);
     if (code >= 0)
@@ -128,7 +128,7 @@ int certificate_make_ca(const char *cluster, struct certificate_pair *ca, struct
     if (code >= 0)
         return 0;
     certificate_pair_free(ca);
-    return certificates_failed(err, code, "making the CA");
+    return certificates_failed(err, code, "creating the CA's certificate");
 }
 
 static int make_request(gnutls_x509_privkey_t key, const char *name, char **text)
@@ -162,13 +162,13 @@ int certificate_make_request(const char *name, struct certificate_pair *request,
     *request = (struct certificate_pair){0};
     int code = certificates_make_key(&key, &request->key);
     if (code < 0)
-        return certificates_failed(err, code, "making a key");
+        return certificates_failed(err, code, "generating a key");
     code = make_request(key, name, &request->certificate);
     gnutls_x509_privkey_deinit(key);
     if (code >= 0)
         return 0;
     certificate_pair_free(request);
-    return certificates_failed(err, code, "making the request for a certificate");
+    return certificates_failed(err, code, "creating the certificate signing request");
 }
 
 int certificate_request_for(const char *key_path, const char *name, char **request,
@@ -190,7 +190,8 @@ int certificate_request_for(const char *key_path, const char *name, char **reque
         gnutls_x509_privkey_deinit(key);
     explicit_bzero(pem.data, pem.size);
     free(pem.data);
-    return code < 0 ? certificates_failed(err, code, "making the request for a certificate") : 0;
+    return code < 0 ? certificates_failed(err, code, "creating the certificate signing request")
+                    : 0;
 }
 
 static gnutls_datum_t datum_of(const char *text)
@@ -305,7 +306,7 @@ int certificate_sign(const struct certificate_pair *ca, const char *request,
     if (ca_certificate)
         gnutls_x509_crt_deinit(ca_certificate);
     if (bad_request)
-        return error_set(err, EBADMSG, "not a request for a certificate: %s",
+        return error_set(err, EBADMSG, "not a certificate signing request: %s",
                          gnutls_strerror(code));
     return code < 0 ? certificates_failed(err, code, "signing a certificate") : 0;
 }

@@ -389,7 +389,7 @@ static void limit_incoming(struct connection_set *set)
             slowest = c;
     }
     if (total > CONNECTION_INCOMING_MAX)
-        break_off(slowest, "too much is being received, and it was the slowest to send");
+        break_off(slowest, "the receive buffers are full, and this peer was the slowest sender");
 }
 
 static bool connection_become_ready(struct connection *c)
@@ -444,7 +444,7 @@ static void connection_give_turns(uv_idle_t *turns)
         TAILQ_REMOVE(&set->waiting, c, waiting_link);
         c->waits = false;
         if (!c->turns++ && connection_peek(c) == 0) {
-            net_connection_fail(c, "it has left before its turn");
+            net_connection_fail(c, "the peer disconnected while it was waiting to be served");
             continue;
         }
         start_reading(c);

@@ -10,9 +10,9 @@ const char *raft_strerror(int error)
     case 0:
         return "no error";
     case RAFT_ERROR_NOT_LEADER:
-        return "this server doesn't lead the cluster";
+        return "this server isn't the leader";
     case RAFT_ERROR_BUSY:
-        return "too much is under way; try again later";
+        return "too many requests are in progress; try again later";
     case RAFT_ERROR_TOO_LARGE:
         return "the entry is too large";
     case RAFT_ERROR_TRANSFERRING:
@@ -28,13 +28,13 @@ const char *raft_strerror(int error)
     case RAFT_ERROR_CONFIGURATION:
         return "not a valid configuration";
     case RAFT_ERROR_MALFORMED:
-        return "a message that no correct server sends";
+        return "a message that violates the protocol";
     case RAFT_ERROR_STORAGE:
         return "the stored log is inconsistent";
     case RAFT_ERROR_FORGOTTEN:
         return "the stored log lacks entries that this server had acknowledged";
     case -EBUSY:
-        return "the last ready has not been dealt with";
+        return "the previous raft_ready hasn't been processed yet";
     default:
         return strerror(error < 0 ? -error : error);
     }

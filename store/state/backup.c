@@ -71,11 +71,11 @@ uint8_t *backup_read(const char *path, const uint8_t **snapshot, size_t *length,
     if (all < sizeof(magic) || memcmp(bytes, magic, sizeof(magic)) != 0)
         error_set(err, EINVAL, "'%s' isn't a backup (`ferry cluster backup` makes one)", path);
     else if (all >= BACKUP_HEAD && bytes_get_u32(bytes + 8) != BACKUP_VERSION)
-        error_set(err, EPROTONOSUPPORT, "backup '%s' is of another version of ferry", path);
+        error_set(err, EPROTONOSUPPORT, "backup '%s' is from another version of ferry", path);
     else if (all < BACKUP_HEAD + BACKUP_TAIL ||
              bytes_get_u64(bytes + all - BACKUP_TAIL) != all - BACKUP_HEAD - BACKUP_TAIL ||
              bytes_get_u32(bytes + all - 4) != crc32c(0, bytes, all - 4))
-        error_set(err, EBADMSG, "backup '%s' is damaged or cut short: take another one", path);
+        error_set(err, EBADMSG, "backup '%s' is damaged or cut short: use another backup", path);
     else {
         *snapshot = bytes + BACKUP_HEAD;
         *length = all - BACKUP_HEAD - BACKUP_TAIL;

@@ -18,18 +18,18 @@ const char *store_status_text(enum store_status status)
 {
     static const char *const texts[] = {
         [STORE_OK] = "done",
-        [STORE_UNKNOWN] = "no answer: it may have been done or may yet be done",
+        [STORE_UNKNOWN] = "no answer: the request may have been applied, or may still be",
         [STORE_INVALID] = "not a valid request",
         [STORE_TOO_LARGE] =
             "too large (at most 128 operations and 1 MiB, keys up to 4 KiB, answers up to 4 MiB)",
         [STORE_DUPLICATE_KEY] = "a transaction can't write a key twice",
         [STORE_COMPACTED] = "that revision was compacted away",
-        [STORE_FUTURE] = "that revision has not come yet",
+        [STORE_FUTURE] = "that revision is in the future",
         [STORE_LEASE_NOT_FOUND] = "there is no such lease",
         [STORE_LEASE_EXISTS] = "that lease exists already",
         [STORE_FULL] = "the store is full: delete keys, then compact",
         [STORE_DISK_FULL] = "the disk of the leader is full",
-        [STORE_NOT_LEADER] = "this member doesn't lead",
+        [STORE_NOT_LEADER] = "this member isn't the leader",
         [STORE_BUSY] = "busy: try again later",
         [STORE_SLOW] = "the reader was too slow",
         [STORE_MEMBER_NOT_FOUND] = "there is no such member",
@@ -37,10 +37,10 @@ const char *store_status_text(enum store_status status)
         [STORE_DENIED] = "not allowed: the certificate isn't that of a host of this cluster, or a "
                          "client host's, which may not do this",
         [STORE_NO_LEADER] = "there is no leader at the moment",
-        [STORE_NO_CA] = "this cluster makes no certificates: its CA is elsewhere",
-        [STORE_MEMBERS_ENOUGH] = "the store has as many members as it can have",
-        [STORE_NAME_TAKEN] = "another host has that name: `ferry cluster remove` it first, or take "
-                             "another --name",
+        [STORE_NO_CA] = "this cluster issues no certificates: it uses an external CA",
+        [STORE_MEMBERS_ENOUGH] = "the store has reached its maximum number of members",
+        [STORE_NAME_TAKEN] =
+            "another host has that name: `ferry cluster remove` it first, or choose another --name",
         [STORE_NO_VOTERS] = "the cluster keeps its data in etcd, whose own members vote: a witness "
                             "has nothing to do here",
         [STORE_LAST_VOTER] = "no voter would be left, because the other hosts are learners or "
@@ -53,7 +53,7 @@ const char *store_status_text(enum store_status status)
     };
     if ((size_t)status < sizeof(texts) / sizeof(texts[0]) && texts[status])
         return texts[status];
-    return "an answer that this version doesn't know";
+    return "a status that this version of ferry doesn't know";
 }
 
 static bool key_is_valid(struct store_bytes key, bool system)

@@ -210,7 +210,7 @@ int wal_create(const struct wal_options *options, const struct wal_identity *ide
         return r;
     r = clear_remains(options->files);
     if (r == -EEXIST)
-        return error_set(err, EEXIST, "write-ahead log: the directory holds one already");
+        return error_set(err, EEXIST, "write-ahead log: the directory already contains a log");
     pthread_mutex_init(&wal.pool.mutex, NULL);
     if (!r)
         r = create_files(&wal, snapshot, payload, length);

@@ -85,12 +85,11 @@ struct segment {
 static int wal_recover_damaged(struct error *err, const struct segment *segment, uint64_t offset,
                                const char *what)
 {
-    return error_set(
-        err, EBADMSG,
-        "write-ahead log: file '%s' is damaged at offset %" PRIu64
-        ": %s. Valid records follow, or must: this is no interrupted write. Remove this "
-        "member and let a new one join in its place",
-        segment->name, offset, what);
+    return error_set(err, EBADMSG,
+                     "write-ahead log: file '%s' is damaged at offset %" PRIu64
+                     ": %s. An interrupted write can't explain this damage. Remove this member and "
+                     "let a new member join instead",
+                     segment->name, offset, what);
 }
 
 static int segment_load(struct wal *wal, struct segment *segment, struct error *err)
@@ -120,11 +119,11 @@ static int segment_load(struct wal *wal, struct segment *segment, struct error *
     if (r)
         return wal_recover_damaged(err, segment, 0, "the header's checksum is wrong");
     if (segment->header.sequence != segment->sequence)
-        return wal_recover_damaged(err, segment, 0, "the header is of another file");
+        return wal_recover_damaged(err, segment, 0, "the header belongs to another file");
     if (segment->header.size != segment->size)
-        return wal_recover_damaged(err, segment,
-                                   segment->size < segment->header.size ? segment->size : 0,
-                                   "its size isn't what the header says, so it was cut or grew");
+        return wal_recover_damaged(
+            err, segment, segment->size < segment->header.size ? segment->size : 0,
+            "its size doesn't match the header, so it was truncated or extended");
     return 0;
 }
 
@@ -153,7 +152,7 @@ static int segment_continues(struct wal *wal, const struct segment *segment,
     if (header->last.index != last || header->last.term != wal_log_term_at(log, last) ||
         header->hard_state.term != log->hard_state.term ||
         header->hard_state.voted_for != log->hard_state.voted_for)
-        return wal_recover_damaged(err, segment, 0, "it doesn't continue the segment before");
+        return wal_recover_damaged(err, segment, 0, "it doesn't continue the previous segment");
     return 0;
 }
 
@@ -168,10 +167,10 @@ static int frame_apply(struct wal *wal, struct segment *segment, uint64_t offset
             return error_set(err, ENOMEM, "write-ahead log: out of memory");
         if (r)
             return wal_recover_damaged(err, segment, offset,
-                                       "a record doesn't fit the ones before");
+                                       "a record is inconsistent with the previous records");
     }
     if (found < 0)
-        return wal_recover_damaged(err, segment, offset, "a record can't be understood");
+        return wal_recover_damaged(err, segment, offset, "a record is malformed");
     return 0;
 }
 

@@ -59,7 +59,7 @@ static void *wal_thread_writer_main(void *argument)
         pthread_mutex_lock(&thread->mutex);
         bool wait = r == -ENOSPC || r == -ENOMEM;
         if (wait && !thread->batch_waits)
-            log_warning("write-ahead log: %s; writing waits", strerror(-r));
+            log_warning("write-ahead log: %s; writes are on hold", strerror(-r));
         thread->batch_waits = wait;
         if (wait) {
             wait_for_a_while(&thread->writer_wakes, &thread->mutex);
@@ -149,7 +149,7 @@ static void *maintainer_main(void *argument)
         int r = wal_needs_maintenance(thread->wal) ? wal_maintain(thread->wal) : 0;
         pthread_mutex_lock(&thread->mutex);
         if (r && !thread->no_spare_segment)
-            log_warning("write-ahead log: no spare segment can be made: %s", strerror(-r));
+            log_warning("write-ahead log: can't create a spare segment: %s", strerror(-r));
         thread->no_spare_segment = r != 0;
         if (r) {
             thread->maintain = true;

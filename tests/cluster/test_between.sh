@@ -139,7 +139,7 @@ owners_are() { [ "$(machine_field "$1" host 1) $(machine_field "berlin/$1" host 
 check "without the link, each cluster leaves a machine to the other" await owners_are goes "paris: berlin:"
 check "and the second one" await owners_are stays "paris: berlin:"
 check "and the third" await owners_are forced "paris: berlin:"
-check "berlin doesn't take it back by itself" refuses "may run in 'paris:' already" on 1 vm migrate goes --cancel
+check "berlin doesn't take it back by itself" refuses "may already be running in 'paris:'" on 1 vm migrate goes --cancel
 on 2 vm delete berlin/forced >/dev/null
 check "but an operator can" quiet on 1 vm migrate forced --cancel --force
 on 2 vm stop berlin/stays >/dev/null

@@ -27,7 +27,7 @@ members=5
 host_boot 5
 check "a host waits" await grep -qs "waiting for" "$work/log5"
 token=$(on 1 cluster token --quiet)
-check "there is no other role than those that are" refuses "'server' is no role" \
+check "there is no other role than those that are" refuses "'server' is not a role" \
     on 5 cluster join "$token@$(member_address 4)" --role server
 false_name() {
     ip netns exec "$net-5" timeout 30 "$ferryd" --data "$work/false" --name h1 --runtime-dir "$work/false-run" \
@@ -167,7 +167,7 @@ lines() { # what its certificate allows at a member's port for clients
     hub "tests/cluster/tls_lines.py" "$(member_address 1)" ferry-control/1 "$work/data4/tls" --lines 1 </dev/null
 }
 no_lines() {
-    lines | grep -q '"refused".*asks the store alone'
+    lines | grep -q '"refused".*may only access the store'
 }
 check "it is no client of the client protocol" no_lines
 

@@ -57,7 +57,7 @@ check "a wrong token is refused" refuses "token is wrong, used already, or expir
     on 2 cluster join "${wrong%.*}.${token#*.}@$(member_address 1)"
 check "and so is what isn't one" refuses "not a token" on 2 cluster join "abc@$(member_address 1)"
 check "nor an address without one" refuses "the token is missing" on 2 cluster join 127.0.0.1:1
-check "or one without an address" refuses "where to join is missing" on 2 cluster join "$token"
+check "or one without an address" refuses "the address to join is missing" on 2 cluster join "$token"
 check "or one that names no CA" refuses "names no CA" on 2 cluster join "$secret@$(member_address 1)"
 check "an address without a member, as well" refuses "Connection refused" on 2 cluster join "$token@10.77.0.3:7001"
 expired=$(on 1 cluster token --quiet --ttl 1s)

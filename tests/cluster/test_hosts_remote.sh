@@ -200,7 +200,7 @@ holder=$!
 await grep -q hello "$work/held"
 check "a certificate is taken back" quiet on 2 cluster client-revoke alice
 taken_back() { # HOST
-    refuses "it was taken back" hub "$ferry" vm ls --cluster "tls://$(member_address "$1")" --certificates "$work/alice"
+    refuses "it was revoked" hub "$ferry" vm ls --cluster "tls://$(member_address "$1")" --certificates "$work/alice"
 }
 check "then no host takes it" await taken_back 1
 check "none" await taken_back 2

@@ -114,7 +114,7 @@ on 1 vm console web </dev/null >"$work/console" 2>&1 &
 console_pid=$!
 check "so does the console" await grep -q "beat=" "$work/console"
 on 2 vm logs web >"$work/output" 2>&1
-check "elsewhere, without TLS, it says where to ask" grep -q "host 'h1': .*no certificates.*ask there" "$work/output"
+check "elsewhere, without TLS, it says where to ask" grep -q "host 'h1': .*no host certificates.*on that host" "$work/output"
 on 1 vm logs other >"$work/output" 2>&1
 check "one that is on no host gets that error" grep -q "is on no host" "$work/output"
 

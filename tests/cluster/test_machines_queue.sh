@@ -119,10 +119,10 @@ check "a client that gives up waiting gets the reason" refuses "'c' is still mig
     on 1 vm migrate c --to h2 --wait --timeout 1s
 check "the third waits for its turn" await waits c "2 migrations from or to host 'h.' are under way"
 on 1 vm migrate d --to h3 >/dev/null
-check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 that wait): 2 migrations"
+check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 in the queue): 2 migrations"
 on 1 vm migrate c --to h2 >/dev/null # once more: it keeps its place
-check "who was first stays it" waits c "to migrate to 'h2' (1 of 2 that wait)"
-check "a page has the places too" sh -c "'$ferry' vm ls --runtime-dir '$work/run1' | grep -q '^d .*2 of 2 that wait'"
+check "who was first stays it" waits c "to migrate to 'h2' (1 of 2 in the queue)"
+check "a page has the places too" sh -c "'$ferry' vm ls --runtime-dir '$work/run1' | grep -q '^d .*2 of 2 in the queue'"
 check "the status counts them" test "$(on 1 cluster status --format json | jq -r '"\(.migrations) \(.migrations_waiting)"')" = "2 2"
 on 1 vm migrate d --to h1 >/dev/null # where it is
 check "one that is to stay waits no more" waits d '^$'

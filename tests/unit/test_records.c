@@ -188,10 +188,11 @@ static const struct {
 } bad_values[] = {
     {RECORD_HOST_STATUS, "[]", "not a JSON object"},
     {RECORD_HOST_STATUS,
-     "{\"incarnation\":1,\"boot_id\":\"b\",\"identity\":\"x\",\"fenced\":false}", "its form"},
+     "{\"incarnation\":1,\"boot_id\":\"b\",\"identity\":\"x\",\"fenced\":false}",
+     "the record's format"},
     {RECORD_HOST_STATUS,
      "{\"v\":2,\"incarnation\":1,\"boot_id\":\"b\",\"identity\":\"x\",\"fenced\":false}",
-     "its form"},
+     "the record's format"},
     {RECORD_HOST_STATUS,
      "{\"v\":1,\"incarnation\":-1,\"boot_id\":\"b\",\"identity\":\"x\",\"fenced\":false}",
      "'incarnation'"},

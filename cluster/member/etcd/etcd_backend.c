@@ -2,8 +2,8 @@
 //
 // The member copies all keys into its own state machine, and follows their changes by one watch. So
 // it serves reads, watches and certificates with the same code as other members. A read first asks
-// etcd for the last change, and is answered when the copy has it: reads stay linearizable. etcd
-// alone decides about writes. Its own tools compact it and manage its leases.
+// etcd for the last change, and is answered when the copy has that change: reads stay linearizable.
+// etcd alone decides about writes. Compaction and key leases are left to etcd's own tools.
 
 #include <errno.h>
 #include <limits.h>
@@ -26,29 +26,29 @@
 #include "store/etcd/etcd_txn.h"
 
 enum {
-    CONTACT_SECONDS = 3,   // without an answer, until etcd counts as lost
+    CONTACT_SECONDS = 3,   // time without an answer until etcd counts as lost
     REFUSAL_SECONDS = 60,  // between two reports of a refused change
-    SAVE_SECONDS = 10,     // between two notes of the last revision
+    SAVE_SECONDS = 10,     // between two saves of the last revision
     DESCRIBE_SECONDS = 10, // between two checks of etcd's members
-    // Writes that etcd has to answer at the same time. Each needs a connection. With those of 1,000
-    // hosts at once, a busy etcd wouldn't answer any in time.
+    // Limit of concurrent writes to etcd, each of which needs a connection. With the writes of
+    // 1,000 hosts at once, a busy etcd wouldn't answer any in time.
     WRITES_AT_ONCE = 32,
 };
 #define ASK_NS   (2 * NSEC_PER_SEC)
 #define WRITE_NS (5 * NSEC_PER_SEC)
 
-// A write that etcd is asked for.
+// A pending write to etcd.
 struct writing {
     LIST_ENTRY(writing) link;
     struct member *member;
     struct request request;
     TAILQ_ENTRY(writing) waiting;
-    json_t *unsent; // what etcd will be asked; NULL: it was asked
+    json_t *unsent; // the request; NULL once it is sent
     uint64_t since; // the tick in which the write arrived
     struct byte_writer answer;
-    uint64_t mark, had;        // its own mark, and the copy's last change when etcd was asked
-    struct etcd_change change; // what it has written, after etcd's answer; 0: nothing yet
-    bool wrote;                // and not only read
+    uint64_t mark, had; // the write's random tag, and the copy's last change when it was sent
+    struct etcd_change change; // the resulting change, once etcd has answered; else 0
+    bool wrote;                // the transaction wasn't read-only
     struct etcd_rights rights;
     size_t length;
     uint8_t txn[];
@@ -68,21 +68,21 @@ struct etcd_store {
     bool in_contact, asking;
     uint64_t last_read, asked_read; // the newest read, and the newest one for which etcd was asked
     uint64_t had;                   // the copy's last change when etcd was asked
-    uint64_t old_since; // the tick since which etcd has answered with an older one; 0: it doesn't
-    char fault[300];    // why the last call has failed
+    uint64_t old_since;             // the tick since which etcd has returned stale revisions, or 0
+    char fault[300];                // why the last call has failed
     LIST_HEAD(, writing) writings;
     TAILQ_HEAD(, writing) unsent;
-    unsigned sent; // writes that etcd has to answer
+    unsigned sent; // writes in flight
     struct etcd_memory memory;
     struct etcd_change saving; // stays the same while it is being saved
     struct error save_fault;
     uv_work_t save;
     bool saves;
-    uint64_t watches;    // of the copy when it was last compared with etcd
-    uint64_t takes_from; // before this time (CLOCK_BOOTTIME) this host takes no machine
+    uint64_t watches;    // the copy's watch count when it was last compared with etcd
+    uint64_t takes_from; // no starts or fences before this time (CLOCK_BOOTTIME)
     uint64_t known_mod;  // for etcd_rights_member_is_known()
     bool was_alone;      // the cluster had no other host when the watch began
-    bool loss_noted;     // a host has noted in etcd that this has lost changes
+    bool loss_noted;     // a host has recorded in etcd that changes were lost
     struct description descriptions[ETCD_ENDPOINTS_MAX];
     struct etcd_member members[ETCD_ENDPOINTS_MAX];
 };
@@ -138,7 +138,7 @@ static const char *describe_fault(const struct etcd_store *store)
     if (!store->in_contact)
         return store->fault;
     if (store->old_since)
-        return "it has an older state than before";
+        return "etcd's revision has gone backwards";
     if (store->copy.fault[0])
         return store->copy.fault;
     return store->copy.loaded ? "" : "the keys are being read";
@@ -159,9 +159,9 @@ static void answer_reads(struct member *member)
 
 static void etcd_backend_ask(struct member *member);
 
-// etcd can't have an older state than the copy had when it was asked, or another change in place of
-// one that the copy has. One of its members may still answer with an old state after a pause. If
-// this goes on, etcd may have been restored while this host ran. Then the keys are read again, and
+// Whether etcd's answer is older than the copy was when the request was sent, or conflicts with a
+// change in the copy. One of etcd's members may answer with an old state after a pause. If this
+// goes on, etcd may have been restored while this host ran. Then the keys are read again, and
 // check_copy() decides.
 static bool is_old(struct member *member, struct etcd_change change)
 {
@@ -176,7 +176,7 @@ static bool is_old(struct member *member, struct etcd_change change)
     if (!store->old_since)
         store->old_since = member->ticks;
     if (member->ticks - store->old_since > ticks_of(member, CONTACT_SECONDS))
-        etcd_copy_again(&store->copy, "it has an older state than before");
+        etcd_copy_again(&store->copy, "etcd's revision has gone backwards");
     return true;
 }
 
@@ -281,19 +281,20 @@ static void finish_writing(struct writing *writing, enum store_status status)
     writing_free(writing);
 }
 
-// Answers a write as soon as nothing can take it back any more:
-//   - The copy has got it by the watch, which goes on from what this host has seen. So etcd hasn't
-//     lost changes in between.
-//   - If it gives a right, this host also knows it after a restart.
-//   - If it takes a machine, none can run elsewhere because of a lost change. The copy has all
-//     notes of losses that came before the write.
+// Answers a write as soon as it is safe to rely on:
+//   - The copy has received the write through the watch, which continues from what this host has
+//     seen. So etcd hasn't lost changes in between.
+//   - If the write grants a right, its revision is saved on this host's disk.
+//   - If the write starts a machine or fences a host, no machine can be running elsewhere because
+//     of a lost change. The copy has all loss reports that preceded the write.
 static void answer_writing(struct writing *writing)
 {
     struct member *member = writing->member;
     struct etcd_store *store = member->etcd;
     const struct mvcc *mvcc = &member->state_machine->mvcc;
     const struct etcd_change change = writing->change;
-    bool has_data = writing->request.kind >= REQUEST_STATUS; // which comes from the copy
+    // The answer's data comes from the copy.
+    bool has_data = writing->request.kind >= REQUEST_STATUS;
     if ((writing->wrote || has_data) && (!store->copy.loaded || change.revision > mvcc->revision))
         return;
     if (writing->wrote && !etcd_copy_follows(mvcc, change)) {
@@ -309,7 +310,7 @@ static void answer_writing(struct writing *writing)
     finish_writing(writing, refused ? STORE_UNKNOWN : STORE_OK);
 }
 
-// Hosts try again all the time, which must not fill the log.
+// Rate-limited, because hosts retry constantly.
 static void etcd_backend_log_refusal(struct member *member, const char *what, const char *message)
 {
     if (member->ticks < member->refusal_logged)
@@ -318,14 +319,14 @@ static void etcd_backend_log_refusal(struct member *member, const char *what, co
     member->refusal_logged = member->ticks + ticks_of(member, REFUSAL_SECONDS);
 }
 
-// What a transaction has in its list for this outcome.
+// Counts the operations in the transaction's branch for this outcome.
 static size_t count_ops(const struct store_txn *txn, bool succeeded, const struct store_op **ops)
 {
     *ops = succeeded ? txn->then : txn->otherwise;
     return succeeded ? txn->then_count : txn->otherwise_count;
 }
 
-// Takes an answer of etcd. It says nothing if it is from an older state than this host has seen.
+// Handles etcd's answer. An answer from an older state than this host has seen proves nothing.
 static void etcd_backend_take_answer(struct writing *writing, const struct etcd_result *result)
 {
     struct member *member = writing->member;
@@ -447,7 +448,7 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
     if (writing->rights.takes && !may_take(member, writing->rights)) {
         json_decref(writing->unsent);
         free(writing);
-        return STORE_UNKNOWN; // clients would repeat a refusal at once
+        return STORE_UNKNOWN; // after a refusal, clients would retry at once
     }
     LIST_INSERT_HEAD(&store->writings, writing, link);
     TAILQ_INSERT_TAIL(&store->unsent, writing, waiting);
@@ -484,18 +485,17 @@ static void delay_takeovers(struct member *member)
                  (double)delay / 1e9);
 }
 
-// Another host may have noticed a loss that this one can't see.
+// Another host may have noticed a loss that this host can't see.
 static void find_loss(struct member *member)
 {
     struct etcd_store *store = member->etcd;
     char host[NAME_LIMIT + 1];
     bool noted = etcd_loss_find(&member->state_machine->mvcc, host);
     if (noted && !store->loss_noted)
-        log_error(
-            "host '%s' has noticed that etcd has lost changes. So that no machine runs twice, "
-            "none starts in this cluster, and no host is fenced. What to do is in "
-            "docs/guide/etcd.md, \"After etcd has lost changes\"",
-            host);
+        log_error("host '%s' has noticed that etcd has lost changes. To keep machines from running "
+                  "twice, no machine is started and no host is fenced. See docs/guide/etcd.md, "
+                  "\"After etcd has lost changes\"",
+                  host);
     store->loss_noted = noted;
 }
 
@@ -507,7 +507,7 @@ static void etcd_backend_note_lost_claim(struct member *member)
         return;
     const struct etcd_claims claims = etcd_backend_check_claims(member);
     if (claims.lost[0] && etcd_loss_note(&member->etcd->file, claims.lost, &err))
-        etcd_backend_log_refusal(member, "noting that etcd has lost changes", err.message);
+        etcd_backend_log_refusal(member, "recording that etcd has lost changes", err.message);
 }
 
 static void copy_changed(void *context)
@@ -520,7 +520,7 @@ static void copy_changed(void *context)
     answer_reads(member);
 }
 
-// Whether a key has an older version than before. No change does that.
+// Whether a key has an older version than before. Only a loss of data can cause that.
 static bool has_older_key(const struct mvcc *mvcc, const struct mvcc *before)
 {
     struct mvcc_key *key = mvcc_lower_bound(before, (struct store_bytes){0});
@@ -533,8 +533,8 @@ static bool has_older_key(const struct mvcc *mvcc, const struct mvcc *before)
     return false;
 }
 
-// The notes come first, so that this host doesn't forget it if it is restarted now, and no other
-// host takes its machines.
+// Records the loss before stopping, so that this host remembers it after a restart, and no other
+// host takes over its machines.
 static void end_after_loss(struct member *member, uint64_t revision)
 {
     struct error err = {0};
@@ -542,17 +542,17 @@ static void end_after_loss(struct member *member, uint64_t revision)
         log_error("%s", err.message);
     if (etcd_loss_note(&member->etcd->file, member->self.name, &err))
         log_error("the other hosts don't know yet that etcd has lost changes: %s", err.message);
-    member_end(member, EUCLEAN,
-               "etcd has lost changes under '%s' that this host has seen, up to revision %lu: it "
-               "was restored from a "
-               "backup, or its disk has lost writes. So that no machine runs twice, this host "
-               "doesn't go on. What to do "
-               "is in docs/guide/etcd.md, \"After etcd has lost changes\"",
-               member->etcd->file.prefix, revision);
+    member_end(
+        member, EUCLEAN,
+        "etcd has lost changes under '%s' that this host has seen, up to revision %lu: it was "
+        "restored from a backup, or its disk has lost writes. This host stops, to keep machines "
+        "from running twice. See docs/guide/etcd.md, \"After etcd has lost changes\"",
+        member->etcd->file.prefix, revision);
 }
 
 // Whether etcd has what this member expects. If it was restored from a backup, it has lost changes,
-// and machines could run twice. Others may have written as many new ones since.
+// and machines could run twice. The revision alone proves nothing, because other hosts may have
+// written as many new changes since.
 static bool check_copy(struct member *member, const struct state_machine *machine)
 {
     struct etcd_store *store = member->etcd;
@@ -601,8 +601,9 @@ static void saved(uv_work_t *work, int status)
     const struct error *fault = &member->etcd->save_fault;
     member->etcd->saves = false;
     if (fault->code)
-        etcd_backend_log_refusal(member, "this host can't note it, so no machine starts here",
-                                 fault->message);
+        etcd_backend_log_refusal(
+            member, "this host can't save etcd's revision to its disk, so no machine starts here",
+            fault->message);
     else if (!member->stopping && !member->ended)
         answer_writings(member);
 }
@@ -636,7 +637,7 @@ static void describe_members(struct member *member)
         struct description *one = &store->descriptions[i];
         one->member = member;
         one->endpoint = i;
-        // The next check makes up for one that can't be sent.
+        // If the request can't be sent, the next check retries.
         (void)etcd_call_at(store->etcd, i, "maintenance/status", json_object(), ASK_NS, described,
                            one);
     }
@@ -660,7 +661,7 @@ static json_t *etcd_backend_describe_member(struct member *member,
     return json_pack("{s:s, s:n, s:b}", "role", "member", "match", "alive", true);
 }
 
-// Copies have no log, and each begins at another revision.
+// Copies have no log, and each begins at a different revision.
 static enum store_status answer_hash(struct member *member, const struct request *request,
                                      struct byte_reader *body)
 {

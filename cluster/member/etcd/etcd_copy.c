@@ -75,7 +75,7 @@ bool etcd_copy_follows(const struct mvcc *mvcc, struct etcd_change change)
 
 // ---- reading everything ----
 
-// Attempts follow each other quickly, so the log has each reason once.
+// Retries are frequent, so each reason is logged only once.
 static void note_fault(struct etcd_copy *copy, const char *reason)
 {
     if (strncmp(copy->fault, reason, sizeof(copy->fault) - 1) == 0)
@@ -108,7 +108,7 @@ static void finish_loading(struct etcd_copy *copy)
 {
     struct state_machine *machine = copy->filled;
     if (!etcd_copy_follows(&machine->mvcc, copy->target)) {
-        etcd_copy_again(copy, "it was restored from a backup meanwhile");
+        etcd_copy_again(copy, "etcd was restored from a backup during the read");
         return;
     }
     copy->filled = NULL;
@@ -116,7 +116,7 @@ static void finish_loading(struct etcd_copy *copy)
     copy->fault[0] = 0;
     if (copy->loaded)
         return;
-    state_machine_destroy(machine); // the owner ends
+    state_machine_destroy(machine); // the owner is shutting down
     stop_watch(copy);
 }
 
@@ -152,7 +152,7 @@ static void etcd_copy_take_page(void *context, const struct etcd_result *result)
     int r = result->outcome == ETCD_DONE ? 0 : -EAGAIN;
     copy->reading = false;
     if (result->outcome == ETCD_REFUSED && result->code == ETCD_OUT_OF_RANGE) {
-        etcd_copy_begin_watch(copy, 1); // which tells the oldest revision that there is
+        etcd_copy_begin_watch(copy, 1); // etcd's answer gives the oldest available revision
         return;
     }
     if (result->code == ETCD_TOO_LONG && copy->page > 1) {
@@ -199,7 +199,7 @@ static int begin_filling(struct etcd_copy *copy, uint64_t newest)
     copy->complete = false;
     if (state_machine_create(&copy->filled))
         return -ENOMEM;
-    copy->filled->mvcc.compacted = newest; // no version is an event
+    copy->filled->mvcc.compacted = newest; // the loaded keys must not appear as events
     return 0;
 }
 
@@ -240,9 +240,9 @@ struct batch {
     uint32_t sub;    // changes of the present revision
 };
 
-// Whether the watch continues what the copy has. It begins with the copy's last change. If etcd has
-// another one there, it was restored from a backup, and others have written since. The owner checks
-// that when all keys are read again.
+// Whether the watch continues what the copy has. The watch begins with the copy's last change. If
+// etcd has a different change at that revision, it was restored from a backup, and other hosts have
+// written since. The owner checks that when all keys are read again.
 static bool etcd_copy_is_continued(struct etcd_copy *copy, const struct store_key_value *kv)
 {
     const struct etcd_change joined = copy->joined;
@@ -251,7 +251,7 @@ static bool etcd_copy_is_continued(struct etcd_copy *copy, const struct store_ke
     if (kv->mod_revision > joined.revision)
         return false;
     if (!store_bytes_equal(kv->key, etcd_change_key()))
-        return true; // which comes last
+        return true; // the tag is the revision's last event
     copy->joined = (struct etcd_change){0};
     return change_of(kv->mod_revision, kv->value).mark == joined.mark;
 }
@@ -273,7 +273,7 @@ static int etcd_copy_take_event(struct etcd_copy *copy, const json_t *event, str
         return r;
     }
     if (revision > copy->through) {
-        // The revision before is complete.
+        // The previous revision is complete.
         if (copy->through > mvcc->revision && batch->sub)
             mvcc->revision = copy->through;
         copy->through = revision;
@@ -290,7 +290,7 @@ static int etcd_copy_take_event(struct etcd_copy *copy, const json_t *event, str
 
 void etcd_copy_again(struct etcd_copy *copy, const char *reason)
 {
-    log_info("following etcd: %s: all keys are read again", reason);
+    log_info("watching etcd: %s: reading all keys again", reason);
     stop_watch(copy);
     drop_filled(copy);
     copy->loaded = false;
@@ -314,7 +314,7 @@ static bool collect_parts(struct etcd_copy *copy, const json_t *answer)
     if (!copy->parts)
         copy->parts = json_array();
     if (events && (!copy->parts || json_array_extend(copy->parts, events))) {
-        stop_watch(copy); // without memory; it begins again where it was
+        stop_watch(copy); // out of memory; the watch resumes later
         return false;
     }
     return !json_is_true(json_object_get(answer, "fragment"));
@@ -328,7 +328,7 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
     size_t i;
     int r = 0;
     if (result->outcome != ETCD_DONE) {
-        copy->watch = NULL; // it has ended, and begins again where it was
+        copy->watch = NULL; // the watch has ended, and resumes later
         stop_watch(copy);
         return;
     }
@@ -339,11 +339,11 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
         else if (!copy->loaded && !copy->complete)
             take_oldest(copy, oldest);
         else
-            etcd_copy_again(copy, "it doesn't have the missed changes any more");
+            etcd_copy_again(copy, "the missed changes were compacted");
         return;
     }
     if (!copy->loaded && !copy->complete)
-        return; // the search for the oldest revision
+        return; // this watch only looks for the oldest revision
     if (!collect_parts(copy, result->answer))
         return;
     json_array_foreach (copy->parts, i, event)
@@ -351,7 +351,7 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
     json_decref(copy->parts);
     copy->parts = NULL;
     if (r) {
-        etcd_copy_again(copy, r == -ESTALE ? "it has other changes than before" : strerror(-r));
+        etcd_copy_again(copy, r == -ESTALE ? "its history has changed" : strerror(-r));
         return;
     }
     if (!batch.sub)
@@ -393,7 +393,7 @@ void etcd_copy_tick(struct etcd_copy *copy, uint64_t now, uint64_t second)
     } else if (!copy->behind) {
         copy->behind = now;
     } else if (now - copy->behind > BEHIND_SECONDS * second) {
-        log_warning("etcd's watch is behind: it begins again at another endpoint");
+        log_warning("etcd's watch is behind: restarting it at another endpoint");
         stop_watch(copy);
         etcd_leave_endpoint(copy->etcd);
     }

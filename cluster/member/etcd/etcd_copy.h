@@ -1,4 +1,5 @@
-// A copy of all keys behind a prefix in etcd. It is read once, and then follows by one watch.
+// A copy of all keys under a prefix in etcd. It is read once, and then kept up to date by one
+// watch.
 #pragma once
 
 #include "store/etcd/etcd.h"
@@ -6,7 +7,7 @@
 
 enum { ETCD_PAGE_KEYS = 1000 };
 
-// A change of the keys: its revision, and the mark that only this one has (etcd_txn.h). 0: unknown.
+// A change of the keys: its revision, and its unique random tag (etcd_txn.h). 0: unknown.
 struct etcd_change {
     uint64_t revision, mark;
 };
@@ -15,10 +16,11 @@ struct etcd_copy {
     // Set by the owner.
     struct etcd *etcd;
     const char *prefix;
-    uint64_t history;               // how many of etcd's revisions the copy begins before now
+    uint64_t history;               // revisions of history to load
     struct state_machine **machine; // the copy
     void (*changed)(void *context); // after changes were applied
-    // Everything was read anew. The owner replaces its state machine by this one, or returns false.
+    // Called after a full reread. The owner adopts `machine` as its state machine, or returns
+    // false.
     bool (*replaced)(void *context, struct state_machine *machine);
     void *context;
 
@@ -28,30 +30,31 @@ struct etcd_copy {
     bool complete;                // `filled` has all keys as of `through`
     struct etcd_change target;
     uint64_t through;                // etcd's revision up to which the copy is complete
-    unsigned page;                   // keys in an answer: fewer if they are large
+    unsigned page;                   // keys per page; reduced if they are large
     uint8_t next[STORE_KEY_MAX + 1]; // where the next page begins
     size_t next_length;
     struct etcd_call *watch;
-    uint64_t watches;          // how many have begun
+    uint64_t watches;          // number of watches started
     json_t *parts;             // the events of an answer that isn't complete yet
-    struct etcd_change joined; // the watch must bring this change first; 0: it has
+    struct etcd_change joined; // the watch must deliver this change first; 0: done
     uint64_t again;            // no new attempt before this tick
     uint64_t expected;         // a change that etcd has confirmed
-    uint64_t behind; // the tick since which the watch has brought nothing, although it should
-    char fault[300]; // why the keys can't be read, or ""
+    uint64_t behind;           // the tick since which expected events have been overdue
+    char fault[300];           // why the keys can't be read, or ""
 };
 
-// Starts what isn't under way. `second` is the number of ticks in a second.
+// Starts the read or the watch, unless it is running. `second` is the number of ticks in a second.
 void etcd_copy_tick(struct etcd_copy *copy, uint64_t now, uint64_t second);
-// Reports a change that etcd has. If the watch doesn't bring it, it begins again at another
-// endpoint, because its member may be cut off from the others.
+// Reports a change that etcd has. If the watch doesn't deliver the change, it is restarted at
+// another endpoint, because its etcd member may be cut off from the others.
 void etcd_copy_expect(struct etcd_copy *copy, uint64_t revision);
 // Returns the last change from the answer to etcd_change_request(), or 0.
 struct etcd_change etcd_copy_change_in(const char *prefix, const json_t *answer);
-// Returns the last change of the whole store. Others can change single keys in etcd.
+// Returns the last change of the whole store. Other programs may have changed individual keys in
+// etcd.
 struct etcd_change etcd_copy_last_change(const struct mvcc *mvcc);
-// Whether the keys have come from a state with this change. Also true if their history doesn't go
-// back so far.
+// Whether the copy's history includes this change. Also true if the history doesn't go back that
+// far.
 bool etcd_copy_follows(const struct mvcc *mvcc, struct etcd_change change);
 // Reads all keys again. The reason is for the log.
 void etcd_copy_again(struct etcd_copy *copy, const char *reason);

@@ -42,7 +42,7 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
     uint64_t mark;
     *err = (struct error){0};
     if (random_bytes(&mark, sizeof(mark)))
-        return error_set(err, EIO, "no random numbers");
+        return error_set(err, EIO, "getrandom() failed");
     int r = uv_loop_init(&loop);
     if (r)
         return error_set(err, -r, "event loop: %s", uv_strerror(r));
@@ -62,19 +62,18 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
 
 static int refuse_prefix(const struct etcd_file *file, struct error *err)
 {
-    return error_set(
-        err, EEXIST,
-        "etcd has data under '%s' already. If it is a cluster, join it (`ferry cluster "
-        "token` on one of its hosts). Otherwise use another prefix, or remove the keys "
-        "(`etcdctl del --prefix %s`)",
-        file->prefix, file->prefix);
+    return error_set(err, EEXIST,
+                     "etcd has data under '%s' already. If the data belongs to a cluster, join it "
+                     "(`ferry cluster token` on one of its hosts). Otherwise use another prefix, "
+                     "or remove the keys (`etcdctl del --prefix %s`)",
+                     file->prefix, file->prefix);
 }
 
 static int etcd_create_write_all(const struct etcd_file *file, const struct state_machine *machine,
                                  struct error *err)
 {
     struct store_op ops[KEYS_AT_ONCE + 1];
-    // Each transaction writes this key, so only the first one can find that it is missing.
+    // Each transaction writes this key, so only the first transaction can find that it is missing.
     const struct store_compare none = {
         .target = STORE_VERSION, .relation = STORE_EQUAL, .key = etcd_change_key()};
     struct mvcc_key *key =

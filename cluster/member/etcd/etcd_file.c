@@ -86,18 +86,18 @@ int etcd_file_load(struct etcd_file *file, const char *directory, struct error *
     const char *cluster = json_string_value(json_object_get(json, "cluster"));
     const char *id = json_string_value(json_object_get(json, "id"));
     int r = 0;
-    if (!json && fault.line > 0) // without its text, which may be the password
+    if (!json && fault.line > 0) // don't quote the text, which may contain the password
         r = error_set(err, EINVAL, "'%s' isn't JSON: see line %d", path, fault.line);
     else if (!json)
         r = error_set(err, EINVAL, "'%s' can't be read: %s", path, fault.text);
     else if (json_integer_value(json_object_get(json, "v")) != VERSION)
-        r = error_set(err, EPROTONOSUPPORT, "'%s' is of a later version of ferry", path);
+        r = error_set(err, EPROTONOSUPPORT, "'%s' is from a newer version of ferry", path);
     else
         r = etcd_file_take(file, json, directory, err);
     if (!r && (!cluster || strlen(cluster) != 2 * sizeof(file->cluster) || !id ||
                !hex_parse(cluster, file->cluster, sizeof(file->cluster)) ||
                !(file->id = hex_parse_id(id))))
-        r = error_set(err, EINVAL, "'%s' is damaged: let this host join anew", path);
+        r = error_set(err, EINVAL, "'%s' is damaged: let this host join again", path);
     return r;
 }
 

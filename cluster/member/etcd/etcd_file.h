@@ -1,6 +1,6 @@
 // The file "etcd.json" in the data directory of a member whose cluster keeps its data in etcd
 // instead of a log. It says where etcd is and how to log in there, and which member this is. A host
-// that joins gets the same from the member that admits it.
+// that joins gets these settings from the member that admits it.
 #pragma once
 
 #include "store/etcd/etcd.h"
@@ -10,15 +10,15 @@ enum { ETCD_PREFIX_SIZE = 256 };
 struct etcd_file {
     uint8_t cluster[16];
     uint64_t id;
-    char prefix[ETCD_PREFIX_SIZE]; // of all keys; ends with '/'
+    char prefix[ETCD_PREFIX_SIZE]; // prefix of all keys; ends with '/'
     struct etcd_options options;
     json_t *json;   // the options point into it
-    char *paths[3]; // of the certificates
+    char *paths[3]; // paths of the certificate files
 };
 
 bool etcd_file_exists(const char *directory);
-// Takes where etcd is from `store`, the parameter of `cluster.init` or what a member has sent.
-// Writes the certificates that it has to `directory`. The caller frees the file, also on failure.
+// Reads etcd's location from `store`, the parameter of `cluster.init` or what a member has sent.
+// Writes any certificates in it to `directory`. The caller frees the file, also on failure.
 int etcd_file_take(struct etcd_file *file, const json_t *store, const char *directory,
                    struct error *err);
 int etcd_file_load(struct etcd_file *file, const char *directory, struct error *err);

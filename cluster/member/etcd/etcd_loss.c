@@ -34,7 +34,7 @@ void etcd_loss_report(const struct etcd_file *file, const char *host)
     for (bool logged = false; etcd_loss_note(file, host, &err); logged = true) {
         if (!logged)
             log_error("etcd has lost changes, and the other hosts don't know it yet. This host "
-                      "tries to note it in etcd until that succeeds: %s",
+                      "keeps trying to record the loss in etcd: %s",
                       err.message);
         sleep(1);
     }

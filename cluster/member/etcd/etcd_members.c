@@ -8,7 +8,7 @@ static json_t *problem_of(const char *error)
     int code = etcd_code_of(0, error);
     if (code == ETCD_NO_SPACE_ALARM)
         return json_string("its space is used up, so it refuses changes: compact and defragment "
-                           "it, and end the alarm (`etcdctl alarm disarm`)");
+                           "it, and clear the alarm (`etcdctl alarm disarm`)");
     if (code == ETCD_CORRUPT_ALARM)
         return json_string("its data differs from that of the others: remove it from etcd, and add "
                            "it again with an empty data directory");

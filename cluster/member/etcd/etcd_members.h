@@ -6,12 +6,13 @@
 enum { ETCD_MEMBER_LAG = 5000 }; // changes that a member may be behind
 
 struct etcd_member {
-    uint64_t index; // of its log
-    json_t *text;   // what was learned last; NULL: nothing yet
+    uint64_t index; // the member's Raft index
+    json_t *text;   // the latest status; NULL: none yet
 };
 
 // Takes the answer of the member at this endpoint to "maintenance/status".
 void etcd_member_take(struct etcd_member *member, const char *endpoint,
                       const struct etcd_result *result);
-// Lists the members with their problems, as other clusters list theirs. The caller owns the list.
+// Lists the members with their problems, in the same format as Raft members. The caller owns the
+// list.
 json_t *etcd_members_list(const struct etcd_member *members, unsigned count);

@@ -54,7 +54,7 @@ static int etcd_memory_write_file(struct etcd_memory *memory, struct etcd_change
 int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct error *err)
 {
     char path[PATH_MAX], text[FILE_SIZE + 1], word[8] = "";
-    struct etcd_change change = {0}; // older versions of ferry have saved no mark
+    struct etcd_change change = {0}; // older versions of ferry saved no tag
     *memory = (struct etcd_memory){.directory = directory};
     pthread_mutex_init(&memory->lock, NULL);
     snprintf(path, sizeof(path), "%s/" NAME, directory);
@@ -62,17 +62,18 @@ int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct e
     if (sscanf(text, "%lu %lu %7s", &change.revision, &change.mark, word) >= 1)
         memory->saved = change;
     else
-        log_info("'%s' is missing or empty, so this host doesn't know what etcd had before", path);
+        log_info("'%s' is missing or empty, so this host doesn't know which revision of etcd it "
+                 "has seen",
+                 path);
     memory->lost = strcmp(word, LOST) == 0;
     if (!memory->lost)
         return 0;
-    return error_set(err, EUCLEAN,
-                     "etcd has lost changes that this host has seen, up to revision %lu (noted in "
-                     "'%s'). It was restored "
-                     "from a backup, or its disk has lost writes. So that no machine runs twice, "
-                     "this host doesn't go on. What "
-                     "to do is in docs/guide/etcd.md, \"After etcd has lost changes\"",
-                     change.revision, path);
+    return error_set(
+        err, EUCLEAN,
+        "etcd has lost changes that this host has seen, up to revision %lu (noted in '%s'). It was "
+        "restored from a backup, or its disk has lost writes. This host stops, to keep machines "
+        "from running twice. See docs/guide/etcd.md, \"After etcd has lost changes\"",
+        change.revision, path);
 }
 
 int etcd_memory_save(struct etcd_memory *memory, struct etcd_change change, struct error *err)

@@ -1,9 +1,9 @@
 // What a host remembers of etcd across its restarts, in the file "etcd-revision" of its data
 // directory: the last change that it has seen, and whether etcd has lost changes since.
 //
-// A host relies on a change that gives a right to run machines only when it is in this file. So if
-// etcd loses that change, the host notices it, also after a restart. A loss that was noticed stays
-// in the file until a person has emptied the directory.
+// A host relies on a change that gives a right to run machines only once the change is in this
+// file. So if etcd loses that change, the host notices it, even after a restart. A loss that was
+// noticed stays in the file until an operator has emptied the directory.
 //
 // The file always has the same length and is written in place, so that a full disk doesn't matter.
 //
@@ -27,7 +27,7 @@ struct etcd_memory {
 int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct error *err);
 // Writes a later change to stable storage.
 int etcd_memory_save(struct etcd_memory *memory, struct etcd_change change, struct error *err);
-// Notes that etcd has lost changes. Later calls keep that.
+// Records that etcd has lost changes. Later saves preserve this flag.
 int etcd_memory_note_loss(struct etcd_memory *memory, struct error *err);
 // Returns the change that is in the file.
 struct etcd_change etcd_memory_saved(struct etcd_memory *memory);

@@ -16,9 +16,9 @@ static bool starts_machine(const struct mvcc *mvcc, const struct store_op *op)
     union record_value old = {0}, new;
     if (record_decode(RECORD_OWNER, op->value, &new, NULL) ||
         (before && record_decode(RECORD_OWNER, mvcc_value(before), &old, NULL)))
-        return true; // of a later version
+        return true; // a record of a later version
     if (host_is_cluster(old.owner.host))
-        return true; // it decides between two clusters
+        return true; // the change decides which of two clusters owns the machine
     return new.owner.stage ==
            OWNER_STARTED &&new.owner.epoch > old.owner.epoch &&new.owner.migration.stage !=
            MIGRATION_DONE;

@@ -8,25 +8,25 @@
 #include "store/state/store.h"
 
 struct etcd_rights {
-    bool lasts; // the host may rely on it after a restart, so it must remember the change
-    // It starts a machine, or fences a host. A change that etcd has lost may have given the machine
-    // to another host, or may have renewed the lease.
+    bool lasts; // the host may rely on the change after a restart, so it must be saved
+    // The change starts a machine, or fences a host. A change that etcd has lost may have given the
+    // machine to another host, or may have renewed the lease.
     bool takes;
-    bool starts; // it starts a machine
+    bool starts; // the change starts a machine
 };
 
 // `mvcc` has the state before the transaction.
 struct etcd_rights etcd_rights_of(const struct mvcc *mvcc, const struct store_txn *txn);
-// Returns for how long this host may take no machine after an interruption of the watch, in ns.
-// Meanwhile etcd may have lost changes that only other hosts have seen. These notice it, and renew
-// no lease any more. So when the length of a lease has passed, no machine runs because of a lost
-// change.
+// Returns how long this host must delay starts and fences after an interruption of the watch, in
+// ns. Meanwhile etcd may have lost changes that only other hosts have seen. Those hosts notice the
+// loss, and stop renewing their leases. So when the length of a lease has passed, no machine runs
+// because of a lost change.
 uint64_t etcd_rights_delay(const struct mvcc *mvcc);
 // Whether no host delays the starts of this member (host_delays_starts()). That stays true until
 // the member's status record changes. The caller keeps *checked_mod for that, which begins as 0.
 bool etcd_rights_member_is_known(const struct mvcc *mvcc, const char *name, uint64_t *checked_mod);
 
-// What the claims of the hosts that this host has confirmed say about etcd.
+// Checks etcd against the owner claims of the hosts that this host has confirmed.
 struct etcd_claims {
     const struct mvcc *mvcc;
     bool was_alone; // no other host can have seen a lost change, so unknown claims don't matter

@@ -167,7 +167,7 @@ ferryd_refuses "no port to listen at" "ferryd: 'foo': not an address*" "$work/d"
 ferryd_refuses "too large a port" "ferryd: '127.0.0.1:65536': not an address*" "$work/d" 127.0.0.1:7000 127.0.0.1:65536
 ferryd_refuses "no address for monitors" "ferryd: --metrics: 'foo': not an*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 --metrics foo
 ferryd_refuses "data in a file" "ferryd: --data: '*/unknown.json' is not a directory" "$work/unknown.json" 127.0.0.1:7000 127.0.0.1:7001
-ferryd_refuses "data nowhere" "ferryd: directory '/proc/x' can't be made: *" /proc/x 127.0.0.1:7000 127.0.0.1:7001
+ferryd_refuses "data nowhere" "ferryd: directory '/proc/x' can't be created: *" /proc/x 127.0.0.1:7000 127.0.0.1:7001
 ferryd_refuses "certificates that aren't there" "ferryd: TLS: *none.pem*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 \
     --tls-cert none.pem --tls-key none.pem --tls-ca none.pem
 
