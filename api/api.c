@@ -289,24 +289,24 @@ int api_read_tenant(struct api_call *call)
 }
 
 // Other hosts don't trust the users of a client host.
-enum origin api_origin(const struct api_call *call)
+enum trust_level api_trust_level(const struct api_call *call)
 {
     enum api_role role = call->caller->role;
-    return role == API_LOCAL && !call->api->client_host ? ORIGIN_LOCAL
-           : role == API_ADMIN                          ? ORIGIN_ADMIN
-                                                        : ORIGIN_OPERATOR;
+    return role == API_LOCAL && !call->api->client_host ? TRUST_LOCAL
+           : role == API_ADMIN                          ? TRUST_ADMIN
+                                                        : TRUST_OPERATOR;
 }
 
 int api_check_texts(struct api_call *call, const struct machine_record *machine)
 {
     const char *texts[] = {machine->description, machine->next, machine->placement,
-                           machine->origins};
+                           machine->path_policy};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
         if (texts[i] && strlen(texts[i]) > DESCRIPTION_LIMIT)
             return error_refuse(&call->err, "too-large", EFBIG,
                                 "a machine's description can't be larger than %d KiB",
                                 DESCRIPTION_LIMIT >> 10);
-    int r = origins_check_reach(machine, &call->err);
+    int r = path_policy_check_reach(machine, &call->err);
     if (r)
         call->err.answer = "not-allowed";
     return r;

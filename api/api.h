@@ -13,7 +13,7 @@
 #include "base/control/control_server.h"
 #include "base/control/local_socket.h"
 #include "base/tls/tls.h"
-#include "cluster/records/origins.h"
+#include "cluster/records/path_policy.h"
 #include "cluster/records/record_client.h"
 #include "cluster/records/usage.h"
 #include "store/net/connection.h"
@@ -48,9 +48,9 @@ struct host_lease;
 struct api_caller {
     const struct api *api;
     enum api_role role;
-    char name[API_CALLER_NAME_SIZE];      // "client 'alice'"; "" is a user of this host
-    char origin[CONNECTION_ADDRESS_TEXT]; // its address, or ""
-    char tenant[NAME_LIMIT + 1];          // the caller only sees this tenant's machines; "": all
+    char name[API_CALLER_NAME_SIZE];            // "client 'alice'"; "" is a user of this host
+    char peer_address[CONNECTION_ADDRESS_TEXT]; // its address, or ""
+    char tenant[NAME_LIMIT + 1]; // the caller only sees this tenant's machines; "": all
 };
 
 struct api {
@@ -187,8 +187,8 @@ const struct machine_entry *api_find_machine(struct api_call *call);
 // Fails if the parameter `revision` isn't that of the machine's record. api_change() also does
 // this.
 int api_check_revision(struct api_call *call, const struct machine_entry *entry);
-// Returns the trust level for paths that the caller adds (origins.h).
-enum origin api_origin(const struct api_call *call);
+// Returns the trust level for paths that the caller adds (path_policy.h).
+enum trust_level api_trust_level(const struct api_call *call);
 // Fails if one of the machine's texts is too long for the store, or lets the guest reach what only
 // an administrator can allow.
 int api_check_texts(struct api_call *call, const struct machine_record *machine);

@@ -93,7 +93,7 @@ void api_audit_begin(struct api_call *call)
         return;
     choose_id(call);
     audit_copy_text(audit->who, sizeof(audit->who), caller->name[0] ? caller->name : "local user");
-    audit_copy_text(audit->origin, sizeof(audit->origin), caller->origin);
+    audit_copy_text(audit->peer_address, sizeof(audit->peer_address), caller->peer_address);
     audit_copy_text(audit->host, sizeof(audit->host), call->api->host);
     audit_copy_text(audit->tenant, sizeof(audit->tenant), caller->tenant);
     audit_copy_text(audit->method, sizeof(audit->method), call->method->name);
@@ -146,8 +146,9 @@ void api_audit_end(struct api_call *call, int r)
     if (!call->audit_id[0])
         return;
     if (r)
-        log_info("%s%s%s: %s %s: refused or failed: %s", audit->who, audit->origin[0] ? " at " : "",
-                 audit->origin, audit->method, audit->target, err.message);
+        log_info("%s%s%s: %s %s: refused or failed: %s", audit->who,
+                 audit->peer_address[0] ? " at " : "", audit->peer_address, audit->method,
+                 audit->target, err.message);
     // The change and its entry were one transaction, or there was nothing to change.
     if (!r && call->audit_written && !call->method->several_steps)
         return;
@@ -176,7 +177,7 @@ int api_audit_write(struct api_call *call)
         audit->begun_ms = strtoull(id, NULL, 16);
     }
     audit_copy_text(audit->who, sizeof(audit->who), api_text(call, "who"));
-    audit_copy_text(audit->origin, sizeof(audit->origin), api_text(call, "origin"));
+    audit_copy_text(audit->peer_address, sizeof(audit->peer_address), api_text(call, "origin"));
     audit_copy_text(audit->host, sizeof(audit->host), call->api->host);
     audit_copy_text(audit->tenant, sizeof(audit->tenant), entry->machine.tenant);
     audit_copy_text(audit->method, sizeof(audit->method), method);
@@ -209,7 +210,7 @@ static int audit_add_entry(void *opaque, struct record *record, uint64_t written
         {"id", json_string(record->key.name)},
         {"time_ms", json_integer((json_int_t)audit->begun_ms)},
         {"who", json_string(audit->who)},
-        {"origin", json_string(audit->origin)},
+        {"origin", json_string(audit->peer_address)},
         {"tenant", json_string(audit->tenant)},
         {"host", json_string(audit->host)},
         {"method", json_string(audit->method)},

@@ -393,7 +393,7 @@ const struct api_method_entry api_methods[] = {
      PARAMS({"changed", API_INTEGER, "`changed` of the previous answer (none: answer at once)",
              OPTIONAL}),
      RESULT({"changed", API_INTEGER, "the revision of the last change"})},
-    {"arrival.offer", METHOD(api_arrival_offer), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
+    {"arrival.offer", METHOD(api_inbound_offer), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
      .by_agreement = true,
      .summary = "Another cluster offers a machine ([details](../internals/between-clusters.md)). "
                 "Fails with `not-allowed` unless the caller's tenant accepts machines from this "
@@ -406,21 +406,21 @@ const struct api_method_entry api_methods[] = {
             {"restart", API_STRING, "the restart policy", .values = "always|on-failure|never"},
             {"description", API_OBJECT, "with the `size` of each disk. Paths aren't used"}),
      RESULT({"ticket", API_STRING, "a secret for this offer"})},
-    {"arrival.show", METHOD(api_arrival_show), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
+    {"arrival.show", METHOD(api_inbound_show), API_VIEWER, API_MEMBERS_ONLY, .for_tenants = true,
      .summary = "Returns where the receiver for an offered machine listens. Fails with "
                 "`wrong-state` if the migration is no longer expected.",
      PARAMS(MACHINE, TICKET),
      RESULT({"address", API_STRING, "the target host's client address, once the receiver listens",
              OPTIONAL},
             {"token", API_STRING, "the migration's token", OPTIONAL})},
-    {"arrival.commit", METHOD(api_arrival_commit), API_VIEWER, API_MEMBERS_ONLY,
+    {"arrival.commit", METHOD(api_inbound_commit), API_VIEWER, API_MEMBERS_ONLY,
      .for_tenants = true, .by_agreement = true,
      .summary = "Decides which cluster owns an offered machine, or repeats the earlier decision. "
                 "Fails with `not-found` if the outcome isn't known.",
      PARAMS(MACHINE, TICKET),
      RESULT({"owner", API_STRING, "the cluster that owns the machine", .values = "source|target"},
             {"reason", API_STRING, "why the machine stays at the source, or \"\""})},
-    {"arrival.withdraw", CHANGE(api_arrival_withdraw, api_read_tenant), API_VIEWER,
+    {"arrival.withdraw", CHANGE(api_inbound_withdraw, api_read_tenant), API_VIEWER,
      API_MEMBERS_ONLY, .for_tenants = true, .by_agreement = true,
      .summary = "Deletes a machine that the caller has offered, unless it has arrived.",
      PARAMS(MACHINE, MIGRATION_ID)},

@@ -17,7 +17,7 @@ static void log_request(const struct api_caller *caller, const char *method, con
     if (!name)
         name = json_string_value(json_object_get(params, "host"));
     if (caller->name[0])
-        log_info("%s at %s: %s%s%s", caller->name, caller->origin, method, name ? " " : "",
+        log_info("%s at %s: %s%s%s", caller->name, caller->peer_address, method, name ? " " : "",
                  name ? name : "");
 }
 
@@ -39,7 +39,7 @@ static int api_check_rights(const struct api_caller *caller, const struct api_me
                             struct error *err)
 {
     if (method->role > caller->role) {
-        log_info("%s at %s: %s: refused", caller->name, caller->origin, method->name);
+        log_info("%s at %s: %s: refused", caller->name, caller->peer_address, method->name);
         return error_set(err, EPERM,
                          "%s may not do this (%s): its certificate doesn't allow it, or it must be "
                          "done on a host",
@@ -113,7 +113,7 @@ static const char *api_call_budget(const struct api_call *call, char name[BUDGET
 {
     const char *tenant = call->caller->tenant;
     if (!tenant[0] || (call->method->call != api_cluster_token_revoke &&
-                       call->method->call != api_arrival_commit))
+                       call->method->call != api_inbound_commit))
         return tenant;
     snprintf(name, BUDGET_NAME_SIZE, "%s (%.24s)", tenant, call->method->name);
     return name;

@@ -175,22 +175,22 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
                              bool all_disks);
 
 // The parts of vm.migrate and vm.cancel_migration for another cluster, which `to` names.
-// After api_departure_begin(), the caller compares and writes the machine's record.
-int api_departure_begin(struct api_call *call, const struct machine_entry *entry, const char *to,
-                        struct change *change);
-int api_departure_take_back(struct api_call *call, const struct machine_entry *entry,
-                            struct change *change);
+// After api_outbound_begin(), the caller compares and writes the machine's record.
+int api_outbound_begin(struct api_call *call, const struct machine_entry *entry, const char *to,
+                       struct change *change);
+int api_outbound_take_back(struct api_call *call, const struct machine_entry *entry,
+                           struct change *change);
 // Connects to the receiver that waits on `host` for a machine with this ticket. Returns a socket
 // that doesn't block, or -errno. It waits for the store.
-int api_arrival_connect(struct record_client *records, const char *host, const char *uuid,
+int api_inbound_connect(struct record_client *records, const char *host, const char *uuid,
                         const char *ticket);
 
 api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_cluster_undrain;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
 api_fill api_vm_start, api_vm_restore, api_vm_stop, api_vm_delete;
 api_fill api_vm_migrate, api_vm_cancel_migration;
-api_fill api_arrival_withdraw;
-api_method api_arrival_offer, api_arrival_show, api_arrival_commit;
+api_fill api_inbound_withdraw;
+api_method api_inbound_offer, api_inbound_show, api_inbound_commit;
 api_method api_cluster_init, api_cluster_join, api_cluster_restore, api_cluster_release;
 api_method api_cluster_status, api_cluster_hosts;
 api_method api_cluster_remove, api_cluster_leave, api_cluster_voter, api_cluster_declare_dead;

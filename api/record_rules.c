@@ -229,7 +229,7 @@ uint64_t record_rules_size(const struct change *change)
         if (change->puts[i].key.kind == RECORD_MACHINE && !change->puts[i].remove)
             bytes += record_rules_length(machine->description) +
                      record_rules_length(machine->next) + record_rules_length(machine->placement) +
-                     record_rules_length(machine->origins);
+                     record_rules_length(machine->path_policy);
     }
     return bytes;
 }

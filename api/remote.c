@@ -59,7 +59,8 @@ static void remote_bridge_ended(void *context, const char *reason)
     LIST_REMOVE(client, link);
     client->remote->count--;
     client->bridge = NULL;
-    log_debug("%s at %s: disconnected: %s", client->caller.name, client->caller.origin, reason);
+    log_debug("%s at %s: disconnected: %s", client->caller.name, client->caller.peer_address,
+              reason);
     remote_release(client);
 }
 
@@ -82,7 +83,7 @@ static struct remote_client *make_client(struct remote *remote, struct connectio
     client->remote = remote;
     client->subject = *subject;
     client->caller = api_caller_of(remote->api, subject);
-    snprintf(client->caller.origin, sizeof(client->caller.origin), "%s",
+    snprintf(client->caller.peer_address, sizeof(client->caller.peer_address), "%s",
              connection_peer_address(connection));
     api_service(&client->caller, &client->service);
     return client;
@@ -174,7 +175,7 @@ static void check_certificates(uv_timer_t *timer)
         const char *fault = remote->fault(remote->context, &client->subject);
         if (fault) {
             log_info("%s at %s: disconnected: its certificate isn't accepted any more: %s",
-                     client->caller.name, client->caller.origin, fault);
+                     client->caller.name, client->caller.peer_address, fault);
             bridge_end(client->bridge, fault);
         }
     }

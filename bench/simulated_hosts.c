@@ -150,7 +150,7 @@ static bool simulated_agent_poll(struct simulated_host *host)
 {
     struct record_view part = host->view;
     struct error err;
-    if (shared_view_begin_part(&host->shared, &host->agent, &part, &err))
+    if (shared_view_begin_filtered(&host->shared, &host->agent, &part, &err))
         return false;
     record_view_clear(&host->view);
     int r = record_view_copy_hosts(&host->view, &part, host->name);

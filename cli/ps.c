@@ -16,9 +16,9 @@
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 #include "host/machines/forwarding.h"
-#include "host/machines/keeper.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/supervisor.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
 enum { ANSWER_MS = 5000 };
@@ -89,7 +89,7 @@ static int ps_visit(const char *name, bool alive, void *opaque)
 {
     struct ps_options *o = opaque;
     json_t *summary = alive ? describe_alive(o->dir, name) : NULL;
-    if (!summary && keeper_is_restarting(o->dir, name))
+    if (!summary && supervisor_is_restarting(o->dir, name))
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
         summary = describe_dead(o->dir, name);

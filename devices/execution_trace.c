@@ -106,12 +106,12 @@ struct execution_trace_slot *execution_trace_add_slot(struct execution_trace *fi
 {
     if (!file)
         return NULL;
-    uint32_t place = atomic_fetch_add(&file->used, 1);
-    if (place >= EXECUTION_TRACE_SLOTS) {
+    uint32_t position = atomic_fetch_add(&file->used, 1);
+    if (position >= EXECUTION_TRACE_SLOTS) {
         atomic_fetch_sub(&file->used, 1);
         return NULL;
     }
-    struct execution_trace_slot *slot = &file->slots[place];
+    struct execution_trace_slot *slot = &file->slots[position];
     slot->index = index;
     slot->pid = (uint32_t)getpid();
     // The kernel maps the file at a random address, which differs between processes.

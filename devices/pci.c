@@ -379,7 +379,7 @@ static uint64_t pci_overlap_end(const struct pci_bus *bus, uint64_t address, uin
 }
 
 // The lowest free place in the window; 0 if there is none.
-static uint32_t pci_find_place(const struct pci_bus *bus, uint32_t size)
+static uint32_t pci_find_free_address(const struct pci_bus *bus, uint32_t size)
 {
     uint64_t mask = size - 1;
     uint64_t address = (bus->window_start + mask) & ~mask;
@@ -417,7 +417,7 @@ int pci_bus_assign(struct pci_bus *bus, struct error *err)
             struct pci_bar *bar = &function->bars[i];
             if (bar->size == 0 || bar->assigned)
                 continue;
-            bar->assigned = pci_find_place(bus, bar->size);
+            bar->assigned = pci_find_free_address(bus, bar->size);
             if (!bar->assigned) {
                 r = error_set(err, ENOSPC, "no space in the PCI window for %u bytes of device '%s'",
                               bar->size, function->name);

@@ -16,15 +16,15 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "devices/block/block_image.h"
 #include "ferry-machine/snapshot_receiver.h"
-#include "host/disks/disk_guard.h"
+#include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/image_check.h"
 #include "host/machines/incoming_check.h"
-#include "host/machines/keeper.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
+#include "host/machines/supervisor.h"
 #include "host/pools/pools.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disks/variables_owner.h"
@@ -38,11 +38,11 @@ int machine_creation_claim(struct process *p, struct error *err)
     int r = runtime_dir_open(&p->dir, p->request->runtime_dir, err);
     if (r)
         return r;
-    r = runtime_machine_claim(&p->dir, p->config->name, &p->place, err);
+    r = runtime_machine_claim(&p->dir, p->config->name, &p->runtime, err);
     if (r)
         return r;
-    snprintf(p->config->name, sizeof(p->config->name), "%s", p->place.name);
-    p->log_fd = runtime_machine_open(&p->place, "log", O_WRONLY | O_CREAT | O_APPEND, err);
+    snprintf(p->config->name, sizeof(p->config->name), "%s", p->runtime.name);
+    p->log_fd = runtime_machine_open(&p->runtime, "log", O_WRONLY | O_CREAT | O_APPEND, err);
     if (p->log_fd < 0)
         return p->log_fd;
     log_open(p->log_fd, LOG_LEVEL_INFO);
@@ -55,15 +55,15 @@ int machine_creation_claim(struct process *p, struct error *err)
         return p->machine_lock;
     if (p->request->incoming)
         p->saving.former_ssh_port = forwarding_login_port(p->dir.path, p->config);
-    if (getenv(KEEPER_RESTARTS))
-        log_info("started again by its policy (restart %s)", getenv(KEEPER_RESTARTS));
+    if (getenv(SUPERVISOR_RESTARTS))
+        log_info("started again by its policy (restart %s)", getenv(SUPERVISOR_RESTARTS));
     return 0;
 }
 
 static int listen_at(const struct process *p, const char *file, struct error *err)
 {
     char path[PATH_MAX];
-    return local_socket_listen(runtime_machine_path(&p->place, file, path), err);
+    return local_socket_listen(runtime_machine_path(&p->runtime, file, path), err);
 }
 
 // The socket is created before the sandbox, which hides its path, and is served once the machine
@@ -71,13 +71,13 @@ static int listen_at(const struct process *p, const char *file, struct error *er
 int machine_creation_control_socket(struct process *p, struct error *err)
 {
     char path[PATH_MAX];
-    p->control_fd = local_socket_bind(runtime_machine_path(&p->place, "control.sock", path), err);
+    p->control_fd = local_socket_bind(runtime_machine_path(&p->runtime, "control.sock", path), err);
     return p->control_fd < 0 ? p->control_fd : 0;
 }
 
 int machine_creation_console(struct process *p, struct error *err)
 {
-    int log_fd = runtime_machine_open(&p->place, "console.log", O_RDWR | O_CREAT | O_TRUNC, err);
+    int log_fd = runtime_machine_open(&p->runtime, "console.log", O_RDWR | O_CREAT | O_TRUNC, err);
     if (log_fd < 0)
         return log_fd;
     int listen_fd = listen_at(p, "console.sock", err);
@@ -85,7 +85,7 @@ int machine_creation_console(struct process *p, struct error *err)
     if (r >= 0)
         r = console_hub_create(&p->hub, &p->loop, log_fd, listen_fd, err);
     if (r >= 0 && (p->request->incoming || p->request->snapshot))
-        console_hub_set_earlier(p->hub, runtime_machine_open(&p->place, "console.earlier",
+        console_hub_set_earlier(p->hub, runtime_machine_open(&p->runtime, "console.earlier",
                                                              O_RDWR | O_CREAT | O_TRUNC, NULL));
     if (r < 0) {
         close(log_fd);
@@ -101,10 +101,10 @@ static int machine_creation_identify_disks(struct process *p, struct error *err)
     const struct start_request *request = p->request;
     int r = 0;
     for (unsigned i = 0; i < p->config->disk_count && !r; i++)
-        if (request->arrival.new_disks & 1u << i && p->files.epoch_fds[i] >= 0)
+        if (request->incoming_files.new_disks & 1u << i && p->files.epoch_fds[i] >= 0)
             r = managed_disk_hold(p->files.epoch_fds[i], p->config->disks[i].path, err);
     // An arriving disk keeps its branch, also if it replaces the copy of an earlier attempt.
-    const unsigned added = request->lease->new_disks & ~request->arrival.new_disks;
+    const unsigned added = request->lease->new_disks & ~request->incoming_files.new_disks;
     return r ? r
              : managed_disks_identify(p->config, request->expected, added, request->lease->epoch,
                                       err);
@@ -121,10 +121,10 @@ static int open_epochs(struct process *p, struct error *err)
 {
     const struct machine_lease_params *lease = p->request->lease;
     if (!lease)
-        return disk_guard_nbd_check_unmanaged(p->config, err);
+        return lock_helper_nbd_check_unmanaged(p->config, err);
     if (machine_creation_has_named_variables(p))
         p->files.vars_owner_fd = variables_owner_open(p->config->firmware_vars);
-    int r = disk_guards_open(p->config, lease->new_disks, &p->files, err);
+    int r = lock_helpers_open(p->config, lease->new_disks, &p->files, err);
     if (!r)
         r = machine_creation_identify_disks(p, err);
     if (!r && lease->trace[0])
@@ -159,35 +159,36 @@ static int prepare_cpu_time(struct process *p, struct error *err)
 
 // As root, gives each machine a user of its own. A machine with control groups stays root, without
 // capabilities, because the files of its control groups belong to root.
-static void choose_user(struct process *p, struct sandbox_places *places)
+static void choose_user(struct process *p, struct sandbox_access *allowed)
 {
     struct error why = {0};
     int lock; // held until the process ends
     if (geteuid() != 0 || p->request->sandbox_off)
         return;
-    if (places->cgroups > 0)
+    if (allowed->cgroups > 0)
         log_info("sandbox: no user of its own: its control groups belong to root");
-    else if (sandbox_user_take(p->place.path, &places->user, &lock, &why) < 0 ||
-             runtime_machine_give(&p->place, places->user, &why) < 0)
+    else if (sandbox_user_take(p->runtime.path, &allowed->user, &lock, &why) < 0 ||
+             runtime_machine_give(&p->runtime, allowed->user, &why) < 0)
         log_warning("sandbox: no user of its own: %s", why.message);
     if (why.code)
-        places->user = 0;
+        allowed->user = 0;
 }
 
 // Enters the sandbox. This happens after the last file is opened by name, and before the first
 // thread starts.
 static int enter_sandbox(struct process *p, struct error *err)
 {
-    struct sandbox_places places = {.machine_dir = p->place.fd};
+    struct sandbox_access allowed = {.machine_dir = p->runtime.fd};
     int r = doctor_ring0_is_native(p->files.kvm_fd, &p->dir, &p->files.ring0_native, err);
     if (!r)
         r = prepare_cpu_time(p, err);
     if (r)
         return r;
-    places.cgroups = cpu_cgroup_places(p->cpu.cgroup, places.cgroup_parents, places.cgroup_dirs);
+    allowed.cgroups =
+        cpu_cgroup_directories(p->cpu.cgroup, allowed.cgroup_parents, allowed.cgroup_dirs);
     if (p->request->lease)
         log_holders(p);
-    choose_user(p, &places);
+    choose_user(p, &allowed);
     struct error why = {0}; // a machine must start even on a full file system
     if (run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)
         log_warning("commands will use the machine's saved description: %s", why.message);
@@ -195,7 +196,7 @@ static int enter_sandbox(struct process *p, struct error *err)
     // machine's own directory.
     runtime_dir_close(&p->dir);
     if (!p->request->sandbox_off)
-        return sandbox_shut(&places, err);
+        return sandbox_shut(&allowed, err);
     log_warning("sandbox: off: an attacker in this process has all rights of its user");
     return 0;
 }
@@ -203,42 +204,42 @@ static int enter_sandbox(struct process *p, struct error *err)
 // Opens the local files and networks that an incoming machine is allowed to use.
 static int open_granted(struct process *p, struct error *err)
 {
-    return arrival_open_files(&p->arrival, p->config, p->place.path, p->request->own_images,
-                              &p->files, err);
+    return incoming_files_open(&p->incoming_files, p->config, p->runtime.path,
+                               p->request->own_images, &p->files, err);
 }
 
-static int start_keeper(struct process *p, unsigned new_disks, struct error *err)
+static int start_supervisor(struct process *p, unsigned new_disks, struct error *err)
 {
     const struct start_request *request = p->request;
-    const struct keeper_task task = {.config = p->config,
-                                     .runtime_dir = request->runtime_dir,
-                                     .new_disks = new_disks,
-                                     .new_description = p->saving.is_new && !request->again,
-                                     .new_files = request->incoming != NULL,
-                                     .is_next = p->saving.is_next,
-                                     .arrival = request->incoming ? &p->arrival : NULL,
-                                     .restarts = (request->save || request->incoming) &&
-                                                 p->saving.migration_fd >= 0 &&
-                                                 !request->foreground && !request->offline,
-                                     .sandbox_off = request->sandbox_off};
-    return keeper_start(&task, &p->keeper, err);
+    const struct supervisor_task task = {
+        .config = p->config,
+        .runtime_dir = request->runtime_dir,
+        .new_disks = new_disks,
+        .new_description = p->saving.is_new && !request->again,
+        .new_files = request->incoming != NULL,
+        .is_next = p->saving.is_next,
+        .incoming_files = request->incoming ? &p->incoming_files : NULL,
+        .restarts = (request->save || request->incoming) && p->saving.migration_fd >= 0 &&
+                    !request->foreground && !request->offline,
+        .sandbox_off = request->sandbox_off};
+    return supervisor_start(&task, &p->supervisor, err);
 }
 
 // The file of the UEFI variables may be new, and has to survive a power failure with the disks.
 static int machine_creation_keep_variables(const struct process *p, struct error *err)
 {
     const char *path = p->config->firmware_vars;
-    int r = path && p->request->arrival.new_disks ? sync_directory_of(path) : 0;
+    int r = path && p->request->incoming_files.new_disks ? sync_directory_of(path) : 0;
     return r ? error_set_errno(err, -r, "the UEFI variables '%s'", path) : 0;
 }
 
 // Snapshots may use the part of the receiver's size limit that the new disks don't need.
 static uint64_t machine_creation_snapshot_limit(const struct process *p)
 {
-    const struct arrival *arrival = &p->request->arrival;
-    uint64_t limit = arrival->size_limit ? arrival->size_limit : UINT64_MAX;
-    for (unsigned i = 0; arrival->size_limit && i < p->config->disk_count; i++)
-        if (arrival->new_disks & 1u << i)
+    const struct incoming_files *incoming_files = &p->request->incoming_files;
+    uint64_t limit = incoming_files->size_limit ? incoming_files->size_limit : UINT64_MAX;
+    for (unsigned i = 0; incoming_files->size_limit && i < p->config->disk_count; i++)
+        if (incoming_files->new_disks & 1u << i)
             limit -= migration_target_disk(p->request->incoming, i)->size;
     return limit;
 }
@@ -246,10 +247,10 @@ static uint64_t machine_creation_snapshot_limit(const struct process *p)
 // A source that may bring disks may also bring snapshots.
 static int machine_creation_receive_snapshots(const struct process *p, struct error *err)
 {
-    const struct arrival *arrival = &p->request->arrival;
+    const struct incoming_files *incoming_files = &p->request->incoming_files;
     int helper;
-    if (p->request->lease ? !cluster_snapshots_need_copy(p->config, arrival->new_disks)
-                          : !arrival->may_bring_disks || p->saving.migration_fd < 0)
+    if (p->request->lease ? !cluster_snapshots_need_copy(p->config, incoming_files->new_disks)
+                          : !incoming_files->may_bring_disks || p->saving.migration_fd < 0)
         return 0;
     int r = snapshot_receiver_start(p->request, p->config, machine_creation_snapshot_limit(p),
                                     &helper, err);
@@ -261,8 +262,8 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
 static int create_incoming(struct process *p, struct error *err)
 {
     struct migration_target *target = p->request->incoming;
-    struct arrival *arrival = &p->arrival;
-    *arrival = p->request->arrival;
+    struct incoming_files *incoming_files = &p->incoming_files;
+    *incoming_files = p->request->incoming_files;
     // A source on this host holds the machine's ports until the migration has ended.
     int r = migration_target_has_local_peer(target)
                 ? 0
@@ -270,19 +271,19 @@ static int create_incoming(struct process *p, struct error *err)
     if (!r && machine_creation_has_named_variables(p))
         r = variables_owner_admit(p->config->firmware_vars, &p->config->uuid, err);
     if (!r)
-        r = arrival_create_disks(arrival, target, p->request->runtime_dir, err);
+        r = incoming_files_create_disks(incoming_files, target, p->request->runtime_dir, err);
     if (r)
         return r;
-    if (arrival->new_disks || p->saving.is_next || !p->config->temporary)
-        r = start_keeper(p, arrival->new_disks, err);
+    if (incoming_files->new_disks || p->saving.is_next || !p->config->temporary)
+        r = start_supervisor(p, incoming_files->new_disks, err);
     if (r)
-        arrival_undo_disks(arrival, p->config, p->request->runtime_dir);
+        incoming_files_undo_disks(incoming_files, p->config, p->request->runtime_dir);
     if (!r)
         r = open_granted(p, err);
     if (!r)
         r = machine_creation_keep_variables(p, err);
     if (!r)
-        r = arrival_check_disks(arrival, target, &p->files, err);
+        r = incoming_files_check_disks(incoming_files, target, &p->files, err);
     if (!r)
         r = open_epochs(p, err);
     if (!r)
@@ -304,7 +305,7 @@ static int create_restored(struct process *p, struct error *err)
 {
     struct snapshot_file *snapshot = p->request->snapshot;
     bool restarts = p->request->again && p->config->restart != RESTART_NO;
-    int r = restarts ? start_keeper(p, 0, err) : 0;
+    int r = restarts ? start_supervisor(p, 0, err) : 0;
     if (!r)
         r = open_granted(p, err);
     if (!r)
@@ -365,7 +366,7 @@ int machine_creation_machine(struct process *p, struct error *err)
         return created;
     int r = p->request->lease ? managed_disks_label_created(p->config, (unsigned)created, err) : 0;
     if (!r)
-        r = start_keeper(p, (unsigned)created, err);
+        r = start_supervisor(p, (unsigned)created, err);
     if (r) {
         machine_files_undo_disks(p->config, (unsigned)created);
         return r;
@@ -374,8 +375,8 @@ int machine_creation_machine(struct process *p, struct error *err)
     // A managed machine may have to wait for its disks, so they aren't locked yet. Its ports must
     // be free now, because nothing would report that the machine is waiting for a port.
     r = p->request->lease
-            ? machine_files_open_unlocked(&p->files, p->config, p->place.path, true, err)
-            : machine_files_open(&p->files, p->config, p->place.path, err);
+            ? machine_files_open_unlocked(&p->files, p->config, p->runtime.path, true, err)
+            : machine_files_open(&p->files, p->config, p->runtime.path, err);
     if (r)
         return r;
     if (p->request->boot_files)

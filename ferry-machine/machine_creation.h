@@ -21,7 +21,7 @@ struct process {
     struct machine_config *config;
     const struct start_request *request;
     struct runtime_dir dir;
-    struct runtime_machine place;
+    struct runtime_machine runtime;
     uv_loop_t loop;
     uv_signal_t signals[MACHINE_SIGNALS];
     uv_timer_t log_timer;
@@ -31,10 +31,10 @@ struct process {
     uv_async_t ended;
     int log_fd;
     struct machine_saving saving;
-    struct arrival arrival; // a copy from the request, once the new disks are created
-    int keeper;             // -1 for none (host/machines/keeper.h)
-    int control_fd;         // the machine's socket, until `control` listens at it
-    int machine_lock;       // for a cluster's machine (vmm/machine_lock.h), or -1
+    struct incoming_files incoming_files; // a copy from the request, once the new disks are created
+    int supervisor;                       // -1 for none (host/machines/supervisor.h)
+    int control_fd;                       // the machine's socket, until `control` listens at it
+    int machine_lock;                     // for a cluster's machine (vmm/machine_lock.h), or -1
     // The control socket of a cluster's machine, or -1. The host's agent reaches the machine
     // through this descriptor if the socket's path is gone (cluster/agent/process_search.h).
     int way_in;

@@ -50,16 +50,16 @@ void machine_end_write(const struct machine_end *end, int status)
     json_t *migration = migrate_control_status(end->migrate);
     if (migration)
         json_object_set_new(object, "migration", migration);
-    if (!object || runtime_machine_write_exit(end->place, object, &err) != 0)
+    if (!object || runtime_machine_write_exit(end->runtime, object, &err) != 0)
         log_error("%s", err.message);
 }
 
-void machine_end_write_not_started(const struct runtime_machine *place, uint64_t epoch)
+void machine_end_write_not_started(const struct runtime_machine *runtime, uint64_t epoch)
 {
     struct error err = {0};
     json_auto_t *object =
         json_pack("{s:s, s:I}", "reason", "not-started", "epoch", (json_int_t)epoch);
-    if (object && runtime_machine_write_exit(place, object, &err) != 0)
+    if (object && runtime_machine_write_exit(runtime, object, &err) != 0)
         log_error("%s", err.message);
 }
 

@@ -12,7 +12,7 @@ struct machine_end {
     const struct machine_config *config;
     struct machine *machine; // already stopped
     struct migrate_control *migrate;
-    const struct runtime_machine *place;
+    const struct runtime_machine *runtime;
     time_t started;
     bool foreground;
 };
@@ -25,4 +25,4 @@ void machine_end_report(const struct machine_end *end);
 void machine_end_write(const struct machine_end *end, int status);
 // Writes exit.json for the target of a migration in a cluster that has never run its guest. With
 // this proof, the agent returns the machine to the source.
-void machine_end_write_not_started(const struct runtime_machine *place, uint64_t epoch);
+void machine_end_write_not_started(const struct runtime_machine *runtime, uint64_t epoch);

@@ -249,9 +249,9 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     grants_take_settings(record, config);
     // A description from this host is complete: the source can add nothing to it.
     if (!r && request->incoming && !request->own_images)
-        r = arrival_choose_files(&request->arrival, request->grants,
-                                 migration_target_description(request->incoming),
-                                 request->runtime_dir, err);
+        r = incoming_files_choose(&request->incoming_files, request->grants,
+                                  migration_target_description(request->incoming),
+                                  request->runtime_dir, err);
     if (!r)
         r = grants_apply(request->grants, offer, record, config, origin, command, err);
     return r ? r : start_request_manage(config, request->lease, err);

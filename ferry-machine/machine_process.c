@@ -19,7 +19,7 @@
 #include "base/sandbox/sandbox_loop.h"
 #include "ferry-machine/machine_creation.h"
 #include "ferry-machine/machine_end.h"
-#include "host/machines/keeper.h"
+#include "host/machines/supervisor.h"
 #include "vmm/machine_migration.h"
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
@@ -71,7 +71,7 @@ static void on_machine_event(void *opaque, enum machine_event event)
     if (event == MACHINE_EVENT_STOPPED &&
         machine_stop_reason(p->machine) == MACHINE_STOP_MIGRATED) {
         json_auto_t *status = migrate_control_status(p->migrate);
-        machine_saving_record_departure(&p->saving, p->machine, json_field_text(status, "target"));
+        machine_saving_record_outgoing(&p->saving, p->machine, json_field_text(status, "target"));
     }
     if (p->control)
         control_machine_event(p->control, event);
@@ -133,10 +133,11 @@ static int on_incoming_starting(void *opaque, struct error *err)
 {
     struct process *p = opaque;
     p->is_undecided = p->request->lease != NULL;
-    keeper_tell(p->keeper, p->is_undecided ? KEEPER_UNDECIDED : KEEPER_STARTING);
-    int r = p->saving.is_next || (p->is_undecided && arrival_replaces_disks(&p->arrival))
-                ? keeper_await_answer(p->keeper, err)
-                : 0;
+    supervisor_notify(p->supervisor, p->is_undecided ? SUPERVISOR_UNDECIDED : SUPERVISOR_STARTING);
+    int r =
+        p->saving.is_next || (p->is_undecided && incoming_files_replaces_disks(&p->incoming_files))
+            ? supervisor_await_answer(p->supervisor, err)
+            : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
     return r || !p->saving.is_arriving ? r : machine_saving_record(&p->saving, SAVED_MIGRATED, err);
 }
@@ -147,7 +148,7 @@ static void on_incoming_started(void *opaque)
     p->started = time(NULL);
     log_info("the machine was migrated to this host");
     machine_saving_try_record(&p->saving, SAVED_AT_HOME);
-    keeper_tell(p->keeper, KEEPER_STARTED);
+    supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
         p->request->started(p->request->opaque, p->config->name);
     end_offline(p);
@@ -169,7 +170,7 @@ static void on_incoming_failed(void *opaque, const struct error *err)
     struct process *p = opaque;
     p->incoming_err = *err;
     if (process_may_return(p))
-        machine_end_write_not_started(&p->place, p->request->lease->epoch);
+        machine_end_write_not_started(&p->runtime, p->request->lease->epoch);
     p->ending = true;
     uv_stop(&p->loop);
 }
@@ -277,16 +278,16 @@ static int start_handles(struct process *p, struct error *err)
 // ---- what the end means ----
 
 // Classifies the machine's end for the supervisor and for the next start.
-static enum keeper_report process_describe_end(const struct process *p, int status)
+static enum supervisor_report process_describe_end(const struct process *p, int status)
 {
     enum machine_stop_reason reason = machine_stop_reason(p->machine);
     if (reason == MACHINE_STOP_MIGRATED || machine_is_in_doubt(p->machine))
-        return KEEPER_ELSEWHERE;
+        return SUPERVISOR_ELSEWHERE;
     if (!control_was_asked_to_end(p->control) ||
         (reason != MACHINE_STOP_POWER_OFF && reason != MACHINE_STOP_KILLED))
-        return status == STATUS_OK ? KEEPER_POWERED_OFF : KEEPER_FAILED;
+        return status == STATUS_OK ? SUPERVISOR_POWERED_OFF : SUPERVISOR_FAILED;
     machine_saving_try_record(&p->saving, SAVED_STOPPED);
-    return KEEPER_STOPPED;
+    return SUPERVISOR_STOPPED;
 }
 
 // ---- the start ----
@@ -344,7 +345,7 @@ static int create_control(struct process *p, struct error *err)
         return r;
     p->control_fd = -1; // `control` owns it now
     if (p->request->lease)
-        p->way_in = runtime_machine_open(&p->place, "control.sock", O_PATH, NULL);
+        p->way_in = runtime_machine_open(&p->runtime, "control.sock", O_PATH, NULL);
     const struct migrate_control_listener listener = {
         .begins = on_migration_begins, .ended = on_migration_ended, .opaque = p};
     return migrate_control_create(&p->migrate, &p->loop, p->machine, p->control, &listener, err);
@@ -427,7 +428,7 @@ static int process_start(struct process *p, struct error *err)
     if (r)
         return r;
     p->started = time(NULL);
-    keeper_tell(p->keeper, KEEPER_STARTED);
+    supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
         p->request->started(p->request->opaque, p->config->name);
     return 0;
@@ -440,11 +441,11 @@ static void close_handle(uv_handle_t *handle, void *opaque)
 }
 
 // Cleans up in reverse order. Members that process_start() didn't get to are NULL.
-static void process_clean_up(struct process *p, enum keeper_report end)
+static void process_clean_up(struct process *p, enum supervisor_report end)
 {
-    bool is_temporary = p->config->temporary && end != KEEPER_ELSEWHERE;
+    bool is_temporary = p->config->temporary && end != SUPERVISOR_ELSEWHERE;
     bool has_arrived_offline = p->request->offline && p->request->incoming;
-    bool forget = (end == KEEPER_NOT_STARTED && !process_may_return(p)) || is_temporary ||
+    bool forget = (end == SUPERVISOR_NOT_STARTED && !process_may_return(p)) || is_temporary ||
                   has_arrived_offline;
     p->ending = true; // signals can still arrive
     foreground_stop(p->foreground);
@@ -472,15 +473,15 @@ static void process_clean_up(struct process *p, enum keeper_report end)
         close(p->saving.migration_fd);
     else if (p->request->record) // the command needs this lock to remove the files it created
         close(p->request->record);
-    keeper_tell(p->keeper, end);
-    if (end == KEEPER_NOT_STARTED || is_temporary)
-        keeper_await(p->keeper);
+    supervisor_notify(p->supervisor, end);
+    if (end == SUPERVISOR_NOT_STARTED || is_temporary)
+        supervisor_await(p->supervisor);
     // A new machine that failed to start leaves no description. Once the process is sandboxed, and
     // the runtime directory closed, it can't remove files: then the description stays until `ferry
     // rm`.
     const struct start_request *request = p->request;
-    if (end == KEEPER_NOT_STARTED && p->saving.is_new && !request->again && p->place.fd >= 0 &&
-        p->dir.fd >= 0 &&
+    if (end == SUPERVISOR_NOT_STARTED && p->saving.is_new && !request->again &&
+        p->runtime.fd >= 0 && p->dir.fd >= 0 &&
         (request->incoming || !saved_machine_has_files(request->runtime_dir, p->config->name)))
         saved_machine_remove(request->runtime_dir, p->config->name, NULL);
     // Release this lock first, because the next start begins when the directory is free.
@@ -488,7 +489,7 @@ static void process_clean_up(struct process *p, enum keeper_report end)
         close(p->machine_lock);
     if (p->way_in >= 0)
         close(p->way_in);
-    runtime_machine_release(&p->dir, &p->place, forget);
+    runtime_machine_release(&p->dir, &p->runtime, forget);
     runtime_dir_close(&p->dir);
 }
 
@@ -523,10 +524,10 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         .config = config,
         .request = request,
         .dir.fd = -1,
-        .place = {.fd = -1, .lock_fd = -1},
+        .runtime = {.fd = -1, .lock_fd = -1},
         .log_fd = -1,
         .saving = {.config = config, .request = request, .migration_fd = -1},
-        .keeper = -1,
+        .supervisor = -1,
         .control_fd = -1,
         .machine_lock = -1,
         .way_in = -1,
@@ -551,12 +552,12 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         *err = p.incoming_err;
         r = -err->code; // keep no files of a machine that never ran here
     }
-    enum keeper_report end = KEEPER_NOT_STARTED;
+    enum supervisor_report end = SUPERVISOR_NOT_STARTED;
     if (!r) {
         const struct machine_end what = {.config = config,
                                          .machine = p.machine,
                                          .migrate = p.migrate,
-                                         .place = &p.place,
+                                         .runtime = &p.runtime,
                                          .started = p.started,
                                          .foreground = request->foreground};
         status = machine_end_status(&what);

@@ -16,7 +16,7 @@
 #include "host/machines/image_check.h"
 
 // A parsed start request. Its strings belong to the JSON document.
-struct machine_order {
+struct parsed_request {
     json_t *document, *answer;
     struct start_request request;
     struct machine_lease_params lease;
@@ -82,23 +82,23 @@ static int machine_program_read_lease(const json_t *object, struct machine_lease
     return 0;
 }
 
-static int machine_program_read_description(struct machine_order *order, struct error *err)
+static int machine_program_read_description(struct parsed_request *parsed, struct error *err)
 {
-    const json_t *description = json_object_get(order->document, "description");
-    const json_t *granted = json_object_get(order->document, "grants");
-    struct grants *grants = &order->grants;
+    const json_t *description = json_object_get(parsed->document, "description");
+    const json_t *granted = json_object_get(parsed->document, "grants");
+    struct grants *grants = &parsed->grants;
     // Read debug_exit first, because it decides the exit status of the errors below.
     grants->devices.debug_exit = machine_program_flag(description, "debug_exit");
     int r = description ? machine_config_from_json(&grants->devices, description, err) : 0;
-    json_object_del(order->document, "description"); // no longer needed
+    json_object_del(parsed->document, "description"); // no longer needed
     grants->config = granted ? text_of(granted, "config") : "the start request";
     grants->directory_count =
         machine_program_read_allowed(granted, "directories", grants->directories);
     grants->net_count = machine_program_read_allowed(granted, "nets", grants->nets);
-    order->request.grants = grants;
+    parsed->request.grants = grants;
     // In a cluster, a machine's process has its UUID as its name.
-    const char *name = text_of(order->document, "name");
-    order->request.name = granted || (name && !description) ? name : grants->devices.name;
+    const char *name = text_of(parsed->document, "name");
+    parsed->request.name = granted || (name && !description) ? name : grants->devices.name;
     return r;
 }
 
@@ -107,28 +107,28 @@ static void machine_program_on_started(void *answer, const char *name)
     json_object_set_new(answer, "name", json_string(name));
 }
 
-static void machine_program_read_expectation(struct machine_order *order)
+static void machine_program_read_expectation(struct parsed_request *parsed)
 {
-    struct disk_expectation *expected = &order->expected;
-    const char *holder = text_of(order->document, "holder"); // from ferryd 0.2.0
-    disk_expectation_from_json(expected, json_object_get(order->document, "expected"));
-    expected->machine = order->lease.uuid;
+    struct disk_expectation *expected = &parsed->expected;
+    const char *holder = text_of(parsed->document, "holder"); // from ferryd 0.2.0
+    disk_expectation_from_json(expected, json_object_get(parsed->document, "expected"));
+    expected->machine = parsed->lease.uuid;
     if (holder)
         snprintf(expected->holder, sizeof(expected->holder), "%s", holder);
-    if (!json_object_get(order->document, "receive"))
+    if (!json_object_get(parsed->document, "receive"))
         return;
     // During an incoming migration, the source still uses the disks under the previous epoch.
     expected->is_in_use = true;
     expected->is_restored = expected->record.is_forced = false;
     expected->holder[0] = 0;
-    expected->record.epoch = order->lease.epoch - 1;
+    expected->record.epoch = parsed->lease.epoch - 1;
     expected->record.list.count = 0;
 }
 
-static int machine_program_read_request(struct machine_order *order, struct error *err)
+static int machine_program_read_request(struct parsed_request *parsed, struct error *err)
 {
-    const json_t *document = order->document, *lease = json_object_get(document, "lease");
-    struct start_request *request = &order->request;
+    const json_t *document = parsed->document, *lease = json_object_get(document, "lease");
+    struct start_request *request = &parsed->request;
     *request = (struct start_request){.runtime_dir = text_of(document, "runtime_dir"),
                                       .command = text_of(document, "command"),
                                       .foreground = machine_program_flag(document, "foreground"),
@@ -140,37 +140,37 @@ static int machine_program_read_request(struct machine_order *order, struct erro
                                       .again = machine_program_flag(document, "again"),
                                       .offline = machine_program_flag(document, "offline"),
                                       .record = (int)json_field_number(document, "record"),
-                                      .lease = lease ? &order->lease : NULL,
-                                      .expected = &order->expected,
+                                      .lease = lease ? &parsed->lease : NULL,
+                                      .expected = &parsed->expected,
                                       .sandbox_off = machine_program_flag(document, "sandbox_off")};
     if (!request->command) {
         request->started = machine_program_on_started;
-        request->opaque = order->answer;
+        request->opaque = parsed->answer;
     }
-    if (grants_init(&order->grants) != 0)
+    if (grants_init(&parsed->grants) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_program_read_description(order, err);
+    int r = machine_program_read_description(parsed, err);
     if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)
         r = error_set_errno(err, errno, "the record of the start request");
     if (r || !lease)
         return r;
-    r = machine_program_read_lease(lease, &order->lease, err);
-    machine_program_read_expectation(order);
+    r = machine_program_read_lease(lease, &parsed->lease, err);
+    machine_program_read_expectation(parsed);
     return r;
 }
 
 // ---- where the machine comes from ----
 
-static int machine_program_start_new(struct machine_order *order, struct error *err)
+static int machine_program_start_new(struct parsed_request *parsed, struct error *err)
 {
-    struct machine_config *config = &order->grants.devices;
-    bool checked = machine_program_flag(order->document, "checked");
+    struct machine_config *config = &parsed->grants.devices;
+    bool checked = machine_program_flag(parsed->document, "checked");
     int r = checked ? 0 : image_check_disks(config, err);
     if (!r)
-        r = start_request_manage(config, order->request.lease, err);
+        r = start_request_manage(config, parsed->request.lease, err);
     if (!r && !checked)
         r = machine_config_check(config, err);
-    return r ? start_failure_status(config) : machine_launch(config, &order->request, err);
+    return r ? start_failure_status(config) : machine_launch(config, &parsed->request, err);
 }
 
 static int machine_program_listen(struct receiver *receiver, json_t *answer, struct error *err)
@@ -193,60 +193,60 @@ static int machine_program_listen(struct receiver *receiver, json_t *answer, str
     return STATUS_OK;
 }
 
-static int machine_program_receive(const struct machine_order *order, const json_t *place,
+static int machine_program_receive(const struct parsed_request *parsed, const json_t *settings,
                                    struct error *err)
 {
-    struct receiver receiver = {.listen = text_of(place, "listen"),
-                                .token = text_of(place, "token"),
-                                .insecure = machine_program_flag(place, "insecure"),
-                                .tls_certificate = text_of(place, "certificate"),
-                                .tls_key = text_of(place, "key"),
-                                .tls_ca = text_of(place, "ca"),
-                                .tls_peer = text_of(place, "peer"),
-                                .new_disks = text_of(place, "new_disks"),
-                                .new_disks_size = json_field_number(place, "disk_bytes"),
-                                .allow_images = machine_program_flag(place, "allow_images"),
-                                .keep = machine_program_flag(place, "keep"),
-                                .detach = machine_program_flag(place, "detach"),
-                                .stdio = machine_program_flag(place, "stdio"),
-                                .request = order->request};
-    return order->request.command ? receiver_command_run(&receiver, err)
-                                  : machine_program_listen(&receiver, order->answer, err);
+    struct receiver receiver = {.listen = text_of(settings, "listen"),
+                                .token = text_of(settings, "token"),
+                                .insecure = machine_program_flag(settings, "insecure"),
+                                .tls_certificate = text_of(settings, "certificate"),
+                                .tls_key = text_of(settings, "key"),
+                                .tls_ca = text_of(settings, "ca"),
+                                .tls_peer = text_of(settings, "peer"),
+                                .new_disks = text_of(settings, "new_disks"),
+                                .new_disks_size = json_field_number(settings, "disk_bytes"),
+                                .allow_images = machine_program_flag(settings, "allow_images"),
+                                .keep = machine_program_flag(settings, "keep"),
+                                .detach = machine_program_flag(settings, "detach"),
+                                .stdio = machine_program_flag(settings, "stdio"),
+                                .request = parsed->request};
+    return parsed->request.command ? receiver_command_run(&receiver, err)
+                                   : machine_program_listen(&receiver, parsed->answer, err);
 }
 
 // `state` is as for cluster_restore_before_start().
-static int machine_program_check_disks(struct machine_order *order, char state[PATH_MAX],
+static int machine_program_check_disks(struct parsed_request *parsed, char state[PATH_MAX],
                                        struct error *err)
 {
-    struct machine_config *config = &order->grants.devices;
-    int r = managed_disks_check(config, &order->expected, order->lease.new_disks, err);
+    struct machine_config *config = &parsed->grants.devices;
+    int r = managed_disks_check(config, &parsed->expected, parsed->lease.new_disks, err);
     if (r)
         return r;
     managed_disks_read_identities(config);
-    return cluster_restore_before_start(config, text_of(order->document, "restore"), state, err);
+    return cluster_restore_before_start(config, text_of(parsed->document, "restore"), state, err);
 }
 
-static int machine_program_start(struct machine_order *order, struct error *err)
+static int machine_program_start(struct parsed_request *parsed, struct error *err)
 {
-    const json_t *document = order->document, *place = json_object_get(document, "receive");
+    const json_t *document = parsed->document, *settings = json_object_get(document, "receive");
     const char *saved = text_of(document, "saved"), *snapshot = text_of(document, "snapshot");
-    struct machine_config *config = &order->grants.devices;
+    struct machine_config *config = &parsed->grants.devices;
     char state[PATH_MAX] = "";
-    if (machine_program_read_request(order, err) != 0)
+    if (machine_program_read_request(parsed, err) != 0)
         return start_failure_status(config);
     if (saved)
-        return machine_launch_saved(saved, &order->request, err);
-    if (place)
-        return machine_program_receive(order, place, err);
+        return machine_launch_saved(saved, &parsed->request, err);
+    if (settings)
+        return machine_program_receive(parsed, settings, err);
     // Only ferryd's requests say whether the machine's disks are being restored.
-    bool is_ferryds = order->request.lease && !json_object_get(document, "grants") &&
+    bool is_ferryds = parsed->request.lease && !json_object_get(document, "grants") &&
                       !machine_program_flag(document, "checked");
-    if (is_ferryds && machine_program_check_disks(order, state, err))
+    if (is_ferryds && machine_program_check_disks(parsed, state, err))
         return STATUS_FAILED;
     if (*state)
         snapshot = state;
-    return snapshot ? machine_launch_snapshot(snapshot, &order->request, err)
-                    : machine_program_start_new(order, err);
+    return snapshot ? machine_launch_snapshot(snapshot, &parsed->request, err)
+                    : machine_program_start_new(parsed, err);
 }
 
 // ---- the program ----
@@ -275,13 +275,13 @@ int machine_program_run(int fd)
 {
     struct error err = {0};
     json_auto_t *document = machine_program_read(fd, &err), *answer = json_object();
-    struct machine_order order = {.document = document, .answer = answer};
+    struct parsed_request parsed = {.document = document, .answer = answer};
     // Not STATUS_FAILED: with debug_exit, that status would seem to come from the guest.
-    int status = document ? machine_program_start(&order, &err) : STATUS_USAGE;
-    if (!order.request.command)
+    int status = document ? machine_program_start(&parsed, &err) : STATUS_USAGE;
+    if (!parsed.request.command)
         machine_program_answer(answer, status, &err);
     else if (err.code)
-        fprintf(stderr, "ferry: %s: %s\n", order.request.command, err.message);
-    grants_free(&order.grants);
+        fprintf(stderr, "ferry: %s: %s\n", parsed.request.command, err.message);
+    grants_free(&parsed.grants);
     return status;
 }

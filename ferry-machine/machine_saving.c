@@ -31,7 +31,7 @@ static int renew_port(struct machine_saving *saving, struct error *err)
 // A machine from another host may bring the keys for `ferry ssh`. This can change its port.
 static int take_login(const struct machine_saving *saving, struct error *err)
 {
-    const json_t *login = saving->request->arrival.login;
+    const json_t *login = saving->request->incoming_files.login;
     const char *name = saving->config->name;
     char directory[PATH_MAX];
     int r =
@@ -99,7 +99,7 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
                        struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
-    const struct arrival *arrival = &saving->request->arrival;
+    const struct incoming_files *incoming_files = &saving->request->incoming_files;
     int migration = saved_migration_read(runtime_dir, name);
     saving->is_arriving = migration == SAVED_ARRIVING;
     int r = incoming_check_return(name, migration, err);
@@ -108,12 +108,12 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     if (!r)
         r = take_login(saving, err);
     bool has_same_disks = machine_saving_has_same_disks(old, saving->config);
-    saving->is_next = !r && (arrival->new_disks || !has_same_disks);
+    saving->is_next = !r && (incoming_files->new_disks || !has_same_disks);
     if (saving->is_next)
         return machine_saving_write_incoming(saving, err);
     // A migration over SSH carries along the changes that were made on the other host.
-    bool is_same =
-        !json_is_object(saving->request->requested) && !arrival->login && !saving->request->offline;
+    bool is_same = !json_is_object(saving->request->requested) && !incoming_files->login &&
+                   !saving->request->offline;
     return r || is_same ? r : machine_saving_write_incoming(saving, err);
 }
 
@@ -189,7 +189,7 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
 // Saves the description of an incoming background machine, so that `ferry start` works on this
 // host. Until the machine runs here, its migration record says that it is elsewhere, so that it
 // can't be started twice.
-static int save_arrival(struct machine_saving *saving, struct error *err)
+static int save_incoming(struct machine_saving *saving, struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir;
     int fd = saved_migration_open(runtime_dir, saving->config->name, true, err);
@@ -197,7 +197,7 @@ static int save_arrival(struct machine_saving *saving, struct error *err)
         return fd;
     saving->is_new = true;
     saving->migration_fd = fd;
-    saving->is_arriving = saving->request->arrival.new_disks != 0;
+    saving->is_arriving = saving->request->incoming_files.new_disks != 0;
     int r = migration_record_write(fd, saving->is_arriving ? SAVED_ARRIVING : SAVED_MIGRATED, NULL,
                                    err);
     if (!r)
@@ -226,10 +226,10 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
                          "there is already a machine named '%s': remove it (ferry rm %s), or "
                          "receive the incoming machine under another name (ferry receive NAME)",
                          name, name);
-    if (request->arrival.new_disks || request->arrival.login || request->offline ||
+    if (request->incoming_files.new_disks || request->incoming_files.login || request->offline ||
         request->next_start)
-        return save_arrival(saving, err);
-    if (!request->foreground && !saving->config->temporary && save_arrival(saving, &why))
+        return save_incoming(saving, err);
+    if (!request->foreground && !saving->config->temporary && save_incoming(saving, &why))
         log_warning("the machine can't start again on this host: %s", why.message);
     return 0;
 }
@@ -278,23 +278,23 @@ void machine_saving_try_record(const struct machine_saving *saving, enum saved_m
         log_error("%s", err.message);
 }
 
-void machine_saving_record_departure(const struct machine_saving *saving, struct machine *machine,
-                                     const char *target)
+void machine_saving_record_outgoing(const struct machine_saving *saving, struct machine *machine,
+                                    const char *target)
 {
     const struct machine_config *config = machine_config(machine);
     struct error err = {0};
     if (saving->migration_fd < 0)
         return;
-    json_auto_t *departure = json_pack("{s:s, s:[]}", "target", target, "disks");
+    json_auto_t *outgoing = json_pack("{s:s, s:[]}", "target", target, "disks");
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct stat st;
         json_t *disk = json_pack("{s:b}", "copied", machine_disk_is_disowned(machine, i, &st));
         const struct disk_stamp stamp = disk_stamp_of(&st);
         disk_stamp_to_json(&stamp, disk);
         disk_identity_to_json(&config->disks[i].identity, disk);
-        json_array_append_new(json_object_get(departure, "disks"), disk);
+        json_array_append_new(json_object_get(outgoing, "disks"), disk);
     }
-    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, departure, &err) != 0)
+    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, outgoing, &err) != 0)
         log_error("%s", err.message);
     // The record's timestamp is evidence, too. On a journaling file system, this fsync() also
     // commits the disks' timestamps.

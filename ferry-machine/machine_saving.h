@@ -27,5 +27,5 @@ int machine_saving_record(const struct machine_saving *saving, enum saved_migrat
 // continue.
 void machine_saving_try_record(const struct machine_saving *saving, enum saved_migration migration);
 // Records that the machine now runs at the address `target`, and which disks it had when it left.
-void machine_saving_record_departure(const struct machine_saving *saving, struct machine *machine,
-                                     const char *target);
+void machine_saving_record_outgoing(const struct machine_saving *saving, struct machine *machine,
+                                    const char *target);

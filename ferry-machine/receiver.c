@@ -62,37 +62,38 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
 // The cluster says which disks only the source has. Read-only ones may be here already: then their
 // contents are compared. The seed in a machine's own directory is replaced, because it may be
 // incomplete.
-static struct arrival plan_pool_arrival(const struct start_request *request, uint64_t size_limit)
+static struct incoming_files plan_incoming_pool_disks(const struct start_request *request,
+                                                      uint64_t size_limit)
 {
     const struct machine_config *devices = &request->grants->devices;
-    struct arrival arrival = {.new_disks = request->lease->new_disks,
-                              .lease = request->lease,
-                              .expected = request->expected,
-                              .size_limit = size_limit};
+    struct incoming_files incoming_files = {.new_disks = request->lease->new_disks,
+                                            .lease = request->lease,
+                                            .expected = request->expected,
+                                            .size_limit = size_limit};
     for (unsigned i = 0; i < devices->disk_count; i++) {
         const struct disk_config *disk = &devices->disks[i];
         if (disk->read_only && access(disk->path, F_OK) == 0 &&
             !pool_is_seed(disk->path, &request->lease->uuid))
-            arrival.new_disks &= ~(1u << i);
-        arrival.based_disks |= disk->base ? 1u << i : 0;
+            incoming_files.new_disks &= ~(1u << i);
+        incoming_files.based_disks |= disk->base ? 1u << i : 0;
     }
-    return arrival;
+    return incoming_files;
 }
 
 // A description from this host names all files. Without a token or certificates, anyone could fill
 // this host's disks.
-static struct arrival receiver_plan_arrival(const struct receiver *receiver)
+static struct incoming_files receiver_plan_files(const struct receiver *receiver)
 {
-    const char *place = receiver->new_disks;
+    const char *directory = receiver->new_disks;
     if (receiver->request.lease)
-        return plan_pool_arrival(&receiver->request, receiver->new_disks_size);
-    bool off = place ? strcmp(place, "off") == 0 : receiver->insecure;
-    return (struct arrival){.may_bring_disks = !off && !receiver->request.grants->config,
-                            .may_use_images = receiver->allow_images,
-                            .directory = off ? NULL : place,
-                            .size_limit = receiver->new_disks_size,
-                            .login = receiver->login,
-                            .removed_snapshots = receiver->removed_snapshots};
+        return plan_incoming_pool_disks(&receiver->request, receiver->new_disks_size);
+    bool off = directory ? strcmp(directory, "off") == 0 : receiver->insecure;
+    return (struct incoming_files){.may_bring_disks = !off && !receiver->request.grants->config,
+                                   .may_use_images = receiver->allow_images,
+                                   .directory = off ? NULL : directory,
+                                   .size_limit = receiver->new_disks_size,
+                                   .login = receiver->login,
+                                   .removed_snapshots = receiver->removed_snapshots};
 }
 
 static int receiver_prepare(struct receiver *receiver, struct error *err)
@@ -104,7 +105,7 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
         return error_set(err, EINVAL,
                          "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
     params->discard_images = receiver->request.grants->config != NULL;
-    receiver->request.arrival = receiver_plan_arrival(receiver);
+    receiver->request.incoming_files = receiver_plan_files(receiver);
     // If no source connects before the machine's first deadline, the receiver ends: the machine
     // could never run.
     if (lease)

@@ -12,11 +12,11 @@
 #include "ferry-machine/ssh_receiver.h"
 #include "migrate/acceptor.h"
 
-static void receive_print_place(const struct migration_target_params *params)
+static void receive_print_address(const struct migration_target_params *params)
 {
-    char place[sizeof(params->listen.text)];
-    channel_address_format(&params->listen, place, sizeof(place));
-    printf("listening at %s\n", place);
+    char endpoint[sizeof(params->listen.text)];
+    channel_address_format(&params->listen, endpoint, sizeof(endpoint));
+    printf("listening at %s\n", endpoint);
     if (params->token[0])
         printf("token %s\n", params->token);
     fflush(stdout);
@@ -30,7 +30,7 @@ enum { INCOMING_LIMIT = 16 };
 
 // Waits until fewer than INCOMING_LIMIT migrations are in progress. Each receiving process holds
 // the other end of one of these pipes until its machine has arrived.
-static void await_place(int incoming[INCOMING_LIMIT], unsigned *count)
+static void await_free_slot(int incoming[INCOMING_LIMIT], unsigned *count)
 {
     struct pollfd ends[INCOMING_LIMIT];
     do {
@@ -51,9 +51,9 @@ static void await_place(int incoming[INCOMING_LIMIT], unsigned *count)
 // Closes the pipe once the machine runs here.
 static void on_arrival(void *opaque, const char *name)
 {
-    int *place = opaque;
+    int *endpoint = opaque;
     (void)name;
-    close(*place);
+    close(*endpoint);
 }
 
 static int receive_many(struct receiver *receiver)
@@ -67,7 +67,7 @@ static int receive_many(struct receiver *receiver)
     while (acceptor && acceptor_next(acceptor, 0, -1, &control, &hello)) {
         if (hello.role == MIGRATE_ROLE_QUERY)
             migration_answer_unauthenticated(&control);
-        await_place(incoming, &count);
+        await_free_slot(incoming, &count);
         bool begins = hello.role == MIGRATE_ROLE_CONTROL;
         pid_t child = begins && pipe2(ends, O_CLOEXEC) == 0 ? fork() : -1;
         if (child == 0) {
@@ -100,7 +100,7 @@ int receiver_command_run(struct receiver *receiver, struct error *err)
     int status = receiver_open(receiver, err);
     if (status != STATUS_OK)
         return status;
-    receive_print_place(&receiver->params);
+    receive_print_address(&receiver->params);
     pid_t child = receiver->detach ? program_fork_detached() : 0;
     if (child != 0)
         return child < 0 ? STATUS_FAILED : STATUS_OK;

@@ -45,7 +45,7 @@ int snapshot_receiver_start(const struct start_request *start, const struct mach
                             uint64_t limit, int *socket, struct error *err)
 {
     json_auto_t *document = json_pack("{s:o, s:O*}", "description", machine_config_to_json(config),
-                                      "removed", start->arrival.removed_snapshots);
+                                      "removed", start->incoming_files.removed_snapshots);
     const size_t length = json_dumpb(document, NULL, 0, JSON_COMPACT);
     const size_t size = sizeof(struct receiver_arguments) + length + 1;
     auto_free struct receiver_arguments *a = length ? calloc(1, size) : NULL;

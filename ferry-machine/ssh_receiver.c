@@ -58,7 +58,7 @@ static json_t *ssh_receiver_read_request(struct error *err)
 
 // Storage for the option values that `receiver` points to, as if the user had given them.
 struct ssh_receiver_options {
-    char place[96], paths[3][32];
+    char endpoint[96], paths[3][32];
     int fds[3];
     char new_disks[PATH_MAX];
     bool direct; // other hosts may reach the address
@@ -80,17 +80,17 @@ static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index
 
 // Finds the address at which the source has reached this host: sshd puts it into SSH_CONNECTION as
 // the third word. Returns false if there is none. In that case the source must connect through ssh.
-static bool ssh_receiver_find_address(char *place, size_t size)
+static bool ssh_receiver_find_address(char *endpoint, size_t size)
 {
     struct channel_address address;
     char host[64];
     const char *connection = getenv("SSH_CONNECTION");
     if (connection && sscanf(connection, "%*s %*s %63s", host) == 1) {
-        snprintf(place, size, strchr(host, ':') ? "tls://[%s]:0" : "tls://%s:0", host);
-        if (channel_address_parse_numeric(place, &address, NULL) == 0)
+        snprintf(endpoint, size, strchr(host, ':') ? "tls://[%s]:0" : "tls://%s:0", host);
+        if (channel_address_parse_numeric(endpoint, &address, NULL) == 0)
             return true;
     }
-    snprintf(place, size, "tls://127.0.0.1:0");
+    snprintf(endpoint, size, "tls://127.0.0.1:0");
     return false;
 }
 
@@ -118,11 +118,11 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
                                json_t *request, struct error *err)
 {
     static const char *const names[] = {"certificate", "key", "ca"};
-    o->direct = ssh_receiver_find_address(o->place, sizeof(o->place));
+    o->direct = ssh_receiver_find_address(o->endpoint, sizeof(o->endpoint));
     int r = ssh_receiver_apply_request(receiver, o, request, err);
     for (unsigned i = 0; i < 3 && !r; i++)
         r = ssh_receiver_take_file(o, i, request, names[i], err);
-    receiver->listen = o->place;
+    receiver->listen = o->endpoint;
     receiver->tls_certificate = o->paths[0];
     receiver->tls_key = o->paths[1];
     receiver->tls_ca = o->paths[2];

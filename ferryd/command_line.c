@@ -11,7 +11,7 @@
 #include "base/net/host_port.h"
 #include "base/units.h"
 #include "cluster/records/facts.h"
-#include "cluster/records/origins.h"
+#include "cluster/records/path_policy.h"
 
 // ---- options of the member ----
 
@@ -92,7 +92,7 @@ static int add_pool(void *values, const char *text, struct error *err)
 
 static int command_line_add_directory(void *values, const char *text, struct error *err)
 {
-    return origins_add_directory(facts_of(values), text, err);
+    return path_policy_add_directory(facts_of(values), text, err);
 }
 
 static int set_cpu_ratio(void *values, const char *text, struct error *err)

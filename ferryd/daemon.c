@@ -21,16 +21,16 @@
 #include "base/net/host_port.h"
 #include "base/tls/tls.h"
 #include "cluster/agent/agent_driver.h"
+#include "cluster/images/image_context.h"
 #include "cluster/images/image_driver.h"
 #include "cluster/images/image_server.h"
-#include "cluster/images/image_site.h"
 #include "cluster/manager/manager_driver.h"
 #include "cluster/manager/record_cleaner.h"
 #include "cluster/member/etcd/etcd_file.h"
 #include "cluster/member/member.h"
 #include "cluster/records/facts.h"
-#include "cluster/records/origins.h"
-#include "ferryd/optional_parts.h"
+#include "cluster/records/path_policy.h"
+#include "ferryd/optional_services.h"
 #include "store/client/store_admin.h"
 #include "store/net/connection.h"
 
@@ -56,7 +56,7 @@ struct host_daemon {
     struct control_service streams;
     struct metrics metrics;
     struct front *web, *metrics_port;
-    struct optional_parts optional;
+    struct optional_services optional;
     uv_timer_t timer; // runs until the cluster is initialised
     uv_work_t work, join;
     void (*stopped)(void *context);
@@ -134,13 +134,13 @@ static int obtain_identity(struct host_daemon *daemon, struct error *err)
 }
 
 // Describes this process's boot and PID namespace (struct owner_record).
-static void describe_place(const char *boot_id, char out[RECORD_PLACE_SIZE])
+static void describe_pid_ns(const char *boot_id, char out[RECORD_PID_NS_SIZE])
 {
     char name[32];
     ssize_t n = readlink("/proc/self/ns/pid", name, sizeof(name) - 1); // "pid:[4026531836]"
     name[n > 0 ? n : 0] = 0;
     const char *number = name + strcspn(name, "[");
-    snprintf(out, RECORD_PLACE_SIZE, "%s/%.*s", boot_id,
+    snprintf(out, RECORD_PID_NS_SIZE, "%s/%.*s", boot_id,
              (int)strspn(number + (*number == '['), "0123456789"), number + (*number == '['));
 }
 
@@ -161,8 +161,8 @@ static int take_facts(struct host_daemon *daemon, const json_t *given, struct er
     }
     // The cluster's own keys are in directories with a private marker file.
     if (!daemon->options.own_tls)
-        origins_protect(facts, daemon->options.key);
-    origins_protect(facts, daemon->options.web_key);
+        path_policy_protect(facts, daemon->options.key);
+    path_policy_protect(facts, daemon->options.web_key);
     json_decref(daemon->options.facts);
     daemon->options.facts = facts;
     return 0;
@@ -267,7 +267,7 @@ static void daemon_describe_host(const struct host_daemon *daemon, struct host_r
     describe_certificate(o, about->certificate, sizeof(about->certificate));
     snprintf(about->address, sizeof(about->address), "%s", o->address);
     snprintf(about->version, sizeof(about->version), "%s", FERRY_VERSION);
-    optional_parts_describe(&daemon->optional, about->problems, sizeof(about->problems));
+    optional_services_describe(&daemon->optional, about->problems, sizeof(about->problems));
     about->cpus = o->cpus ? o->cpus : (uint32_t)sysconf(_SC_NPROCESSORS_ONLN);
     about->memory = o->memory ? o->memory : memory_of_host();
     about->facts = json_dumps(o->facts, JSON_COMPACT | JSON_SORT_KEYS);
@@ -308,7 +308,8 @@ int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_opti
 static void daemon_start_images(struct host_daemon *daemon)
 {
     const struct record_client records = record_client_of(daemon);
-    json_t *cluster = image_site_describe(daemon->options.host, daemon->options.address, &records);
+    json_t *cluster =
+        image_context_describe(daemon->options.host, daemon->options.address, &records);
     struct error err = {0};
     daemon->agent.local.cluster = cluster;
     if (!cluster)
@@ -335,7 +336,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.listen = daemon->options.listen;
     daemon->lease.runtime_dir = daemon->agent.local.dir.path;
     daemon->manager.heartbeat = &daemon->lease.link;
-    describe_place(daemon->boot_id, daemon->lease.place);
+    describe_pid_ns(daemon->boot_id, daemon->lease.pid_ns);
     daemon->agent.local.host = daemon->identity;
     daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
         record_client_of(daemon);
@@ -350,12 +351,12 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     r = set_agent_options(daemon, err);
     if (r)
         return r;
-    struct host_port place;
-    if (!host_port_parse(daemon->options.address, &place))
-        strcpy(place.host, "127.0.0.1"); // a cluster with one host
-    bool v6 = strchr(place.host, ':') != NULL;
+    struct host_port endpoint;
+    if (!host_port_parse(daemon->options.address, &endpoint))
+        strcpy(endpoint.host, "127.0.0.1"); // a cluster with one host
+    bool v6 = strchr(endpoint.host, ':') != NULL;
     snprintf(daemon->listen, sizeof(daemon->listen), "%s://%s%s%s:%s",
-             daemon->options.ca ? "tls" : "tcp", v6 ? "[" : "", place.host, v6 ? "]" : "",
+             daemon->options.ca ? "tls" : "tcp", v6 ? "[" : "", endpoint.host, v6 ? "]" : "",
              daemon->options.migration_ports);
     daemon->agent.local.listen = daemon->listen;
     daemon->agent.local.ports = daemon->options.migration_ports;
@@ -486,7 +487,7 @@ static int start_web(void *context, struct error *err)
     return r ? r : front_start(&daemon->web, &options, err);
 }
 
-static const struct optional_part optional_parts[] = {
+static const struct optional_service optional_services[] = {
     {"the port for metrics", start_metrics}, {"the web server", start_web}, {0}};
 
 static void publish_problems(void *context)
@@ -585,9 +586,9 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
                                        .lock = PTHREAD_MUTEX_INITIALIZER};
     if (r)
         return r;
-    daemon->optional = (struct optional_parts){
-        .parts = optional_parts, .changed = publish_problems, .context = daemon};
-    optional_parts_start(&daemon->optional, daemon->loop);
+    daemon->optional = (struct optional_services){
+        .services = optional_services, .changed = publish_problems, .context = daemon};
+    optional_services_start(&daemon->optional, daemon->loop);
     if (kind == HOST_WITNESS)
         return 0;
     uv_timer_init(daemon->loop, &daemon->timer);
@@ -640,7 +641,7 @@ void host_daemon_stop(struct host_daemon *daemon, void (*stopped)(void *context)
         return;
     daemon->stopping = true;
     close_timer(daemon);
-    optional_parts_stop(&daemon->optional);
+    optional_services_stop(&daemon->optional);
     remote_stop(&daemon->remote);
     api_stop(&daemon->api);
     daemon->stopped = stopped;

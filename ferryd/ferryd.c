@@ -332,10 +332,10 @@ static void ignore_connection(uv_stream_t *listener, int status)
 static int ferryd_check_address(const char *option, const char *listens, const char *advertised,
                                 struct error *err)
 {
-    struct host_port place;
+    struct host_port endpoint;
     if (!listens || advertised || strncmp(listens, "unix:", 5) == 0 ||
-        !host_port_parse(listens, &place) ||
-        (strcmp(place.host, "0.0.0.0") != 0 && strcmp(place.host, "::") != 0))
+        !host_port_parse(listens, &endpoint) ||
+        (strcmp(endpoint.host, "0.0.0.0") != 0 && strcmp(endpoint.host, "::") != 0))
         return 0;
     return error_set(err, EINVAL,
                      "--listen-%s %s: other hosts need an address to connect to: give one of this "
@@ -485,18 +485,18 @@ static int check_web(const struct daemon *daemon, const struct member_options *m
 
 // Checks what needs no cluster. Otherwise, these errors would only appear at `ferry cluster init`
 // or `join`, perhaps days later. A host of a cluster may have machines, so it starts even if the
-// web server or the port for metrics can't (optional_parts.h).
+// web server or the port for metrics can't (optional_services.h).
 static int ferryd_check_options(const struct daemon *daemon, const struct member_options *o,
                                 struct error *err)
 {
     struct tls_credentials *tls = NULL;
-    struct host_port place;
+    struct host_port endpoint;
     const char *metrics = daemon->host_options.metrics;
     bool runs_anyway = !daemon->checks && !daemon->store_only && belongs_to_cluster(o);
     int r = member_options_check(o, err);
     if (r)
         return r;
-    if (metrics && !runs_anyway && !host_port_parse(metrics, &place))
+    if (metrics && !runs_anyway && !host_port_parse(metrics, &endpoint))
         return error_set(err, EINVAL, "--metrics: '%s': not an address of the form HOST:PORT",
                          metrics);
     if (!runs_anyway)
@@ -623,7 +623,7 @@ static int ferryd_check(struct daemon *daemon, const struct command_line *line)
 static int ferryd_run_worker(const char *task, const char *file)
 {
     static const struct worker_cluster cluster = {image_task_obtain, image_task_report,
-                                                  image_task_follow_orders};
+                                                  image_task_run_jobs};
     return worker_program_run(task, file, &cluster);
 }
 

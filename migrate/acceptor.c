@@ -102,7 +102,7 @@ static unsigned count_from(const struct acceptor *g, const struct in6_addr *from
 
 // Returns a free slot. If there is none, closes the oldest connection of the address that has the
 // most.
-static struct pending *acceptor_find_place(struct acceptor *g)
+static struct pending *acceptor_find_slot(struct acceptor *g)
 {
     struct pending *worst = NULL;
     unsigned most = 0;
@@ -136,7 +136,7 @@ static void accept_one(struct acceptor *g)
         g->accept_ns = clock_monotonic_ns() + ACCEPT_PAUSE;
         return;
     }
-    struct pending *pending = acceptor_find_place(g);
+    struct pending *pending = acceptor_find_slot(g);
     *pending = (struct pending){.since_ns = clock_monotonic_ns(), .secured = !g->params.tls};
     take_address(&address, &pending->from);
     channel_adopt(&pending->channel, fd);

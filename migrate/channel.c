@@ -39,9 +39,9 @@ static bool take_scope(char *host, uint32_t *scope)
 
 // Removes the end of a range of ports such as "HOST:7100-7163". *last is 0 if there is no range.
 // False if its end is no port.
-static bool take_last_port(char *place, uint16_t *last)
+static bool take_last_port(char *endpoint, uint16_t *last)
 {
-    char *colon = strrchr(place, ':'), *dash = colon ? strchr(colon, '-') : NULL;
+    char *colon = strrchr(endpoint, ':'), *dash = colon ? strchr(colon, '-') : NULL;
     uint64_t number = 0;
     *last = 0;
     if (!dash)
@@ -57,7 +57,7 @@ static int channel_parse(const char *text, bool for_listening, int flags,
                          struct channel_address *address, struct error *err)
 {
     bool tls = strncmp(text, "tls://", SCHEME_LENGTH) == 0;
-    struct host_port place;
+    struct host_port endpoint;
     if (strlen(text) >= sizeof(address->text))
         return error_set(err, EINVAL, "address '%.60s...': too long", text);
     if (!tls && strncmp(text, "tcp://", SCHEME_LENGTH) != 0)
@@ -68,22 +68,22 @@ static int channel_parse(const char *text, bool for_listening, int flags,
     snprintf(all, sizeof(all), "%s%s", for_listening && text[SCHEME_LENGTH] == ':' ? "*" : "",
              text + SCHEME_LENGTH);
     uint16_t last = 0;
-    if ((for_listening && !take_last_port(all, &last)) || !host_port_parse(all, &place))
+    if ((for_listening && !take_last_port(all, &last)) || !host_port_parse(all, &endpoint))
         return error_set(
             err, EINVAL,
             "address '%s': write %.6sHOST:PORT, with a port from 0 to 65535 and an IPv6 "
             "address in brackets",
             text, text);
     uint32_t scope = 0;
-    if ((flags & AI_NUMERICHOST) && !take_scope(place.host, &scope))
+    if ((flags & AI_NUMERICHOST) && !take_scope(endpoint.host, &scope))
         return error_set(err, EINVAL, "address '%s': name the interface by its number", text);
-    bool any = for_listening && strcmp(place.host, "*") == 0;
+    bool any = for_listening && strcmp(endpoint.host, "*") == 0;
     struct addrinfo hints = {
         .ai_socktype = SOCK_STREAM,
         .ai_flags = AI_NUMERICSERV | flags,
     };
     struct addrinfo *found;
-    int rc = getaddrinfo(any ? NULL : place.host, place.port, &hints, &found);
+    int rc = getaddrinfo(any ? NULL : endpoint.host, endpoint.port, &hints, &found);
     if (rc != 0)
         return error_set(err, EINVAL, "address '%s': %s", text, gai_strerror(rc));
     *address = (struct channel_address){.length = found->ai_addrlen, .tls = tls};

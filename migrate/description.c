@@ -92,7 +92,7 @@ json_t *migrate_processor_to_json(const struct cpuid_table *table)
 json_t *migrate_disk_to_json(const struct migrate_disk *disk, const struct disk_identity *identity)
 {
     json_t *object = json_pack("{s:I, s:I, s:I}", "size", (json_int_t)disk->size, "data",
-                               (json_int_t)disk->data, "mark", (json_int_t)disk->mark);
+                               (json_int_t)disk->data, "mark", (json_int_t)disk->probe);
     disk_identity_to_json(identity, object);
     return object;
 }
@@ -129,7 +129,7 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
         d->offer.disks[i].identity = d->config.disks[i].identity;
         d->disks[i].size = (uint64_t)size;
         d->disks[i].data = (uint64_t)data;
-        d->disks[i].mark = (uint64_t)json_integer_value(json_object_get(disk, "mark"));
+        d->disks[i].probe = (uint64_t)json_integer_value(json_object_get(disk, "mark"));
     }
     return 0;
 }

@@ -13,7 +13,7 @@
 #include "migrate/protocol.h"
 #include "vmm/machine_migration.h"
 
-enum { SECTOR = 512, CLUSTER = BLOCK_CHANGES_CLUSTER };
+enum { SECTOR = 512, BLOCK = DIRTY_BLOCK_SIZE };
 
 void disk_receiver_init(struct disk_receiver *r)
 {
@@ -90,8 +90,8 @@ static int disk_receiver_zero(struct disk_receiver *r, struct arriving_disk *dis
 // ---- what a connection brings ----
 
 // Receives the beginning of a frame: a disk, and an offset.
-static int take_place(struct channel *channel, uint8_t *contents, size_t size, uint32_t *disk,
-                      uint64_t *offset, struct error *err)
+static int receive_disk_position(struct channel *channel, uint8_t *contents, size_t size,
+                                 uint32_t *disk, uint64_t *offset, struct error *err)
 {
     int rc = channel_receive(channel, contents, size);
     *disk = bytes_get_u32(contents);
@@ -102,12 +102,12 @@ static int take_place(struct channel *channel, uint8_t *contents, size_t size, u
 int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, uint32_t length,
                             uint8_t *buffer, struct error *err)
 {
-    uint8_t header[MIGRATE_DISK_PLACE_SIZE];
+    uint8_t header[MIGRATE_DISK_POSITION_SIZE];
     uint32_t index;
     uint64_t offset;
     if (length <= sizeof(header) || length - sizeof(header) > MIGRATE_DISK_DATA_LIMIT)
         return disk_receiver_refuse(err, "a piece has an invalid length");
-    int rc = take_place(channel, header, sizeof(header), &index, &offset, err);
+    int rc = receive_disk_position(channel, header, sizeof(header), &index, &offset, err);
     if (rc < 0)
         return rc;
     length -= (uint32_t)sizeof(header);
@@ -136,10 +136,10 @@ int disk_receiver_take_zeroes(struct disk_receiver *r, struct channel *channel, 
     uint64_t offset;
     if (length != sizeof(contents))
         return disk_receiver_refuse(err, "a run of zeroes has an invalid length");
-    int rc = take_place(channel, contents, sizeof(contents), &index, &offset, err);
+    int rc = receive_disk_position(channel, contents, sizeof(contents), &index, &offset, err);
     if (rc < 0)
         return rc;
-    uint64_t run = bytes_get_u64(contents + MIGRATE_DISK_PLACE_SIZE);
+    uint64_t run = bytes_get_u64(contents + MIGRATE_DISK_POSITION_SIZE);
     struct arriving_disk *disk = find_disk(r, index, offset, run);
     if (!disk || run > MIGRATE_DISK_DATA_LIMIT)
         return disk_receiver_refuse(err, "a run of zeroes is outside the disks being copied");
@@ -163,12 +163,12 @@ struct comparison {
     struct disk_receiver *receiver;
     struct arriving_disk *disk;
     struct machine *machine;
-    const uint8_t *key, *fingerprints; // one for each cluster
-    uint8_t *missing;                  // one bit for each cluster
+    const uint8_t *key, *fingerprints; // one for each block
+    uint8_t *missing;                  // one bit for each block
     uint8_t *buffer;
 };
 
-// Compares the missing clusters of a piece with what the new disk began with, or with its old copy,
+// Compares the missing blocks of a piece with what the new disk began with, or with its old copy,
 // from which they are taken over. Returns the number of those that are still missing, or -errno.
 static int compare_piece(const struct comparison *c, uint64_t start, uint64_t offset, size_t length,
                          bool with_old, struct error *err)
@@ -180,20 +180,20 @@ static int compare_piece(const struct comparison *c, uint64_t start, uint64_t of
         return with_old ? error_set_errno(err, -rc, "reading the old copy of disk%u", index) : rc;
     memset(c->buffer + length, 0, MIGRATE_DISK_DATA_LIMIT - length);
     int missing = 0;
-    for (size_t at = 0; at < length; at += CLUSTER) {
-        uint64_t cluster = (offset + at - start) / CLUSTER;
-        uint8_t own[MIGRATE_FINGERPRINT_SIZE], bit = (uint8_t)(1 << cluster % 8);
-        if (!(c->missing[cluster / 8] & bit))
+    for (size_t at = 0; at < length; at += BLOCK) {
+        uint64_t block = (offset + at - start) / BLOCK;
+        uint8_t own[MIGRATE_FINGERPRINT_SIZE], bit = (uint8_t)(1 << block % 8);
+        if (!(c->missing[block / 8] & bit))
             continue;
         disk_fingerprint(c->key, c->buffer + at, own);
-        if (memcmp(own, c->fingerprints + cluster * sizeof(own), sizeof(own)) != 0) {
+        if (memcmp(own, c->fingerprints + block * sizeof(own), sizeof(own)) != 0) {
             missing++;
             continue;
         }
-        c->missing[cluster / 8] &= (uint8_t)~bit;
+        c->missing[block / 8] &= (uint8_t)~bit;
         if (!with_old)
             continue;
-        size_t bytes = length - at < CLUSTER ? length - at : CLUSTER;
+        size_t bytes = length - at < BLOCK ? length - at : BLOCK;
         rc = file_range_write(c->disk->fd, c->buffer + at, bytes, offset + at);
         if (rc < 0)
             return disk_receiver_fail(c->receiver, c->disk, -rc, err);
@@ -202,11 +202,10 @@ static int compare_piece(const struct comparison *c, uint64_t start, uint64_t of
     return missing;
 }
 
-static int compare_clusters(struct comparison *c, uint64_t offset, uint64_t length,
-                            struct error *err)
+static int compare_blocks(struct comparison *c, uint64_t offset, uint64_t length, struct error *err)
 {
     uint64_t end = offset + length;
-    if (posix_memalign((void **)&c->buffer, CLUSTER, MIGRATE_DISK_DATA_LIMIT))
+    if (posix_memalign((void **)&c->buffer, BLOCK, MIGRATE_DISK_DATA_LIMIT))
         return error_set_errno(err, ENOMEM, "comparing a disk with the source's");
     int rc = 0;
     for (uint64_t at = offset; at < end && rc >= 0; at += MIGRATE_DISK_DATA_LIMIT) {
@@ -234,12 +233,11 @@ int disk_receiver_compare(struct disk_receiver *r, struct machine *machine,
             err, "the source asks to compare a range outside the disks being copied");
     if (byte_reader_left(question) == 0)
         return compare_hole(r, disk, offset, length, err);
-    uint64_t clusters = (length - 1) / CLUSTER + 1;
-    if (offset % CLUSTER || clusters > MIGRATE_COMPARE_LIMIT ||
-        byte_reader_left(question) !=
-            MIGRATE_COMPARE_KEY_SIZE + clusters * MIGRATE_FINGERPRINT_SIZE)
+    uint64_t blocks = (length - 1) / BLOCK + 1;
+    if (offset % BLOCK || blocks > MIGRATE_COMPARE_LIMIT ||
+        byte_reader_left(question) != MIGRATE_COMPARE_KEY_SIZE + blocks * MIGRATE_FINGERPRINT_SIZE)
         return disk_receiver_refuse(err, "a comparison has an invalid length");
-    size_t bytes = (clusters + 7) / 8;
+    size_t bytes = (blocks + 7) / 8;
     uint8_t *missing = byte_writer_reserve(answer, bytes);
     if (!missing)
         return error_set_errno(err, ENOMEM, "comparing the machine's disk%u", index);
@@ -249,15 +247,15 @@ int disk_receiver_compare(struct disk_receiver *r, struct machine *machine,
         .disk = disk,
         .machine = machine,
         .key = byte_reader_view(question, MIGRATE_COMPARE_KEY_SIZE),
-        .fingerprints = byte_reader_view(question, clusters * MIGRATE_FINGERPRINT_SIZE),
+        .fingerprints = byte_reader_view(question, blocks * MIGRATE_FINGERPRINT_SIZE),
         .missing = missing,
     };
-    return compare_clusters(&c, offset, length, err);
+    return compare_blocks(&c, offset, length, err);
 }
 
 // ---- the end of a round ----
 
-// The marks become durable after the data (docs/internals/disks.md).
+// The bits become durable after the data (docs/internals/disks.md).
 static int sync_map(struct disk_receiver *r, struct arriving_disk *disk)
 {
     pthread_mutex_lock(&r->lock);

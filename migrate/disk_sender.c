@@ -8,7 +8,7 @@
 
 #include "base/bytes.h"
 
-enum { RUN = DISK_SENDER_BUFFER / BLOCK_CHANGES_CLUSTER }; // clusters in one frame
+enum { RUN = DISK_SENDER_BUFFER / DIRTY_BLOCK_SIZE }; // blocks in one frame
 
 struct copy {
     unsigned index; // of the machine's disk
@@ -20,7 +20,7 @@ struct disk_sender {
     struct machine *machine;
     struct copy copies[MACHINE_DISKS_LIMIT];
     unsigned count;
-    // The first word of marks that no thread has taken in this round.
+    // The first word of dirty bits that no thread has taken in this round.
     pthread_mutex_t next_lock;
     unsigned next_copy;
     uint64_t next_word;
@@ -79,21 +79,21 @@ void disk_sender_begin_round(struct disk_sender *s)
     pthread_mutex_unlock(&s->next_lock);
 }
 
-// ---- one run of clusters ----
+// ---- one run of blocks ----
 
-// Returns how many bytes from here on are in clusters that are all zero, or all not.
+// Returns how many bytes from here on are in blocks that are all zero, or all not.
 static size_t find_piece(const uint8_t *bytes, size_t length, bool *is_zero)
 {
     size_t end = 0;
     while (end < length) {
         size_t left = length - end;
-        size_t cluster = left < BLOCK_CHANGES_CLUSTER ? left : BLOCK_CHANGES_CLUSTER;
-        bool zero = bytes_are_zero(bytes + end, cluster);
+        size_t block = left < DIRTY_BLOCK_SIZE ? left : DIRTY_BLOCK_SIZE;
+        bool zero = bytes_are_zero(bytes + end, block);
         if (end == 0)
             *is_zero = zero;
         if (zero != *is_zero)
             break;
-        end += cluster;
+        end += block;
     }
     return end;
 }
@@ -101,9 +101,9 @@ static size_t find_piece(const uint8_t *bytes, size_t length, bool *is_zero)
 static int send_data(struct channel *channel, struct send_rate *rate, const struct copy *copy,
                      uint64_t offset, uint8_t *bytes, size_t length)
 {
-    uint8_t header[FRAME_HEADER_SIZE + MIGRATE_DISK_PLACE_SIZE];
+    uint8_t header[FRAME_HEADER_SIZE + MIGRATE_DISK_POSITION_SIZE];
     bytes_put_u32(header, MIGRATE_DISK_DATA);
-    bytes_put_u32(header + 4, (uint32_t)length + MIGRATE_DISK_PLACE_SIZE);
+    bytes_put_u32(header + 4, (uint32_t)length + MIGRATE_DISK_POSITION_SIZE);
     bytes_put_u32(header + 8, copy->index);
     bytes_put_u64(header + 12, offset);
     struct iovec iov[2] = {{header, sizeof(header)}, {bytes, length}};
@@ -149,7 +149,7 @@ static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t off
 
 // ---- rounds ----
 
-// Finds the next word with marks. Returns its disk, or NULL at the end of the round.
+// Finds the next word with dirty bits. Returns its disk, or NULL at the end of the round.
 static struct copy *disk_sender_next(struct disk_sender *s, uint64_t *word)
 {
     struct copy *found = NULL;
@@ -175,15 +175,15 @@ int disk_sender_run(struct disk_sender *s, struct channel *channel, struct send_
         struct copy *copy = disk_sender_next(s, &word);
         if (!copy)
             return 0;
-        uint64_t marks = block_changes_take(&copy->changes, word);
-        while (marks) {
-            unsigned first = (unsigned)__builtin_ctzll(marks), count = 0;
-            for (; count < RUN && first + count < 64 && marks >> (first + count) & 1; count++)
-                marks &= ~(UINT64_C(1) << (first + count));
+        uint64_t dirty = block_changes_take(&copy->changes, word);
+        while (dirty) {
+            unsigned first = (unsigned)__builtin_ctzll(dirty), count = 0;
+            for (; count < RUN && first + count < 64 && dirty >> (first + count) & 1; count++)
+                dirty &= ~(UINT64_C(1) << (first + count));
             if (atomic_load(&rate->cancelled))
                 return error_set(err, ECANCELED, "cancelled");
-            int rc = send_run(s, copy, word * BLOCK_CHANGES_WORD + first * BLOCK_CHANGES_CLUSTER,
-                              count * BLOCK_CHANGES_CLUSTER, channel, rate, buffer, err);
+            int rc = send_run(s, copy, word * BLOCK_CHANGES_WORD + first * DIRTY_BLOCK_SIZE,
+                              count * DIRTY_BLOCK_SIZE, channel, rate, buffer, err);
             if (rc < 0)
                 return rc;
         }

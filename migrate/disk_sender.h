@@ -22,7 +22,7 @@ int disk_sender_create(struct disk_sender **sender, struct machine *machine, uns
                        struct error *err);
 // Finds the disks' allocated ranges. Call it once, before the first round.
 void disk_sender_find_data(struct disk_sender *sender);
-// The marks of what the next round sends of a disk.
+// The dirty bits of what the next round sends of a disk.
 struct block_changes *disk_sender_changes(struct disk_sender *sender, unsigned disk);
 // Begins a round. No thread is sending.
 void disk_sender_begin_round(struct disk_sender *sender);

@@ -27,7 +27,7 @@ struct migrate_control {
     struct migration_target *target;  // if this machine came from another host; else NULL
     struct snapshot_writer *snapshot; // the one under way, or the last one
     struct control_request *snapshot_request;
-    struct snapshot_marks marks;
+    struct dirty_maps dirty;
 };
 
 // ---- parameters ----
@@ -298,7 +298,7 @@ static void migrate_control_start(void *opaque, struct control_request *request,
         migration_source_free(mc->source);
         mc->source = NULL;
         // The migration tracks dirty blocks itself, and may unlock the disks.
-        snapshot_marks_end(&mc->marks);
+        dirty_maps_end(&mc->dirty);
         rc = migration_source_start(&mc->source, mc->machine, mc->loop, &params, &listener, &err);
     } else {
         migration_params_free(&params);
@@ -415,7 +415,7 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     struct migrate_control *mc = opaque;
     const struct snapshot_listener listener = {on_snapshot_done, mc};
     const json_t *files = json_object_get(params, "files"), *file = json_object_get(params, "file");
-    struct snapshot_disks disks = {.marks = &mc->marks};
+    struct snapshot_disks disks = {.dirty = &mc->dirty};
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
     const json_t *wants_gate = json_object_get(params, "gate");
@@ -442,7 +442,7 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
 }
 
 // Describes a disk's dirty map, and starts tracking the disk if it has none.
-static json_t *snapshot_describe_marks(struct migrate_control *mc, const char *path,
+static json_t *snapshot_describe_dirty(struct migrate_control *mc, const char *path,
                                        struct error *err)
 {
     struct stat st;
@@ -455,12 +455,12 @@ static json_t *snapshot_describe_marks(struct migrate_control *mc, const char *p
     // Chunks of an image that is still arriving aren't tracked.
     if (machine_disks_check_complete(mc->machine, err) < 0)
         return NULL;
-    const struct disk_marks *marks =
+    const struct dirty_map *dirty =
         fstat(fd, &st) < 0
             ? NULL
-            : snapshot_marks_get(&mc->marks, (unsigned)disk, (uint64_t)st.st_size, false);
-    if (marks)
-        return json_pack("{s:s, s:I, s:I}", "since", marks->point, "device", (json_int_t)st.st_dev,
+            : dirty_maps_get(&mc->dirty, (unsigned)disk, (uint64_t)st.st_size, false);
+    if (dirty)
+        return json_pack("{s:s, s:I, s:I}", "since", dirty->point, "device", (json_int_t)st.st_dev,
                          "inode", (json_int_t)st.st_ino);
     error_set_errno(err, errno, "tracking writes to '%s'", path);
     return NULL;
@@ -471,7 +471,7 @@ static void snapshot_mark(void *opaque, struct control_request *request, json_t 
     struct error err = {0};
     const char *path = json_string_value(json_object_get(params, "path"));
     json_t *result =
-        snapshot_check(opaque, &err) ? NULL : snapshot_describe_marks(opaque, path, &err);
+        snapshot_check(opaque, &err) ? NULL : snapshot_describe_dirty(opaque, path, &err);
     if (result)
         control_request_reply(request, result);
     else
@@ -503,7 +503,7 @@ int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct
         return error_set_errno(err, ENOMEM, "preparing for migrations");
     mc->loop = loop;
     mc->machine = machine;
-    mc->marks.machine = machine;
+    mc->dirty.machine = machine;
     mc->control = control;
     mc->listener = *listener;
     mc->service = (struct control_service){.methods = methods, .features = features, .opaque = mc};
@@ -536,7 +536,7 @@ void migrate_control_destroy(struct migrate_control *mc)
         return;
     migration_source_free(mc->source);
     snapshot_writer_free(mc->snapshot);
-    snapshot_marks_end(&mc->marks);
+    dirty_maps_end(&mc->dirty);
     if (mc->snapshot_request) // no reply was sent yet
         control_request_fail(mc->snapshot_request, "failed", "the machine ended");
     free(mc);

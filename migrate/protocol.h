@@ -8,8 +8,8 @@
 //                               <-      WELCOME or REFUSE
 //   DESCRIBE, IMAGE...          ->
 //                               <-      READY or REFUSE         the machine is built, nothing runs
-//   DISK_MARKS                  ->
-//                               <-      DISK_MARKS_SEEN         which disks are the same here, and
+//   DISK_PROBES                 ->
+//                               <-      DISK_PROBES_SEEN        which disks are the same here, and
 //                                                               which are new and want a copy
 //   DISK_CHECK...               ->                              of read-only disks that aren't
 //                               <-      DISK_SUMS
@@ -23,7 +23,7 @@
 //                                                               DISK_DATA, DISK_ZERO of new disks
 //                               <-      ROUND_DONE n            all data connections passed round n
 //   ... machine frozen ...
-//   DISK_CHECK                  ->                              of disks that carry no mark
+//   DISK_CHECK                  ->                              of disks that carry no probe lock
 //                               <-      DISK_SUMS
 //   data: last round            ->
 //   PAUSED, STATE                ->
@@ -72,7 +72,7 @@ enum {
     MIGRATE_IMAGE_CHUNK = 1 << 20,
     MIGRATE_RUN_LIMIT = 256,            // pages in one PAGES frame
     MIGRATE_COMING_LIMIT = 512,         // pages in one COMING frame
-    MIGRATE_DISK_PLACE_SIZE = 12,       // of disk and offset
+    MIGRATE_DISK_POSITION_SIZE = 12,    // of disk and offset
     MIGRATE_DISK_DATA_LIMIT = 64 << 10, // bytes of a disk in one DISK_DATA or DISK_ZERO frame
     MIGRATE_DISK_ZERO_SIZE = 20,
 };
@@ -95,10 +95,10 @@ enum migrate_frame {
     MIGRATE_NOT_STARTED = 15, // string reason
     MIGRATE_ABORT = 16,       // string reason
     MIGRATE_COMING = 17,      // u64 gpa, u64 pages: most of these follow soon on this connection
-    MIGRATE_DISK_MARKS = 18,  // u32 disks, each: u64 mark, 0 for none
-    MIGRATE_DISK_MARKS_SEEN = 19, // u32 disks, each: u8, enum migrate_disk_state
-    MIGRATE_DISK_CHECK = 20,      // u32 disk, u32 ranges, each: u64 offset, u32 length
-    MIGRATE_DISK_SUMS = 21,       // u32 ranges, each: u32 CRC-32C
+    MIGRATE_DISK_PROBES = 18, // u32 disks, each: u64 probe, 0 for none
+    MIGRATE_DISK_PROBES_SEEN = 19, // u32 disks, each: u8, enum migrate_disk_state
+    MIGRATE_DISK_CHECK = 20,       // u32 disk, u32 ranges, each: u64 offset, u32 length
+    MIGRATE_DISK_SUMS = 21,        // u32 ranges, each: u32 CRC-32C
     MIGRATE_PAUSED = 22,    // u64 ns that have passed on the guest's clock when this frame arrives
     MIGRATE_DISK_DATA = 23, // u32 disk, u64 offset, bytes
     MIGRATE_DISK_ZERO = 24, // u32 disk, u64 offset, u64 length
@@ -111,7 +111,7 @@ enum migrate_frame {
 };
 
 enum migrate_disk_state {
-    MIGRATE_DISK_UNMARKED, // the target doesn't see the source's mark
+    MIGRATE_DISK_UNMARKED, // the target doesn't see the source's probe lock
     MIGRATE_DISK_SAME,
     MIGRATE_DISK_NEW,     // an empty one, for a copy
     MIGRATE_DISK_SIMILAR, // the same, but this host may have some of the contents already

@@ -131,7 +131,7 @@ static void describe_on_main(void *opaque)
     // An address that is derived from the machine's name must not change with the name.
     for (unsigned i = 0; i < d->config.net_count; i++)
         machine_net_mac(machine_config(m), i, d->config.nets[i].mac);
-    machine_disks_mark(m, call->source->marks);
+    machine_disks_set_probes(m, call->source->probes);
     for (unsigned i = 0; i < d->config.disk_count; i++) {
         d->config.disks[i].no_links = false; // the target decides, and older ones don't know it
         d->disks[i] = source_offer_disk(call->source, i);

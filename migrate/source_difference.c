@@ -1,7 +1,7 @@
 // Finds out which parts of the disks must be sent, if the target has something like them already:
 // the image from which a disk was made.
 //
-// The source describes each cluster by a fingerprint, and the target answers which ones it lacks.
+// The source describes each block by a fingerprint, and the target answers which ones it lacks.
 // So nothing depends on names, digests or dates: what isn't the same is sent. It happens before the
 // first round, while the guest writes.
 #include <errno.h>
@@ -14,7 +14,7 @@
 #include "vmm/machine_migration.h"
 
 enum {
-    CLUSTER = BLOCK_CHANGES_CLUSTER,
+    BLOCK = DIRTY_BLOCK_SIZE,
     PIECE_WORDS = MIGRATE_COMPARE_LIMIT / 64,
     AHEAD = 4, // pieces on their way, so that both sides work at the same time
 };
@@ -46,7 +46,7 @@ static uint64_t find_piece_end(const struct comparison *c, bool *is_hole)
 }
 
 // Clears the dirty bits first. So what the guest writes from now on is marked again.
-static int describe_clusters(struct comparison *c, uint64_t end, struct error *err)
+static int describe_blocks(struct comparison *c, uint64_t end, struct error *err)
 {
     for (uint64_t at = c->at; at < end; at += BLOCK_CHANGES_WORD)
         block_changes_take(c->changes, at / BLOCK_CHANGES_WORD);
@@ -57,7 +57,7 @@ static int describe_clusters(struct comparison *c, uint64_t end, struct error *e
         if (rc < 0)
             return rc;
         memset(c->buffer + length, 0, DISK_SENDER_BUFFER - length);
-        for (size_t done = 0; done < length; done += CLUSTER) {
+        for (size_t done = 0; done < length; done += BLOCK) {
             uint8_t *out = byte_writer_reserve(&c->frame, MIGRATE_FINGERPRINT_SIZE);
             if (!out)
                 return error_set_errno(err, ENOMEM, "comparing a disk with the target's");
@@ -75,7 +75,7 @@ static int ask_for_piece(struct comparison *c, struct error *err)
     byte_writer_u32(&c->frame, c->index);
     byte_writer_u64(&c->frame, c->at);
     byte_writer_u64(&c->frame, end - c->at);
-    int rc = is_hole ? 0 : describe_clusters(c, end, err);
+    int rc = is_hole ? 0 : describe_blocks(c, end, err);
     if (rc == 0)
         rc = source_send(c->source, MIGRATE_DISK_COMPARE, &c->frame, err);
     c->is_hole[c->questions % (AHEAD + 1)] = is_hole;
@@ -90,20 +90,20 @@ static int take_answer(struct comparison *c, struct error *err)
     int rc = source_expect(c->source, MIGRATE_DISK_MISSING, &c->frame, err);
     bool is_hole = c->is_hole[c->answers % (AHEAD + 1)];
     uint64_t at = c->asked[c->answers++ % (AHEAD + 1)], end = c->asked[c->answers % (AHEAD + 1)];
-    uint64_t clusters = (end - at + CLUSTER - 1) / CLUSTER;
+    uint64_t blocks = (end - at + BLOCK - 1) / BLOCK;
     atomic_fetch_sub(&c->source->uncompared, end - at);
-    if (rc == 0 && c->frame.length != (is_hole ? 0 : (clusters + 7) / 8))
+    if (rc == 0 && c->frame.length != (is_hole ? 0 : (blocks + 7) / 8))
         rc = error_set(err, EPROTO, "the target's comparison doesn't match the request");
-    for (uint64_t i = 0; rc == 0 && i < c->frame.length * 8 && i < clusters; i++)
+    for (uint64_t i = 0; rc == 0 && i < c->frame.length * 8 && i < blocks; i++)
         if (c->frame.data[i / 8] >> i % 8 & 1)
-            block_changes_mark(c->changes, at + i * CLUSTER, CLUSTER);
+            block_changes_mark(c->changes, at + i * BLOCK, BLOCK);
     return rc;
 }
 
 static int compare_disk(struct comparison *c, struct error *err)
 {
     int rc = -random_bytes(c->key, sizeof(c->key));
-    if (rc || posix_memalign((void **)&c->buffer, CLUSTER, DISK_SENDER_BUFFER))
+    if (rc || posix_memalign((void **)&c->buffer, BLOCK, DISK_SENDER_BUFFER))
         return error_set_errno(err, rc ? rc : ENOMEM, "comparing a disk with the target's");
     while (rc == 0 && (c->at < c->size || c->answers < c->questions)) {
         if (c->at < c->size && c->questions - c->answers < AHEAD)

@@ -1,10 +1,10 @@
 // Finds out which disks the target has too, and of which it needs a copy. Name and size do not
 // prove it. If a guest continued with another file under the same path, its writes would be lost.
 //
-// A disk that is a file gets a mark, to which the target replies if it has the same file. Block
-// devices and NBD disks cannot carry a mark that another host sees. They are compared while the
-// guest is frozen: the ranges that it wrote last, and some others. Read-only disks may be copies.
-// They are compared completely while the guest runs.
+// A disk that is a file gets a probe lock, to which the target replies if it has the same file.
+// Block devices and NBD disks cannot carry a probe lock that another host sees. They are compared
+// while the guest is frozen: the ranges that it wrote last, and some others. Read-only disks may be
+// copies. They are compared completely while the guest runs.
 #include <errno.h>
 #include <inttypes.h>
 #include <string.h>
@@ -34,7 +34,7 @@ static void ask_reply_on_main(void *opaque)
 {
     struct disk_call *call = opaque;
     struct migration_source *s = call->source;
-    call->flag = machine_disk_has_reply(s->machine, call->index, s->marks[call->index]);
+    call->flag = machine_disk_has_reply(s->machine, call->index, s->probes[call->index]);
 }
 
 static void sample_on_main(void *opaque)
@@ -62,7 +62,7 @@ struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned
     return (struct migrate_disk){
         .size = copy ? machine_disk_size(s->machine, index) : 0,
         .data = copy ? machine_disk_data(s->machine, index) : 0,
-        .mark = wanted == MIGRATE_DISKS_COPY ? 0 : s->marks[index],
+        .probe = wanted == MIGRATE_DISKS_COPY ? 0 : s->probes[index],
     };
 }
 
@@ -77,17 +77,17 @@ int source_check_disk_version(struct migration_source *s, struct error *err)
                      MIGRATE_MINOR_DISKS);
 }
 
-// Sends the marks. Records which of them the target has seen, and which disks are new there.
-static int compare_marks(struct migration_source *s, unsigned count, struct error *err)
+// Sends the probe locks. Records which of them the target has seen, and which disks are new there.
+static int compare_probes(struct migration_source *s, unsigned count, struct error *err)
 {
     struct byte_writer frame;
     byte_writer_init(&frame);
     byte_writer_u32(&frame, count);
     for (unsigned i = 0; i < count; i++)
-        byte_writer_u64(&frame, s->marks[i]);
-    int rc = source_send(s, MIGRATE_DISK_MARKS, &frame, err);
+        byte_writer_u64(&frame, s->probes[i]);
+    int rc = source_send(s, MIGRATE_DISK_PROBES, &frame, err);
     if (rc == 0)
-        rc = source_expect(s, MIGRATE_DISK_MARKS_SEEN, &frame, err);
+        rc = source_expect(s, MIGRATE_DISK_PROBES_SEEN, &frame, err);
     if (rc == 0) {
         struct byte_reader r;
         byte_reader_init(&r, frame.data, frame.length);
@@ -159,7 +159,7 @@ static int compare_whole(struct migration_source *s, struct disk_call *call, str
     return rc;
 }
 
-// Handles a disk on which the target saw no mark.
+// Handles a disk on which the target saw no probe lock.
 static int check_unmarked(struct migration_source *s, struct disk_call *call, struct error *err)
 {
     const struct disk_config *disk = &machine_config(s->machine)->disks[call->index];
@@ -189,7 +189,7 @@ int source_check_disks(struct migration_source *s, struct error *err)
     struct disk_call call = {.source = s, .err = err};
     if (count == 0)
         return 0;
-    int rc = compare_marks(s, count, err);
+    int rc = compare_probes(s, count, err);
     for (call.index = 0; call.index < count && rc == 0; call.index++) {
         if (s->same_disk[call.index] && s->target_minor >= MIGRATE_MINOR_REPLY) {
             loop_call(s->main, ask_reply_on_main, &call);

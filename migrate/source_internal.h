@@ -70,9 +70,9 @@ struct migration_source {
     struct page_bitmap pages; // for the next round
     uint32_t round;
     struct convergence convergence;
-    uint64_t marks[MACHINE_DISKS_LIMIT]; // on the disks, for the target to find
-    bool same_disk[MACHINE_DISKS_LIMIT]; // the target has proved that it has this disk
-    unsigned offered_disks;              // one bit for each disk that may be copied
+    uint64_t probes[MACHINE_DISKS_LIMIT]; // on the disks, for the target to find
+    bool same_disk[MACHINE_DISKS_LIMIT];  // the target has proved that it has this disk
+    unsigned offered_disks;               // one bit for each disk that may be copied
     unsigned equal_disks;   // one bit for each read-only file of which it has a copy already
     unsigned new_disks;     // one bit for each disk of which the target wants a copy
     unsigned similar_disks; // those of them that it may have in part

@@ -217,7 +217,8 @@ static bool all_connected(const struct migration_target *t)
 
 static bool is_of_disks(uint32_t type)
 {
-    return type == MIGRATE_DISK_MARKS || type == MIGRATE_DISK_CHECK || type == MIGRATE_DISK_COMPARE;
+    return type == MIGRATE_DISK_PROBES || type == MIGRATE_DISK_CHECK ||
+           type == MIGRATE_DISK_COMPARE;
 }
 
 // Control has input before the data connections exist: a question about the disks, or the end of

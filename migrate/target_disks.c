@@ -17,16 +17,16 @@ struct disk_call {
     int result;
 };
 
-static uint8_t find_state(struct migration_target *t, unsigned index, uint64_t mark)
+static uint8_t find_state(struct migration_target *t, unsigned index, uint64_t probe)
 {
     const struct arriving_disk *disk = &t->disks.disks[index];
     bool is_similar = disk->is_filled || disk->old.count > 0;
     return disk->fd >= 0 ? (is_similar ? MIGRATE_DISK_SIMILAR : MIGRATE_DISK_NEW)
-           : machine_disk_reply_to_mark(t->machine, index, mark) ? MIGRATE_DISK_SAME
-                                                                 : MIGRATE_DISK_UNMARKED;
+           : machine_disk_reply_to_probe(t->machine, index, probe) ? MIGRATE_DISK_SAME
+                                                                   : MIGRATE_DISK_UNMARKED;
 }
 
-static void check_marks(void *opaque)
+static void check_probes(void *opaque)
 {
     struct disk_call *call = opaque;
     struct machine *m = call->target->machine;
@@ -130,7 +130,7 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err)
 {
     struct disk_call call = {.target = t, .err = err};
-    uint32_t answer = type == MIGRATE_DISK_MARKS   ? MIGRATE_DISK_MARKS_SEEN
+    uint32_t answer = type == MIGRATE_DISK_PROBES  ? MIGRATE_DISK_PROBES_SEEN
                       : type == MIGRATE_DISK_CHECK ? MIGRATE_DISK_SUMS
                                                    : MIGRATE_DISK_MISSING;
     byte_reader_init(&call.question, frame->data, frame->length);
@@ -139,7 +139,7 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
         call.result =
             disk_receiver_compare(&t->disks, t->machine, &call.question, &call.answer, err);
     else
-        loop_call(t->main, type == MIGRATE_DISK_MARKS ? check_marks : sum_ranges, &call);
+        loop_call(t->main, type == MIGRATE_DISK_PROBES ? check_probes : sum_ranges, &call);
     int rc = call.result;
     if (rc == 0) {
         rc = target_send(t, answer, &call.answer);

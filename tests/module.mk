@@ -24,7 +24,7 @@ UNIT_MIGRATE_FAKES := $(B)/obj/tests/unit/migrate/fake_sides.o
 $(filter $(B)/tests/unit/test_migrate%,$(UNIT_BINS)): $(UNIT_MIGRATE_FAKES)
 
 $(B)/tests/unit/test_image_fetch $(B)/defects/tests/unit/test_image_fetch: LDLIBS += -Wl,--wrap=fsync,--wrap=image_wire_dial \
-    -Wl,--wrap=image_wire_send,--wrap=image_wire_receive,--wrap=image_records_visit,--wrap=image_site_write_copy
+    -Wl,--wrap=image_wire_send,--wrap=image_wire_receive,--wrap=image_records_visit,--wrap=image_context_write_copy
 
 # Parts of the command line, which isn't in the library.
 $(B)/tests/unit/test_snapshot_tree: LDLIBS += -Wl,--wrap=file_range_write,--wrap=file_range_zero,--wrap=fsync

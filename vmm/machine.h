@@ -77,8 +77,8 @@ struct machine_files {
     int vars_owner_fd;        // of a managed machine (vmm/disks/variables_owner.h), or negative
     int boot_files_fd;        // what a machine from an image starts directly, once; -1 for none
     struct block_files disks[MACHINE_DISKS_LIMIT];
-    // For the writable disks of a managed machine: the epoch file or the socket of the disk's guard
-    // (vmm/disks/disk_epoch.h). Else -1.
+    // For the writable disks of a managed machine: the epoch file or the socket of the disk's lock
+    // helper (vmm/disks/disk_epoch.h). Else -1.
     int epoch_fds[MACHINE_DISKS_LIMIT];
     // For a tap, one descriptor for each queue pair. For other networks, one socket to the helper
     // that brings connections.

@@ -47,16 +47,16 @@ struct disk_range {
     uint32_t length;
 };
 
-// Puts a mark on each disk that is a file or device on this host, for the other side to check. A
-// disk without a mark gets 0.
-void machine_disks_mark(struct machine *machine, uint64_t marks[MACHINE_DISKS_LIMIT]);
+// Puts a probe lock on each disk that is a file or device on this host, for the other side to
+// check. A disk without a probe lock gets 0.
+void machine_disks_set_probes(struct machine *machine, uint64_t probes[MACHINE_DISKS_LIMIT]);
 void machine_disks_unmark(struct machine *machine);
-// If the disk has the source's mark, adds a mark that replies to it. Returns whether it has done
-// so.
-bool machine_disk_reply_to_mark(struct machine *machine, unsigned index, uint64_t mark);
+// If the disk has the source's probe lock, adds a probe lock that replies to it. Returns whether it
+// has done so.
+bool machine_disk_reply_to_probe(struct machine *machine, unsigned index, uint64_t probe);
 // Whether the target has replied, which proves that it has this very file open.
-bool machine_disk_has_reply(struct machine *machine, unsigned index, uint64_t mark);
-// Whether a disk is a regular file. Its mark is then visible to every host that has it open.
+bool machine_disk_has_reply(struct machine *machine, unsigned index, uint64_t probe);
+// Whether a disk is a regular file. Its probe lock is then visible to every host that has it open.
 bool machine_disk_is_regular(struct machine *machine, unsigned index);
 // The size of a disk in bytes, as the guest sees it.
 uint64_t machine_disk_size(struct machine *machine, unsigned index);

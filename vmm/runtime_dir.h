@@ -7,7 +7,8 @@
 //   DIR/NAME/control.sock, console.sock, log, console.log
 //   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
 //   DIR/NAME/restart     locked by a process that will start the machine again
-//   (host/machines/keeper.h) DIR/NAME/exit.json   how the last run ended; missing if a signal ended
+//   (host/machines/supervisor.h) DIR/NAME/exit.json   how the last run ended; missing if a signal
+//                                                     ended
 //   the process
 //
 // All locks are OFD locks. The kernel releases them when the process ends, in whatever way, and

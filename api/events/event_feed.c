@@ -25,7 +25,7 @@ struct known_machine {
 // ---- machines ----
 
 // Returns the machine's index, or the index at which to insert it.
-static size_t event_feed_place_of(const struct event_feed *feed, const char *uuid, bool *known)
+static size_t event_feed_index_of(const struct event_feed *feed, const char *uuid, bool *known)
 {
     size_t low = 0, high = feed->machine_count;
     while (low < high) {
@@ -57,7 +57,7 @@ static int learn_machine(struct event_feed *feed, const struct record *record)
     bool known, is_machine = record->key.kind == RECORD_MACHINE;
     if (!is_machine && record->key.kind != RECORD_TOMBSTONE)
         return 0;
-    size_t at = event_feed_place_of(feed, record->key.name, &known);
+    size_t at = event_feed_index_of(feed, record->key.name, &known);
     if (known && !is_machine)
         return 0;
     struct known_machine *machine =
@@ -75,7 +75,7 @@ static int learn_machine(struct event_feed *feed, const struct record *record)
 static void event_feed_forget_machine(struct event_feed *feed, const char *uuid)
 {
     bool known;
-    size_t at = event_feed_place_of(feed, uuid, &known);
+    size_t at = event_feed_index_of(feed, uuid, &known);
     if (!known)
         return;
     feed->machine_count--;
@@ -97,7 +97,7 @@ static int event_feed_add_event(struct event_feed *feed, struct events *events,
 {
     const struct record_key *key = &change->record->key;
     bool known = false;
-    size_t at = event_feed_place_of(feed, key->name, &known);
+    size_t at = event_feed_index_of(feed, key->name, &known);
     const struct known_machine *machine = known ? &feed->machines[at] : NULL;
     json_auto_t *event =
         event_describe(change, machine ? machine->name : "", machine ? machine->tenant : "");

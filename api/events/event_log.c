@@ -80,7 +80,7 @@ void event_log_free(struct event_log *log)
 }
 
 // Makes space for one more revision at the end of the array.
-static int event_log_make_place(struct event_log *log)
+static int event_log_reserve(struct event_log *log)
 {
     if (log->first + log->count < log->capacity)
         return 0;
@@ -112,7 +112,7 @@ int event_log_add(struct event_log *log, uint64_t number, const struct logged_ev
 {
     struct revision *revision = make_revision(number, events, count);
     pthread_mutex_lock(&log->lock);
-    int r = revision ? event_log_make_place(log) : -ENOMEM;
+    int r = revision ? event_log_reserve(log) : -ENOMEM;
     if (!r) {
         log->revisions[log->first + log->count++] = revision;
         log->bytes += revision->bytes;

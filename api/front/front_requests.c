@@ -180,11 +180,11 @@ static front_handler *const handlers[FRONT_REQUEST_KINDS] = {
 static int front_request_serve(struct front_request *request)
 {
     const struct front_options *options = &request->front->options;
-    char origin[CONNECTION_ADDRESS_TEXT];
+    char peer_address[CONNECTION_ADDRESS_TEXT];
     const unsigned kind = byte_reader_u8(&request->fields);
     if (!byte_reader_string(&request->fields, request->token, sizeof(request->token)) ||
-        !byte_reader_string(&request->fields, origin, sizeof(origin)) ||
-        origin[strspn(origin, "0123456789abcdef.:[]")] || kind >= FRONT_REQUEST_KINDS)
+        !byte_reader_string(&request->fields, peer_address, sizeof(peer_address)) ||
+        peer_address[strspn(peer_address, "0123456789abcdef.:[]")] || kind >= FRONT_REQUEST_KINDS)
         return front_request_refuse(request);
     if (options->only_metrics)
         return kind == FRONT_METRICS
@@ -197,7 +197,7 @@ static int front_request_serve(struct front_request *request)
             request->err.code = EKEYREJECTED;
         return -request->err.code;
     }
-    strcpy(request->caller.origin, origin);
+    strcpy(request->caller.peer_address, peer_address);
     return handlers[kind](request);
 }
 

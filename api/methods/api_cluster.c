@@ -12,7 +12,7 @@
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
 #include "cluster/agent/host_lease.h"
-#include "cluster/images/image_site.h"
+#include "cluster/images/image_context.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
@@ -604,7 +604,7 @@ static void refuse_certificate(struct api_call *call, const struct host_entry *h
 static int refuse_removal_with(struct api_call *call, const struct machine_entry *entry)
 {
     const char *host = entry->owner.host, *name = entry->machine.name;
-    if (owner_is_handed_over(&entry->owner))
+    if (owner_is_transferred(&entry->owner))
         return error_set(&call->err, EBUSY,
                          "host '%s' may get '%s' back from '%s': resolve that migration first "
                          "(`ferry vm migrate %s --cancel` says how)",

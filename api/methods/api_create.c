@@ -55,8 +55,8 @@ static int api_create_read_request(struct api_call *call, const json_t *descript
     snprintf(machine->host, sizeof(machine->host), "%s", host ? host : "");
     machine->description = json_dumps(description, JSON_COMPACT);
     machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
-    machine->origins = origins_follow(NULL, machine, api_origin(call));
-    return machine->description && machine->origins && (machine->placement || !placement)
+    machine->path_policy = path_policy_update(NULL, machine, api_trust_level(call));
+    return machine->description && machine->path_policy && (machine->placement || !placement)
                ? 0
                : error_set(&call->err, ENOMEM, "out of memory");
 }
@@ -153,6 +153,6 @@ int api_vm_create(struct api_call *call)
     }
     free(machine.description);
     free(machine.placement);
-    free(machine.origins);
+    free(machine.path_policy);
     return r;
 }

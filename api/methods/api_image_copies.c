@@ -7,7 +7,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
-#include "cluster/images/image_site.h"
+#include "cluster/images/image_context.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/records/facts.h"
 #include "cluster/worker/cluster_machine.h"
@@ -88,23 +88,23 @@ static int image_listing_take_copy(void *opaque, const struct record *record, st
     return 0;
 }
 
-static int image_listing_take_order(void *opaque, const struct record *record, struct error *err)
+static int image_listing_take_job(void *opaque, const struct record *record, struct error *err)
 {
-    const struct image_order_record *order = &record->value.image_order;
+    const struct image_job_record *job = &record->value.image_job;
     const char *id = image_record_second(record);
     json_t *image = image_listing_find(opaque, id);
     char host[NAME_LIMIT + 1];
     snprintf(host, sizeof(host), "%.*s", (int)(id - record->key.name - 1), record->key.name);
     if (!image) { // no host has downloaded it yet
-        json_auto_t *version = order->version ? json_loads(order->version, 0, NULL) : NULL;
+        json_auto_t *version = job->version ? json_loads(job->version, 0, NULL) : NULL;
         const char *name = json_string_value(json_object_get(version, "name"));
         struct cluster_image_record about = {0};
         snprintf(about.name, sizeof(about.name), "%s", name ? name : "");
         image = image_listing_add(opaque, id, &about);
         json_object_set(image, "version", version);
     }
-    if (order->reason[0])
-        image_add_fault(image, host, "failed", order->reason);
+    if (job->reason[0])
+        image_add_fault(image, host, "failed", job->reason);
     else if (!json_list_has(json_object_get(image, "pending"), host))
         json_array_append_new(json_object_get(image, "pending"), json_string(host));
     return 0;
@@ -136,7 +136,7 @@ int api_image_read_copies(struct api_call *call, json_t **images)
         r = record_client_visit(records, RECORD_IMAGE_COPY, "", "", 0, image_listing_take_copy,
                                 &listing, &call->err);
     if (!r)
-        r = record_client_visit(records, RECORD_IMAGE_ORDER, "", "", 0, image_listing_take_order,
+        r = record_client_visit(records, RECORD_IMAGE_JOB, "", "", 0, image_listing_take_job,
                                 &listing, &call->err);
     *images = r ? NULL : json_array();
     json_object_foreach (r ? NULL : all, digest, image) {
@@ -214,8 +214,8 @@ void api_image_add_holders(struct api_call *call, json_t *description)
 // ---- orders ----
 
 // Writes an image job for each host, several in each transaction. `version` is NULL for a removal.
-static int api_image_order(struct api_call *call, const json_t *hosts, const char *id,
-                           const json_t *version)
+static int api_image_add_jobs(struct api_call *call, const json_t *hosts, const char *id,
+                              const json_t *version)
 {
     auto_free char *text = version ? json_dumps(version, JSON_COMPACT) : NULL;
     char name[RECORD_NAME_SIZE];
@@ -226,7 +226,7 @@ static int api_image_order(struct api_call *call, const json_t *hosts, const cha
     change_clear(&change);
     for (size_t i = 0; i < json_array_size(hosts); i++) {
         record_name_of(json_string_value(json_array_get(hosts, i)), id, name);
-        change_put(&change, RECORD_IMAGE_ORDER, name)->image_order.version = text;
+        change_put(&change, RECORD_IMAGE_JOB, name)->image_job.version = text;
         if (change.put_count < CHANGE_PUTS && i + 1 < json_array_size(hosts))
             continue;
         if (record_client_commit(&call->records, &change, &revision, &call->err) !=
@@ -298,7 +298,7 @@ int api_image_spread(struct api_call *call)
     const char *checksum = json_string_value(json_object_get(version, "checksum"));
     if (!r && (!checksum || !image_checksum_id(checksum, id)))
         r = error_set(&call->err, EINVAL, "the image '%s' has no checksum", api_text(call, "name"));
-    return r ? r : api_image_order(call, hosts, id, version);
+    return r ? r : api_image_add_jobs(call, hosts, id, version);
 }
 
 static int api_image_check_address(const char *url, bool *is_http, struct error *err)
@@ -397,7 +397,7 @@ int api_image_check_version(struct api_call *call, const json_t *version)
         return error_set(&call->err, EINVAL, "the image '%.64s' has no valid checksum", name);
     // A member's own user has just asked the publisher, and could change the image store anyway.
     int r = catalogue_find_name(name, published) != 0 ? api_image_check_name(call, name, id)
-            : api_origin(call) == ORIGIN_LOCAL        ? 0
+            : api_trust_level(call) == TRUST_LOCAL    ? 0
                                                       : api_image_check_published(call, name, id);
     if (r == -EEXIST)
         call->err.answer = "exists";
@@ -422,7 +422,7 @@ int api_image_import(struct api_call *call)
     while (!json_array_size(json_object_get(call->params, "hosts")) && json_array_size(hosts) > 1)
         json_array_remove(hosts, json_array_size(hosts) - 1);
     json_auto_t *wanted = r ? NULL : cluster_machine_image_json(&version);
-    return r ? r : api_image_order(call, hosts, id, wanted);
+    return r ? r : api_image_add_jobs(call, hosts, id, wanted);
 }
 
 // Adds the hosts that have the image, are getting it, or have failed to.
@@ -464,10 +464,10 @@ int api_image_remove(struct api_call *call)
             continue;
         json_array_append(hosts, (json_t *)(uintptr_t)host);
         if (has_id)
-            r = image_records_write(&call->records, RECORD_IMAGE_ORDER, json_string_value(host), id,
+            r = image_records_write(&call->records, RECORD_IMAGE_JOB, json_string_value(host), id,
                                     NULL, IMAGE_ANY_REVISION, &call->err);
     }
-    return r ? r : api_image_order(call, hosts, digest, NULL);
+    return r ? r : api_image_add_jobs(call, hosts, digest, NULL);
 }
 
 // ---- peers ----

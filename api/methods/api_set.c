@@ -159,8 +159,8 @@ static void api_set_free_texts(struct machine_record *machine)
 {
     free(machine->description);
     free(machine->next);
-    free(machine->origins);
-    machine->description = machine->next = machine->origins = NULL;
+    free(machine->path_policy);
+    machine->description = machine->next = machine->path_policy = NULL;
 }
 
 static bool equal(const char *a, const char *b)
@@ -183,8 +183,9 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     struct machine_record after = *before;
     after.description = texts->description;
     after.next = texts->next;
-    after.origins = texts->origins = origins_follow(before, &after, api_origin(call));
-    if (!after.origins)
+    after.path_policy = texts->path_policy =
+        path_policy_update(before, &after, api_trust_level(call));
+    if (!after.path_policy)
         return error_set(&call->err, ENOMEM, "out of memory");
     after.next_cpus = later ? (uint32_t)json_integer_value(json_object_get(next, "cpus")) : 0;
     after.next_memory = later ? (uint64_t)json_integer_value(json_object_get(next, "memory")) : 0;

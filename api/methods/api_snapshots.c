@@ -46,8 +46,8 @@ static json_t *api_snapshots_describe(struct api_call *call, const struct machin
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
     json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    json_t *description = origins_describe(facts, entry->machine.origins,
-                                           entry->machine.description, entry->uuid, &call->err);
+    json_t *description = path_policy_describe(facts, entry->machine.path_policy,
+                                               entry->machine.description, entry->uuid, &call->err);
     json_object_del(description, "image"); // only for cluster_disk_make()
     return description;
 }

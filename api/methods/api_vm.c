@@ -338,8 +338,9 @@ int api_vm_show(struct api_call *call)
         json_object_set_new(call->result, "description", readable_description(description));
     if (placement)
         json_object_set_new(call->result, "placement", json_loads(placement, 0, NULL));
-    if (entry->machine.origins && !call->caller->tenant[0])
-        json_object_set_new(call->result, "origins", json_loads(entry->machine.origins, 0, NULL));
+    if (entry->machine.path_policy && !call->caller->tenant[0])
+        json_object_set_new(call->result, "origins",
+                            json_loads(entry->machine.path_policy, 0, NULL));
     if (entry->machine.next)
         json_object_set_new(call->result, "next", readable_description(entry->machine.next));
     json_object_set_new(call->result, "cards", networks_cards(entry, true));
@@ -352,13 +353,14 @@ int api_vm_show(struct api_call *call)
                                       "target", migration->target));
     // Its logs stay where it ran last.
     const struct owner_record *owner = &entry->owner;
-    const char *place = owner->host[0] ? owner->host : owner->home;
-    if (!owner_is_for_guest(owner) && place[0])
-        json_object_set_new(call->result, "last_host", json_string(place));
-    const struct host_entry *host = record_view_host(&call->view, place);
+    const char *host_name = owner->host[0] ? owner->host : owner->home;
+    if (!owner_is_for_guest(owner) && host_name[0])
+        json_object_set_new(call->result, "last_host", json_string(host_name));
+    const struct host_entry *host = record_view_host(&call->view, host_name);
     if (host && host->host.mod)
         json_object_set_new(call->result, "address", json_string(host->host.address));
-    json_object_set_new(call->result, "here", json_boolean(strcmp(place, call->api->host) == 0));
+    json_object_set_new(call->result, "here",
+                        json_boolean(strcmp(host_name, call->api->host) == 0));
     if (entry->machine.migrate_to[0])
         json_object_set_new(call->result, "migrate_to", json_string(entry->machine.migrate_to));
     if (entry->machine.host[0])
@@ -490,7 +492,8 @@ int api_vm_restore(struct api_call *call, struct change *change)
         snprintf(machine->restore, sizeof(machine->restore), "%s", file);
     machine->restore_force = file && json_is_true(json_object_get(call->params, "force"));
     free(call->text);
-    machine->origins = call->text = origins_follow(&entry->machine, machine, api_origin(call));
+    machine->path_policy = call->text =
+        path_policy_update(&entry->machine, machine, api_trust_level(call));
     if (!call->text)
         return error_set(&call->err, ENOMEM, "out of memory");
     machine->desired = DESIRED_RUNNING;
@@ -631,7 +634,7 @@ int api_vm_migrate(struct api_call *call, struct change *change)
         return error_set(&call->err, EBUSY, "'%s' is migrating between this cluster and '%s'",
                          entry->machine.name, entry->owner.host);
     if (to && host_is_cluster(to)) {
-        int r = api_departure_begin(call, entry, to, change);
+        int r = api_outbound_begin(call, entry, to, change);
         if (!r)
             api_vm_edit_migration(call, entry, change);
         return r;
@@ -669,7 +672,7 @@ int api_vm_cancel_migration(struct api_call *call, struct change *change)
     const struct machine_record *machine = &entry->machine;
     const struct migration_record *migration = &entry->owner.migration;
     if (host_is_cluster(entry->owner.host))
-        return api_departure_take_back(call, entry, change);
+        return api_outbound_take_back(call, entry, change);
     bool migrating = migration_is_under_way(&entry->owner);
     if (!migrating && !machine->migrate_to[0])
         return error_set(&call->err, EBUSY, "'%s' isn't migrating", machine->name);

@@ -58,9 +58,9 @@ static void describe_queued(struct waits *waits, const struct machine_entry *ent
     char reason[RECORD_TEXT_SIZE], turn[48] = "";
     if (!api_waits_have_queue(waits))
         return;
-    size_t place = migration_queue_position(&waits->queue, view, entry);
-    if (waits->queue.waiting_count > 1 && place)
-        snprintf(turn, sizeof(turn), " (%u of %u in the queue)", (unsigned)place,
+    size_t position = migration_queue_position(&waits->queue, view, entry);
+    if (waits->queue.waiting_count > 1 && position)
+        snprintf(turn, sizeof(turn), " (%u of %u in the queue)", (unsigned)position,
                  (unsigned)waits->queue.waiting_count);
     if (!migration_may_begin(&waits->queue, view, migration_source_of(&entry->owner), to, reason))
         snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %.90s", to, turn, reason);
@@ -108,16 +108,16 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
 }
 
 // Returns true if an operator has to do something.
-static bool describe_handover(const struct owner_record *owner, char text[RECORD_TEXT_SIZE])
+static bool describe_cross_cluster(const struct owner_record *owner, char text[RECORD_TEXT_SIZE])
 {
     bool failed = owner->migration.stage == MIGRATION_ABORTED;
-    if (owner_is_handed_over(owner) && !owner->migration.id[0]) {
+    if (owner_is_transferred(owner) && !owner->migration.id[0]) {
         snprintf(text, RECORD_TEXT_SIZE,
                  "for `ferry vm delete`: it has migrated to '%s' after the backup", owner->host);
         return true;
     }
     snprintf(text, RECORD_TEXT_SIZE,
-             owner_is_handed_over(owner)
+             owner_is_transferred(owner)
                  ? "for '%s' to report whether it has taken over the machine"
              : failed ? "for '%s' to withdraw the incomplete migration (or `ferry vm delete`)"
                       : "for its migration from '%s'",
@@ -158,7 +158,7 @@ bool waits_text(struct waits *waits, const struct machine_entry *entry, char tex
     const struct host_entry *host = record_view_host(view, owner->host);
     text[0] = 0;
     if (host_is_cluster(owner->host) && !entry->tombstone.mod)
-        return describe_handover(owner, text);
+        return describe_cross_cluster(owner, text);
     if (entry->tombstone.mod && owner->unbounded && record_view_owner_is_over(view, owner)) {
         snprintf(text, RECORD_TEXT_SIZE,
                  "for its lost host, where it may still run: run `ferry vm declare-dead` if you "

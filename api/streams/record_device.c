@@ -7,8 +7,8 @@
 #include "api/streams/daemon_client.h"
 #include "base/json_fields.h"
 #include "cluster/records/facts.h"
-#include "cluster/records/origins.h"
-#include "host/disks/disk_guard.h"
+#include "cluster/records/path_policy.h"
+#include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_client.h"
@@ -42,7 +42,7 @@ static int record_device_check_disk(const json_t *disk, struct error *err)
     const struct disk_config config = {.path = (char *)json_field_text(disk, "path"),
                                        .read_only =
                                            json_is_true(json_object_get(disk, "read_only"))};
-    return disk_guard_check_added(&config, err);
+    return lock_helper_check_added(&config, err);
 }
 
 // The guest's new card reaches what its tenant's limits allow, as all others do.
@@ -54,8 +54,8 @@ static int limit_networks(const struct runtime_dir *dir, const char *tenant, jso
                                &result, err);
     const json_t *found = json_array_get(json_object_get(result, "tenants"), 0);
     if (!r)
-        origins_limit_networks(description, json_string_value(json_object_get(
-                                                json_object_get(found, "limits"), "networks")));
+        path_policy_limit_networks(description, json_string_value(json_object_get(
+                                                    json_object_get(found, "limits"), "networks")));
     return r;
 }
 
@@ -74,10 +74,10 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     uuid_parse(json_field_text(machine, "uuid"), &uuid);
     bool is_disk = strcmp(kind, "disks") == 0;
     json_auto_t *description = json_pack("{s:[O]}", kind, device);
-    json_t *origins = json_object_get(machine, "origins");
-    char *origins_text = origins ? json_dumps(origins, 0) : NULL;
+    json_t *path_policy = json_object_get(machine, "origins");
+    char *path_policy_text = path_policy ? json_dumps(path_policy, 0) : NULL;
     json_auto_t *volumes = facts_list_volumes(facts, description, UINT32_MAX);
-    r = origins_resolve_description(facts, origins_text, description, err);
+    r = path_policy_resolve_description(facts, path_policy_text, description, err);
     if (!r && !is_disk && *json_field_text(machine, "tenant"))
         r = limit_networks(dir, json_field_text(machine, "tenant"), description, err);
     if (!r && is_disk)
@@ -86,7 +86,7 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
         r = volumes_make(volumes, &uuid, NULL, err);
     if (!r && is_disk)
         r = pool_activate(json_field_text(device, "path"), err);
-    free(origins_text);
+    free(path_policy_text);
     return r;
 }
 

@@ -231,9 +231,9 @@ static int write_audit(const struct relay *relay, const char *method, char id[EN
     json_auto_t *result = NULL;
     int r = daemon_client_call(relay->dir, "audit.write",
                                json_pack("{s:s, s:s, s:s, s:s, s:s*, s:s*}", "who",
-                                         relay->caller.name, "origin", relay->caller.origin, "name",
-                                         relay->name, "method", method, "id", id[0] ? id : NULL,
-                                         "error", fault ? fault->message : NULL),
+                                         relay->caller.name, "origin", relay->caller.peer_address,
+                                         "name", relay->name, "method", method, "id",
+                                         id[0] ? id : NULL, "error", fault ? fault->message : NULL),
                                &result, err);
     snprintf(id, ENTRY_ID_SIZE, "%s", json_field_text(result, "id"));
     return r;

@@ -17,7 +17,8 @@
 
 struct relay_caller {
     bool read_only;
-    const char *name, *origin; // for the audit log; NULL if the whole stream is already audited
+    const char *name,
+        *peer_address; // for the audit log; NULL if the whole stream is already audited
 };
 
 // Serves the caller until it leaves, or the machine ends. Returns 0, or -errno with a message,

@@ -197,7 +197,7 @@ static void stream_admission_work(uv_work_t *work)
         return;
     struct record_client records = api->records;
     records.timeout_ns = BEGIN_SECONDS * NSEC_PER_SEC / 2;
-    check->receiver = api_arrival_connect(&records, api->host, check->uuid, check->ticket);
+    check->receiver = api_inbound_connect(&records, api->host, check->uuid, check->ticket);
     check->result = check->receiver < 0 ? -ENOENT : 0;
     record_client_close(&records);
 }
@@ -246,7 +246,7 @@ static void stream_admit(struct stream *stream, const char *method, const char *
     check->method = method;
     check->receiver = -1;
     check->caller = api_caller_of(stream->streams->api, &stream->subject);
-    snprintf(check->caller.origin, sizeof(check->caller.origin), "%s",
+    snprintf(check->caller.peer_address, sizeof(check->caller.peer_address), "%s",
              connection_peer_address(stream->connection));
     snprintf(check->ticket, sizeof(check->ticket), "%s", ticket ? ticket : "");
     snprintf(check->uuid, sizeof(check->uuid), "%s", uuid);
@@ -324,7 +324,7 @@ static int stream_start_process(struct stream *stream, const char *machine, cons
     if (stream->connection) {
         snprintf(caller.name, sizeof(caller.name), "%s '%s'", subject->client ? "client" : "host",
                  subject->name);
-        snprintf(caller.origin, sizeof(caller.origin), "%s",
+        snprintf(caller.peer_address, sizeof(caller.peer_address), "%s",
                  connection_peer_address(stream->connection));
     }
     stream->process =
@@ -369,7 +369,7 @@ static void stream_serve_image(struct stream *stream, const json_t *question)
 
 // Whether the machine may have another stream. Otherwise one machine's consoles could keep others'
 // from opening.
-static bool has_place(const struct stream *stream, const char *machine)
+static bool has_free_slot(const struct stream *stream, const char *machine)
 {
     const struct streams *streams = stream->streams;
     const struct stream *other;
@@ -397,7 +397,7 @@ static void stream_serve(struct stream *stream)
         api_stream_refuse(stream, "invalid-request",
                           "a request is {\"machine\": UUID, \"what\": "
                           "\"console\"|\"log\"|\"vmm-log\"|\"why\"|\"control\"}");
-    else if (!has_place(stream, machine))
+    else if (!has_free_slot(stream, machine))
         api_stream_refuse(stream, "busy", too_many);
     else if (migrates && (!subject_tenant(&stream->subject)[0] || !ticket || !ticket[0]))
         api_stream_refuse(stream, "not-allowed", "a migration needs a tenant, and its ticket");

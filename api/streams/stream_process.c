@@ -38,8 +38,8 @@ static char *stream_process_write_request(const struct streams *streams, const j
         "interval_ns", json_object_get(question, "interval_ns"), "read_only", caller->read_only);
     // Without the caller, the audit would have no entries.
     if (!caller->audited &&
-        json_object_update_new(
-            request, json_pack("{s:s, s:s}", "caller", caller->name, "origin", caller->origin)))
+        json_object_update_new(request, json_pack("{s:s, s:s}", "caller", caller->name, "origin",
+                                                  caller->peer_address)))
         return NULL;
     return json_dumps(request, JSON_COMPACT);
 }

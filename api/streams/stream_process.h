@@ -16,7 +16,7 @@ struct stream_caller {
     bool read_only;
     bool audited;                  // one audit entry already covers the whole stream
     char name[TLS_NAME_SIZE + 32]; // "client 'alice'"
-    char origin[CONNECTION_ADDRESS_TEXT];
+    char peer_address[CONNECTION_ADDRESS_TEXT];
 };
 
 struct stream_process_callbacks {

@@ -51,7 +51,7 @@ static int stream_program_control(const struct runtime_dir *dir, const char *mac
     const struct relay_caller caller = {
         .read_only = !json_is_false(json_object_get(request, "read_only")),
         .name = json_string_value(json_object_get(request, "caller")),
-        .origin = json_field_text(request, "origin")};
+        .peer_address = json_field_text(request, "origin")};
     return is_disk ? relay_disk(dir, machine, &caller, err)
                    : relay_machine(dir, machine, &caller, err);
 }

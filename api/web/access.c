@@ -170,7 +170,7 @@ static void access_count_failure(struct web_request *request, const struct error
     pthread_mutex_lock(&request->web->lock);
     limits_failed(request->peer->address);
     pthread_mutex_unlock(&request->web->lock);
-    log_info("a client at %s was refused: %s", request->peer->origin, err->message);
+    log_info("a client at %s was refused: %s", request->peer->peer_address, err->message);
 }
 
 // Finds the identity for a key, or checks it for the first time. Returns NULL on an error.
@@ -306,6 +306,7 @@ bool web_authenticate(struct web_request *request)
         return false;
     }
     request->caller = request->identity->caller;
-    snprintf(request->caller.origin, sizeof(request->caller.origin), "%s", request->peer->origin);
+    snprintf(request->caller.peer_address, sizeof(request->caller.peer_address), "%s",
+             request->peer->peer_address);
     return true;
 }

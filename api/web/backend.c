@@ -20,13 +20,13 @@ int backend_open(struct backend *backend, int socket, unsigned count, struct err
 }
 
 struct backend_call backend_call_begin(enum front_request_kind kind, const char *token,
-                                       const char *origin)
+                                       const char *peer_address)
 {
     struct backend_call call = {.fd = -1};
     front_message_begin(&call.request);
     byte_writer_u8(&call.request, (uint8_t)kind);
     byte_writer_string(&call.request, token);
-    byte_writer_string(&call.request, origin);
+    byte_writer_string(&call.request, peer_address);
     return call;
 }
 

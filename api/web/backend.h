@@ -21,9 +21,9 @@ struct backend_call {
 // Receives `count` channels from ferryd. Returns 0, or -errno with a message.
 int backend_open(struct backend *backend, int socket, unsigned count, struct error *err);
 
-// Begins a request, to which the caller adds its fields. `token` and `origin` may be "".
+// Begins a request, to which the caller adds its fields. `token` and `peer_address` may be "".
 struct backend_call backend_call_begin(enum front_request_kind kind, const char *token,
-                                       const char *origin);
+                                       const char *peer_address);
 // Waits for the answer. Returns 0, or ferryd's error.
 int backend_call_run(struct backend *backend, struct backend_call *call, struct error *err);
 // Returns the answer's next field as a text that the caller frees, or NULL if out of memory.

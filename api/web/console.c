@@ -140,7 +140,7 @@ static void write_machine(struct console *console)
 static void wait_for_both(struct console *console)
 {
     bool sending = wslay_event_want_write(console->frames);
-    struct pollfd places[] = {
+    struct pollfd polled[] = {
         {.fd = console->client,
          .events = (short)((space_for_input(console) ? POLLIN : 0) | (sending ? POLLOUT : 0))},
         // A machine that has ended would wake up the thread all the time, while its client still
@@ -148,10 +148,10 @@ static void wait_for_both(struct console *console)
         {.fd = sending && !console->input_length ? -1 : console->machine,
          .events = (short)((sending ? 0 : POLLIN) | (console->input_length ? POLLOUT : 0))},
     };
-    if (poll(places, 2, PING_SECONDS * 1000) == 0)
+    if (poll(polled, 2, PING_SECONDS * 1000) == 0)
         send_message(console, WSLAY_PING, NULL, 0);
     // The client is gone, and the guest doesn't take its input.
-    if (places[0].revents & POLLHUP && !space_for_input(console))
+    if (polled[0].revents & POLLHUP && !space_for_input(console))
         console->ended = true;
 }
 

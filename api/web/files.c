@@ -65,7 +65,7 @@ struct web_file *web_page_load(void)
 {
     // A program in build/ has the page in build/page, and one in PREFIX/bin in
     // PREFIX/share/ferry/page.
-    static const char *const places[] = {"page", "../share/ferry/page"};
+    static const char *const directories[] = {"page", "../share/ferry/page"};
     char program[PATH_MAX], there[PATH_MAX + 32];
     ssize_t length = readlink("/proc/self/exe", program, sizeof(program) - 1);
     if (length <= 0)
@@ -74,7 +74,7 @@ struct web_file *web_page_load(void)
     *strrchr(program, '/') = 0;
     struct web_file *page = NULL;
     for (int i = 0; i < 2 && !page; i++) {
-        snprintf(there, sizeof(there), "%s/%s", program, places[i]);
+        snprintf(there, sizeof(there), "%s/%s", program, directories[i]);
         page = web_page_read(there);
     }
     return page;

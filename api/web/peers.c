@@ -43,7 +43,7 @@ static void end_oldest(struct web *web, const struct limits_address *address,
 
 // Frees a slot for another connection of an authenticated client. Returns false if no other client
 // has more connections than this client.
-static bool peers_make_place(struct web *web, const struct web_share *share)
+static bool peers_free_slot(struct web *web, const struct web_share *share)
 {
     const struct web_share *most = share;
     struct web_peer *peer;
@@ -59,7 +59,7 @@ static bool peers_make_place(struct web *web, const struct web_share *share)
 // libmicrohttpd closes a connection after an answer that came before the request's body. If data of
 // the client were unread then, the kernel would reset the connection, and a proxy that still sends
 // would report the reset instead of the answer. So another descriptor keeps the connection open,
-// and the guard reads the rest.
+// and the watchdog reads the rest.
 static void keep_unread(struct web *web, const struct web_peer *peer)
 {
     if (!peer->answered_early || web->stopping || web->unread_count == WEB_UNREAD_MAX)
@@ -127,16 +127,16 @@ static struct web_peer *begin_peer(struct web *web, struct MHD_Connection *conne
     peer->fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     connection_format_address(
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr,
-        peer->origin);
+        peer->peer_address);
     peer->address = web->admitted;
-    peer->deadline_ns = clock_monotonic_ns() + WEB_STRANGERS_SECONDS * NSEC_PER_SEC;
+    peer->deadline_ns = clock_monotonic_ns() + WEB_UNAUTHENTICATED_SECONDS * NSEC_PER_SEC;
     // Also finds out that the client of a silent stream has lost its power or its network.
     tcp_limit_silence(peer->fd, SILENT_MS, false);
     pthread_mutex_lock(&web->lock);
     limits_connected(&web->limits, peer->address);
     LIST_INSERT_HEAD(&web->peers, peer, link);
     pthread_mutex_unlock(&web->lock);
-    sleeper_wake(&web->guard_sleeper);
+    sleeper_wake(&web->watchdog_sleeper);
     return peer;
 }
 
@@ -174,7 +174,7 @@ bool web_peer_know(struct web_request *request)
     bool known =
         !peer->ended &&
         (before || limits_authenticated(&web->limits, peer->address) ||
-         (peers_make_place(web, share) && limits_authenticated(&web->limits, peer->address)));
+         (peers_free_slot(web, share) && limits_authenticated(&web->limits, peer->address)));
     if (known && before != share) { // a proxy's connection has requests of several clients
         if (before)
             before->connections--;

@@ -121,16 +121,16 @@ static void add_tag(struct web_request *request, uint64_t revision)
 
 static void answer_result(struct web_request *request, struct backend_call *call)
 {
-    char place[RECORD_NAME_SIZE + 20] = "";
+    char location[RECORD_NAME_SIZE + 20] = "";
     char operation[RECORD_NAME_SIZE];
     byte_reader_string(&call->answer, operation, sizeof(operation));
     const uint64_t revision = byte_reader_u64(&call->answer);
     if (*operation)
-        snprintf(place, sizeof(place), "/v1/operations/%s", operation);
-    web_answer_text(request, *place ? MHD_HTTP_ACCEPTED : MHD_HTTP_OK, "application/json",
+        snprintf(location, sizeof(location), "/v1/operations/%s", operation);
+    web_answer_text(request, *location ? MHD_HTTP_ACCEPTED : MHD_HTTP_OK, "application/json",
                     backend_call_text(call));
-    if (*place && request->response)
-        MHD_add_response_header(request->response, "Location", place);
+    if (*location && request->response)
+        MHD_add_response_header(request->response, "Location", location);
     if (is_reading(request))
         add_tag(request, revision);
 }
@@ -228,7 +228,7 @@ static bool find_stream(struct web_request *request)
 static void routes_describe(json_t *document, const char *path, const char *verb, const char *type,
                             const char *summary)
 {
-    json_t *paths = json_object_get(document, "paths"), *place = json_object_get(paths, path);
+    json_t *paths = json_object_get(document, "paths"), *location = json_object_get(paths, path);
     json_t *route = json_pack("{s:s, s:{s:{s:s, s:{s:{}}}, s:{s:s}}}", "summary", summary,
                               "responses", "200", "description", "done", "content", type, "default",
                               "$ref", "#/components/responses/Problem");
@@ -236,11 +236,11 @@ static void routes_describe(json_t *document, const char *path, const char *verb
         json_object_set_new(route, "parameters",
                             json_pack("[{s:s, s:s, s:b, s:{s:s}}]", "name", "name", "in", "path",
                                       "required", 1, "schema", "type", "string"));
-    if (!place) {
-        place = json_object();
-        json_object_set_new(paths, path, place);
+    if (!location) {
+        location = json_object();
+        json_object_set_new(paths, path, location);
     }
-    json_object_set_new(place, verb, route);
+    json_object_set_new(location, verb, route);
 }
 
 static json_t *describe_all(void)

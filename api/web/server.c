@@ -93,7 +93,7 @@ static enum MHD_Result server_begin(struct web_request *request)
     // A body is only accepted from clients with access. So others can't fill the memory.
     if (api && has_body(request) && !web_is_login(request))
         return server_submit(request, WEB_AUTHENTICATING);
-    return expect_body(request, WEB_STRANGERS_BODY_MAX);
+    return expect_body(request, WEB_UNAUTHENTICATED_BODY_MAX);
 }
 
 static enum MHD_Result take_body(struct web_request *request, const char *bytes, size_t *length)
@@ -220,7 +220,7 @@ struct backend_call web_request_call(const struct web_request *request,
                                      enum front_request_kind kind)
 {
     return backend_call_begin(kind, request->identity ? request->identity->token : "",
-                              request->peer->origin);
+                              request->peer->peer_address);
 }
 
 // ---- the process ----
@@ -276,7 +276,7 @@ static int server_start(struct web *web, struct error *err)
         return error_set_errno(err, errno, "starting the web server");
     int r = backend_open(&web->backend, HELPER_SOCKET, web_channel_count(web->only_metrics), err);
     if (!r)
-        r = sleeper_open(&web->guard_sleeper, err);
+        r = sleeper_open(&web->watchdog_sleeper, err);
     if (!r)
         r = web_workers_start(web, err);
     background_begin(); // for the threads that start from here on

@@ -6,7 +6,7 @@
 // among its clients, and give early answers. docs/internals/front.md has the design.
 //
 // Threads: one thread of libmicrohttpd transfers all data, so that thousands of clients can stay
-// connected. A few workers wait for ferryd's answers. A guard enforces the timeouts. Anyone can
+// connected. A few workers wait for ferryd's answers. A watchdog enforces the timeouts. Anyone can
 // keep the first thread busy, so it has a lower priority than ferryd.
 #pragma once
 

@@ -32,16 +32,16 @@ enum {
     WEB_HEADER_MAX = 16 * 1024, // bytes of a request's line and headers
     // libmicrohttpd reads into half of this memory, and copies the cookies to the other half.
     WEB_CONNECTION_MEMORY = 2 * WEB_HEADER_MAX + 8192,
-    WEB_BODY_MAX = 1024 * 1024,     // as on the Unix socket
-    WEB_STRANGERS_BODY_MAX = 4096,  // of requests that need no access
-    WEB_BUFFERS_MAX = 128 << 20,    // bodies, answers and queues of streams together
-    WEB_STREAM_QUEUE_MAX = 1 << 20, // for one client that reads slowly
-    WEB_TENANT_SOCKETS_MAX = 16,    // WebSockets of one tenant; each needs a process
-    WEB_IDLE_SECONDS = 60,          // without a byte in either direction
-    WEB_STRANGERS_SECONDS = 30,     // time allowed before a client must have authenticated
-    WEB_REQUEST_SECONDS = 120,      // for a request and its answer
-    WEB_UNREAD_MAX = 64,            // connections whose body is thrown away after the answer
-    WEB_METRICS_CONNECTIONS = 512,  // on the metrics port; an eighth for unauthenticated peers
+    WEB_BODY_MAX = 1024 * 1024,          // as on the Unix socket
+    WEB_UNAUTHENTICATED_BODY_MAX = 4096, // of requests that need no access
+    WEB_BUFFERS_MAX = 128 << 20,         // bodies, answers and queues of streams together
+    WEB_STREAM_QUEUE_MAX = 1 << 20,      // for one client that reads slowly
+    WEB_TENANT_SOCKETS_MAX = 16,         // WebSockets of one tenant; each needs a process
+    WEB_IDLE_SECONDS = 60,               // without a byte in either direction
+    WEB_UNAUTHENTICATED_SECONDS = 30,    // time allowed before a client must have authenticated
+    WEB_REQUEST_SECONDS = 120,           // for a request and its answer
+    WEB_UNREAD_MAX = 64,                 // connections whose body is thrown away after the answer
+    WEB_METRICS_CONNECTIONS = 512,       // on the metrics port; an eighth for unauthenticated peers
 };
 
 // What one caller uses of the server: a tenant, or a token of the whole cluster.
@@ -80,12 +80,12 @@ struct web_peer {
     LIST_ENTRY(web_peer) link;
     int fd;
     struct limits_address *address;
-    char origin[CONNECTION_ADDRESS_TEXT];
+    char peer_address[CONNECTION_ADDRESS_TEXT];
     struct web_share *share; // of the last request's caller. NULL: none has authenticated itself
     bool ended;              // closed to free a slot for other clients
     bool answered_early;     // before the request's body had arrived
     struct web_handshake handshake;
-    uint64_t deadline_ns;          // the guard disconnects the client then; 0: never
+    uint64_t deadline_ns;          // the watchdog disconnects the client then; 0: never
     struct web_identity *identity; // of the open stream
     struct web_stream *stream;     // that is open, or NULL
     bool was_cut;                  // because the server stops
@@ -155,12 +155,12 @@ struct web {
     pthread_cond_t queue_changed;
     TAILQ_HEAD(, web_request) queue;
     struct turns turns; // the requests that run
-    pthread_t workers[WEB_WORKERS], guard;
+    pthread_t workers[WEB_WORKERS], watchdog;
     unsigned worker_count;
     bool guarded;
-    struct sleeper guard_sleeper; // woken by new connections
-    int sockets;                  // WebSockets that are open; guarded by queue_lock
-    int sockets_stop;             // becomes readable to end all WebSockets
+    struct sleeper watchdog_sleeper; // woken by new connections
+    int sockets;                     // WebSockets that are open; guarded by queue_lock
+    int sockets_stop;                // becomes readable to end all WebSockets
 };
 
 // ---- server.c ----
@@ -189,7 +189,7 @@ bool web_peer_know(struct web_request *request);
 // ---- workers.c ----
 
 int web_workers_start(struct web *web, struct error *err);
-// Waits until the workers have answered all requests, and ends them and the guard.
+// Waits until the workers have answered all requests, and ends them and the watchdog.
 void web_workers_stop(struct web *web);
 // Suspends the connection until a worker has served the request. Returns false if the server stops.
 bool web_submit(struct web_request *request);

@@ -14,7 +14,7 @@
 enum { BLOCK = 1024, SHA1_BYTES = 20 };
 
 struct web_stream {
-    atomic_uint users; // the connection, the route, and the guard for a moment
+    atomic_uint users; // the connection, the route, and the watchdog for a moment
     struct web *web;
     struct web_share *share; // valid while the connection is open
     struct MHD_Connection *connection;
@@ -96,7 +96,7 @@ int web_stream_write(struct web_stream *stream, const void *bytes, size_t length
     bool open = !stream->cut && !stream->ended;
     if (open && !make_space(stream, length)) {
         log_info("%s at %s reads events too slowly, and is disconnected", stream->caller.name,
-                 stream->caller.origin);
+                 stream->caller.peer_address);
         open = false;
         cut(stream);
     }
@@ -235,7 +235,7 @@ static void answer_events(struct web_request *request, struct web_stream *stream
     web_answer(request, MHD_HTTP_OK, response);
 }
 
-// From here on, the guard checks the stream.
+// From here on, the watchdog checks the stream.
 static void web_stream_attach(struct web_request *request, struct web_stream *stream)
 {
     struct web *web = request->web;

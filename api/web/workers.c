@@ -1,4 +1,4 @@
-// The threads of the web server: workers, which wait for ferryd, and the guard.
+// The threads of the web server: workers, which wait for ferryd, and the watchdog.
 #include <errno.h>
 #include <poll.h>
 #include <stdlib.h>
@@ -9,7 +9,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 
-enum { GUARD_MS = 500 }; // how often the guard checks while there are connections
+enum { WEB_WATCHDOG_MS = 500 }; // how often the watchdog checks while there are connections
 
 // ---- workers ----
 
@@ -106,8 +106,8 @@ static bool defer(struct web_request *request)
 // libmicrohttpd doesn't notice a disconnect while the connection is suspended.
 static bool client_has_left(const struct web_request *request)
 {
-    struct pollfd place = {.fd = request->peer->fd, .events = POLLRDHUP};
-    return poll(&place, 1, 0) > 0;
+    struct pollfd polled = {.fd = request->peer->fd, .events = POLLRDHUP};
+    return poll(&polled, 1, 0) > 0;
 }
 
 // Serves a request. Returns false if it has to wait, and belongs to the queue again.
@@ -153,9 +153,9 @@ static void *workers_work(void *opaque)
     return NULL;
 }
 
-// ---- the guard ----
+// ---- the watchdog ----
 
-// What the guard checks without holding the lock.
+// What the watchdog checks without holding the lock.
 struct watched {
     struct web_stream *stream;
     struct web_identity *identity;
@@ -163,7 +163,7 @@ struct watched {
 
 // Disconnects clients that took too long. libmicrohttpd only limits idle time, and a client could
 // send one byte at a time. Lists the open streams.
-static unsigned check_peers(struct web *web, struct watched *watched, struct pollfd *places,
+static unsigned check_peers(struct web *web, struct watched *watched, struct pollfd *polled,
                             unsigned max)
 {
     struct web_peer *peer;
@@ -177,24 +177,24 @@ static unsigned check_peers(struct web *web, struct watched *watched, struct pol
             continue;
         web_stream_use(peer->stream);
         watched[count] = (struct watched){peer->stream, web_identity_use(web, peer->identity)};
-        places[count++] = (struct pollfd){.fd = peer->fd, .events = POLLRDHUP};
+        polled[count++] = (struct pollfd){.fd = peer->fd, .events = POLLRDHUP};
     }
     // The descriptors are only valid while the lock is held.
-    poll(places, count, 0);
+    poll(polled, count, 0);
     pthread_mutex_unlock(&web->lock);
     return count;
 }
 
-static void *keep_guard(void *opaque)
+static void *web_watchdog_run(void *opaque)
 {
     struct web *web = opaque;
     auto_free struct watched *watched = calloc(LIMITS_KNOWN, sizeof(*watched));
-    auto_free struct pollfd *places = calloc(LIMITS_KNOWN, sizeof(*places));
-    while (watched && places && !web->stopping) {
-        unsigned count = check_peers(web, watched, places, LIMITS_KNOWN);
+    auto_free struct pollfd *polled = calloc(LIMITS_KNOWN, sizeof(*polled));
+    while (watched && polled && !web->stopping) {
+        unsigned count = check_peers(web, watched, polled, LIMITS_KNOWN);
         for (unsigned i = 0; i < count; i++) {
             // A silent stream is suspended. So libmicrohttpd doesn't notice that its client left.
-            if (places[i].revents || !web_identity_is_valid(web, watched[i].identity))
+            if (polled[i].revents || !web_identity_is_valid(web, watched[i].identity))
                 web_stream_cut(watched[i].stream);
             web_stream_release(watched[i].stream);
             web_identity_release(web, watched[i].identity);
@@ -204,8 +204,8 @@ static void *keep_guard(void *opaque)
         bool idle = LIST_EMPTY(&web->peers) && !web->unread_count;
         pthread_mutex_unlock(&web->lock);
         web_identities_forget(web, idle);
-        sleeper_sleep(&web->guard_sleeper,
-                      idle ? UINT64_MAX : clock_boottime_ns() + GUARD_MS * NSEC_PER_MSEC);
+        sleeper_sleep(&web->watchdog_sleeper,
+                      idle ? UINT64_MAX : clock_boottime_ns() + WEB_WATCHDOG_MS * NSEC_PER_MSEC);
     }
     return NULL;
 }
@@ -215,7 +215,7 @@ static void *keep_guard(void *opaque)
 int web_workers_start(struct web *web, struct error *err)
 {
     const unsigned count = web->only_metrics ? 1 : WEB_WORKERS;
-    int r = pthread_create(&web->guard, NULL, keep_guard, web);
+    int r = pthread_create(&web->watchdog, NULL, web_watchdog_run, web);
     web->guarded = r == 0;
     while (r == 0 && web->worker_count < count) {
         r = pthread_create(&web->workers[web->worker_count], NULL, workers_work, web);
@@ -233,8 +233,8 @@ void web_workers_stop(struct web *web)
     while (web->worker_count)
         pthread_join(web->workers[--web->worker_count], NULL);
     if (web->guarded) {
-        sleeper_wake(&web->guard_sleeper);
-        pthread_join(web->guard, NULL);
+        sleeper_wake(&web->watchdog_sleeper);
+        pthread_join(web->watchdog, NULL);
     }
     web->guarded = false;
 }

@@ -13,16 +13,16 @@
 
 #include "base/cleanup.h"
 
-#define PRIVATE_MARK ".ferry-private"
+#define PRIVATE_MARKER_FILE ".ferry-private"
 
 enum { DEPTH_LIMIT = 100 };
 
 int confined_path_make(const char *directory, const char *file, char out[PATH_MAX])
 {
     // Whoever makes such a file would take the whole directory from all others.
-    if (strstr(file, PRIVATE_MARK))
+    if (strstr(file, PRIVATE_MARKER_FILE))
         return -EPERM;
-    int n = snprintf(out, PATH_MAX, "%s" CONFINED_MARK "%s", directory, file);
+    int n = snprintf(out, PATH_MAX, "%s" CONFINED_SEPARATOR "%s", directory, file);
     return n < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
@@ -45,7 +45,7 @@ static bool is_private(int directory)
     int at = fcntl(directory, F_DUPFD_CLOEXEC, 0);
     bool found = at < 0, top = false;
     for (int i = 0; i < DEPTH_LIMIT && !found && !top; i++) {
-        found = faccessat(at, PRIVATE_MARK, F_OK, AT_SYMLINK_NOFOLLOW) == 0;
+        found = faccessat(at, PRIVATE_MARKER_FILE, F_OK, AT_SYMLINK_NOFOLLOW) == 0;
         int next = openat(at, "..", O_PATH | O_DIRECTORY | O_CLOEXEC);
         found = found || next < 0 || fstat(at, &here) != 0 || fstat(next, &above) != 0;
         top = !found && here.st_dev == above.st_dev && here.st_ino == above.st_ino;
@@ -61,7 +61,7 @@ static bool is_private(int directory)
 static int open_parent(const char *path, const char *mark, const char **name)
 {
     char text[PATH_MAX];
-    const char *file = mark + strlen(CONFINED_MARK), *slash = strrchr(file, '/');
+    const char *file = mark + strlen(CONFINED_SEPARATOR), *slash = strrchr(file, '/');
     if (snprintf(text, sizeof(text), "%.*s", (int)(mark - path), path) >= (int)sizeof(text))
         return -ENAMETOOLONG;
     int top = open(*text ? text : "/", O_PATH | O_DIRECTORY | O_CLOEXEC);
@@ -80,7 +80,7 @@ static int open_parent(const char *path, const char *mark, const char **name)
 
 int path_open(const char *path, int flags, mode_t mode)
 {
-    const char *mark = strstr(path, CONFINED_MARK), *name;
+    const char *mark = strstr(path, CONFINED_SEPARATOR), *name;
     struct stat st;
     int fd;
     if (!mark) {
@@ -102,7 +102,7 @@ int path_open(const char *path, int flags, mode_t mode)
 
 int path_make_directory(const char *path, mode_t mode)
 {
-    const char *mark = strstr(path, CONFINED_MARK), *name = path;
+    const char *mark = strstr(path, CONFINED_SEPARATOR), *name = path;
     int parent = mark ? open_parent(path, mark, &name) : AT_FDCWD;
     if (parent < 0 && mark)
         return parent;
@@ -115,7 +115,7 @@ int path_make_directory(const char *path, mode_t mode)
 int path_open_parent(const char *path, const char **name)
 {
     char text[PATH_MAX];
-    const char *mark = strstr(path, CONFINED_MARK), *slash = strrchr(path, '/');
+    const char *mark = strstr(path, CONFINED_SEPARATOR), *slash = strrchr(path, '/');
     if (mark)
         return open_parent(path, mark, name);
     *name = slash ? slash + 1 : path;
@@ -148,7 +148,7 @@ int path_rename(const char *from, const char *to)
 void private_directory_mark(const char *path)
 {
     char name[PATH_MAX];
-    if (snprintf(name, sizeof(name), "%s/" PRIVATE_MARK, path) >= (int)sizeof(name))
+    if (snprintf(name, sizeof(name), "%s/" PRIVATE_MARKER_FILE, path) >= (int)sizeof(name))
         return;
     int fd = open(name, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
     if (fd >= 0)

@@ -11,7 +11,7 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#define CONFINED_MARK "//.//"
+#define CONFINED_SEPARATOR "//.//"
 
 // Returns 0, -ENAMETOOLONG, or -EPERM if the file is a mark of private directories.
 int confined_path_make(const char *directory, const char *file, char out[PATH_MAX]);

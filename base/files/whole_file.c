@@ -36,7 +36,7 @@ static void remove_on_end_signals(void)
 }
 
 // Refuses a path that isn't a file: rename() would replace a device or a socket with a file.
-static int check_place(const char *path, struct error *err)
+static int check_destination(const char *path, struct error *err)
 {
     struct stat there;
     if (lstat(path, &there) < 0)
@@ -99,7 +99,7 @@ static int open_alone(const char *path)
 int whole_file_open(struct whole_file *file, const char *path, struct error *err)
 {
     file->path = path;
-    int r = check_place(path, err);
+    int r = check_destination(path, err);
     if (r)
         return r;
     if (snprintf(file->partial, sizeof(file->partial), "%s.partial", path) >=

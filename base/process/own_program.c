@@ -32,19 +32,19 @@ static bool own_program_is_installed(char *path, int length)
 
 int own_program_find(const char *name, const char *purpose, char path[PATH_MAX], struct error *err)
 {
-    static const char *const places[] = {"", "../libexec/ferry/"};
+    static const char *const directories[] = {"", "../libexec/ferry/"};
     char own[PATH_MAX];
     ssize_t n = readlink(PROGRAM_SELF, own, sizeof(own));
     const char *slash = n > 0 ? memrchr(own, '/', (size_t)n) : NULL;
     if (!slash)
         return error_set(err, ENOENT, "can't find %s: is /proc mounted?", name);
     int length = (int)(slash + 1 - own);
-    for (size_t i = 0; i < sizeof(places) / sizeof(places[0]); i++)
-        if (snprintf(path, PATH_MAX, "%.*s%s%s", length, own, places[i], name) < PATH_MAX &&
+    for (size_t i = 0; i < sizeof(directories) / sizeof(directories[0]); i++)
+        if (snprintf(path, PATH_MAX, "%.*s%s%s", length, own, directories[i], name) < PATH_MAX &&
             own_program_is_installed(path, length))
             return 0;
     return error_set(err, ENOENT,
                      "the program %s, which %s, is neither in '%.*s' "
                      "nor in '%.*s%s': install it with ferry (make install)",
-                     name, purpose, length, own, length, own, places[1]);
+                     name, purpose, length, own, length, own, directories[1]);
 }

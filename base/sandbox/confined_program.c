@@ -101,16 +101,16 @@ static void become_program(const struct confined_program *p, uid_t user, const s
 {
     char *environment[FIXED_VARIABLES + PROXY_VARIABLES + 1] = {
         (char *)"PATH=/usr/bin:/bin", (char *)"LC_ALL=C", (char *)"HOME=/", NULL};
-    struct sandbox_places places = {.machine_dir = p->directory,
-                                    .readable = p->has_network ? readable_with_network : readable,
-                                    .keeps_network = p->has_network,
-                                    .is_peer = p->has_network,
-                                    .user = user};
+    struct sandbox_access allowed = {.machine_dir = p->directory,
+                                     .readable = p->has_network ? readable_with_network : readable,
+                                     .keeps_network = p->has_network,
+                                     .is_peer = p->has_network,
+                                     .user = user};
     struct error err = {0};
     if (p->has_network)
         confined_program_add_proxies(environment + FIXED_VARIABLES);
     log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // the caller says once what this host lacks
-    int r = sandbox_shut(&places, &err);
+    int r = sandbox_shut(&allowed, &err);
     if (!r && fchdir(p->directory) != 0)
         r = error_set_errno(&err, errno, "entering the directory");
     if (!r && (r = connect_files(p, pipes)) != 0)

@@ -47,11 +47,11 @@ int helper_send(int socket, const void *message, size_t length, int fd)
     return n < 0 ? (int)n : 0;
 }
 
-int helper_enter_sandbox(const struct sandbox_places *places, struct error *err)
+int helper_enter_sandbox(const struct sandbox_access *allowed, struct error *err)
 {
     static const struct sandbox_readable nothing[] = {{0}};
-    struct sandbox_places own =
-        places ? *places : (struct sandbox_places){.machine_dir = -1, .readable = nothing};
+    struct sandbox_access own =
+        allowed ? *allowed : (struct sandbox_access){.machine_dir = -1, .readable = nothing};
     int lock; // held until the process ends
     if (!thread_filter_is_available())
         return 0; // such a kernel runs machines only with --sandbox off

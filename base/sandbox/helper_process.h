@@ -85,8 +85,8 @@ void helper_child_close(struct helper_child *child);
 // Sends a message with a descriptor (-1 for none). Returns 0 or -errno.
 int helper_send(int socket, const void *message, size_t length, int fd);
 // For prepare(): enters a sandbox, with a user ID for this process alone if root has started it and
-// `places` keeps no capabilities. NULL: without any files or network. Returns 0, or -errno with a
+// `allowed` keeps no capabilities. NULL: without any files or network. Returns 0, or -errno with a
 // message.
-int helper_enter_sandbox(const struct sandbox_places *places, struct error *err);
+int helper_enter_sandbox(const struct sandbox_access *allowed, struct error *err);
 // Ignores the signals that a machine survives. If they ended its helpers, it would lose devices.
 void helper_ignore_signals(void);

@@ -79,19 +79,19 @@ static int allow_name(int ruleset, int dir, const char *name, uint64_t access,
     return allow(ruleset, fd, access, handled);
 }
 
-static int add_rules(int ruleset, const struct sandbox_places *places,
+static int add_rules(int ruleset, const struct sandbox_access *allowed,
                      const struct ruleset *handled)
 {
     const struct sandbox_readable *readable =
-        places->readable ? places->readable : sandbox_readable;
-    int r = (places->keeps_network && !places->is_peer) || places->machine_dir < 0
+        allowed->readable ? allowed->readable : sandbox_readable;
+    int r = (allowed->keeps_network && !allowed->is_peer) || allowed->machine_dir < 0
                 ? 0
-                : allow(ruleset, places->machine_dir, OWN, handled);
-    for (unsigned i = 0; i < places->cgroups && r == 0; i++) {
-        r = allow(ruleset, places->cgroup_dirs[i],
+                : allow(ruleset, allowed->machine_dir, OWN, handled);
+    for (unsigned i = 0; i < allowed->cgroups && r == 0; i++) {
+        r = allow(ruleset, allowed->cgroup_dirs[i],
                   READ | LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_REMOVE_DIR, handled);
         if (r == 0)
-            r = allow(ruleset, places->cgroup_parents[i],
+            r = allow(ruleset, allowed->cgroup_parents[i],
                       LANDLOCK_ACCESS_FS_READ_DIR | LANDLOCK_ACCESS_FS_REMOVE_DIR, handled);
     }
     for (; readable->path && r == 0; readable++)
@@ -99,7 +99,7 @@ static int add_rules(int ruleset, const struct sandbox_places *places,
     return r;
 }
 
-static int shut_paths(const struct sandbox_places *places, int version, struct error *err)
+static int shut_paths(const struct sandbox_access *allowed, int version, struct error *err)
 {
     struct ruleset handled = {.handled_files = EVERYTHING_OF_1};
     size_t size = offsetof(struct ruleset, handled_network);
@@ -107,7 +107,7 @@ static int shut_paths(const struct sandbox_places *places, int version, struct e
         handled.handled_files |= LANDLOCK_ACCESS_FS_REFER;
     if (version >= 3)
         handled.handled_files |= ACCESS_TRUNCATE;
-    if (version >= 4 && !places->is_peer) {
+    if (version >= 4 && !allowed->is_peer) {
         handled.handled_network = NET_BIND_TCP; // listening sockets were bound before
         size = offsetof(struct ruleset, scoped);
     }
@@ -120,7 +120,7 @@ static int shut_paths(const struct sandbox_places *places, int version, struct e
     auto_close int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
     if (ruleset < 0)
         return error_set_errno(err, errno, "sandbox: creating the landlock rules");
-    int r = add_rules(ruleset, places, &handled);
+    int r = add_rules(ruleset, allowed, &handled);
     if (r == 0 && syscall(SYS_landlock_restrict_self, ruleset, 0) < 0)
         r = -errno;
     return r < 0 ? error_set_errno(err, -r, "sandbox: applying the landlock rules") : 0;
@@ -179,7 +179,7 @@ void sandbox_find_abilities(struct sandbox_abilities *abilities)
                                             .landlock = landlock_version()};
 }
 
-int sandbox_shut(const struct sandbox_places *places, struct error *err)
+int sandbox_shut(const struct sandbox_access *allowed, struct error *err)
 {
     struct sandbox_abilities has;
     struct error why = {0};
@@ -191,27 +191,27 @@ int sandbox_shut(const struct sandbox_places *places, struct error *err)
             err, -r,
             "sandbox: this kernel has no seccomp filters (--sandbox off disables all protection)");
     // Namespaces come before landlock, which forbids every mount.
-    bool namespaces = !places->keeps_network && sandbox_enter_namespaces(places, &why) == 0;
-    if (places->user) {
-        r = sandbox_user_become(places->user, err);
+    bool namespaces = !allowed->keeps_network && sandbox_enter_namespaces(allowed, &why) == 0;
+    if (allowed->user) {
+        r = sandbox_user_become(allowed->user, err);
         if (r < 0)
             return r;
-        log_info("sandbox: user %u is this machine's alone", (unsigned)places->user);
+        log_info("sandbox: user %u is this machine's alone", (unsigned)allowed->user);
         if (namespaces && sandbox_enter_user_namespace(0, &why) < 0)
             log_warning("sandbox: no user namespace: %s", why.message);
     }
     if (has.landlock)
-        r = shut_paths(places, has.landlock, err);
+        r = shut_paths(allowed, has.landlock, err);
     if (r == 0)
-        r = sandbox_drop_capabilities(places->capabilities, err);
+        r = sandbox_drop_capabilities(allowed->capabilities, err);
     if (r < 0)
         return r;
     limit();
     log_info("sandbox: system call filters, %s%s", namespaces ? "namespaces, " : "",
-             places->capabilities ? "few capabilities" : "no capabilities");
+             allowed->capabilities ? "few capabilities" : "no capabilities");
     if (has.landlock)
         log_info("sandbox: landlock %d", has.landlock);
-    if (!namespaces && !places->keeps_network)
+    if (!namespaces && !allowed->keeps_network)
         log_warning("sandbox: no namespaces of its own: %s", why.message);
     if (!has.landlock)
         log_warning("sandbox: this kernel has no landlock%s",

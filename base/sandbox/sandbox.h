@@ -24,7 +24,7 @@ struct sandbox_readable {
 extern const struct sandbox_readable sandbox_readable[];
 
 // What the process may still open by name.
-struct sandbox_places {
+struct sandbox_access {
     // The machine's own directory, in which the process creates, replaces and removes files.
     // sandbox_enter_namespaces() opens this descriptor anew. -1: the process has none.
     int machine_dir;
@@ -49,9 +49,9 @@ struct sandbox_abilities {
 };
 void sandbox_find_abilities(struct sandbox_abilities *abilities);
 
-// Enters the sandbox. `places` must be open already. Returns 0, or -errno with a message if a part
+// Enters the sandbox. `allowed` must be open already. Returns 0, or -errno with a message if a part
 // fails that every supported kernel has. Logs a warning for each other part that is missing.
-int sandbox_shut(const struct sandbox_places *places, struct error *err);
+int sandbox_shut(const struct sandbox_access *allowed, struct error *err);
 void sandbox_filter_main(void);
 // The part of sandbox_shut() that gives up all capabilities but `kept` (1 << CAP_...).
 int sandbox_drop_capabilities(uint64_t kept, struct error *err);

@@ -25,7 +25,7 @@ int umount2(const char *target, int flags);
 
 // The directory over which the new root is mounted first. Every host has it. Its
 // contents do not matter, because the new root then leaves this place.
-#define BUILDING_SITE "/proc"
+#define STAGING_DIRECTORY "/proc"
 
 #define MACHINE_DIR "/machine" // the machine's own directory, within the new root
 
@@ -38,7 +38,7 @@ struct tree {
     char path[PATH_MAX]; // in the new tree, without the leading slash
 };
 
-struct site {
+struct staging {
     struct tree trees[TREES_LIMIT];
     unsigned count;
     const struct sandbox_readable *readable;
@@ -123,9 +123,9 @@ static int sandbox_namespaces_enter(bool as_root, struct error *err)
 
 // ---- the new tree ----
 
-static int clone_tree(struct site *site, const char *from, const char *to, bool read_only)
+static int clone_tree(struct staging *staging, const char *from, const char *to, bool read_only)
 {
-    struct tree *tree = &site->trees[site->count];
+    struct tree *tree = &staging->trees[staging->count];
     struct stat st;
     struct mount_attr attributes = {.attr_set = MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV |
                                                 (read_only ? MOUNT_ATTR_RDONLY : 0)};
@@ -133,7 +133,7 @@ static int clone_tree(struct site *site, const char *from, const char *to, bool 
                             OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC | AT_RECURSIVE);
     if (tree->fd < 0)
         return errno == ENOENT ? 0 : -errno; // a path that does not exist is left out
-    site->count++;
+    staging->count++;
     if (fstat(tree->fd, &st) < 0 ||
         syscall(SYS_mount_setattr, tree->fd, "", AT_EMPTY_PATH | AT_RECURSIVE, &attributes,
                 sizeof(attributes)) < 0)
@@ -155,26 +155,26 @@ static int path_of(int fd, char *out)
     return *out == '/' ? 0 : -ENOENT;
 }
 
-static int clone_trees(struct site *site, const struct sandbox_places *places)
+static int clone_trees(struct staging *staging, const struct sandbox_access *allowed)
 {
     char own[40], machine[PATH_MAX];
-    int r = places->machine_dir < 0 ? 0 : path_of(places->machine_dir, machine);
+    int r = allowed->machine_dir < 0 ? 0 : path_of(allowed->machine_dir, machine);
     // Clones only the machine's own directory. The directories beside it contain the control
     // sockets of ferryd and other machines.
-    if (r == 0 && places->machine_dir >= 0)
-        r = clone_tree(site, machine, MACHINE_DIR, false);
+    if (r == 0 && allowed->machine_dir >= 0)
+        r = clone_tree(staging, machine, MACHINE_DIR, false);
     if (r < 0)
         return r;
     // Clones only this process's part of /proc, which hides other processes.
     snprintf(own, sizeof(own), "/proc/%d", (int)getpid());
-    r = clone_tree(site, own, "proc/self", false);
-    for (const struct sandbox_readable *readable = site->readable; readable->path && r == 0;
+    r = clone_tree(staging, own, "proc/self", false);
+    for (const struct sandbox_readable *readable = staging->readable; readable->path && r == 0;
          readable++) {
         struct stat st;
         bool is_link = lstat(readable->path, &st) == 0 && S_ISLNK(st.st_mode);
         // copy_links() copies links (/lib, on most hosts). Their targets are in the list too.
         if (strcmp(readable->path, "/proc") != 0 && !is_link)
-            r = clone_tree(site, readable->path, readable->path, true);
+            r = clone_tree(staging, readable->path, readable->path, true);
     }
     return r;
 }
@@ -210,10 +210,10 @@ static int put_tree(struct tree *tree)
                : 0;
 }
 
-static int copy_links(const struct site *site)
+static int copy_links(const struct staging *staging)
 {
     char to[PATH_MAX];
-    for (const struct sandbox_readable *r = site->readable; r->path; r++) {
+    for (const struct sandbox_readable *r = staging->readable; r->path; r++) {
         ssize_t n = readlink(r->path, to, sizeof(to) - 1);
         if (n <= 0)
             continue;
@@ -225,32 +225,32 @@ static int copy_links(const struct site *site)
 }
 
 // Fills the current directory, which becomes the new root.
-static int sandbox_namespaces_fill(struct site *site)
+static int sandbox_namespaces_fill(struct staging *staging)
 {
     int r = 0;
-    for (unsigned i = 0; i < site->count && r == 0; i++)
-        r = put_tree(&site->trees[i]);
-    return r == 0 ? copy_links(site) : r;
+    for (unsigned i = 0; i < staging->count && r == 0; i++)
+        r = put_tree(&staging->trees[i]);
+    return r == 0 ? copy_links(staging) : r;
 }
 
 // Reopens the machine's directory below the new root. The old descriptor leads to the host's tree.
-static int reopen(const struct sandbox_places *places)
+static int reopen(const struct sandbox_access *allowed)
 {
     auto_close int machine = open(MACHINE_DIR, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (machine < 0)
         return -errno;
     flock(machine, LOCK_SH | LOCK_NB); // as the old one was, against systemd-tmpfiles
-    return dup3(machine, places->machine_dir, O_CLOEXEC) < 0 ? -errno : 0;
+    return dup3(machine, allowed->machine_dir, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
 static int mount_root(void)
 {
     const struct mount_attr apart = {.propagation = MS_PRIVATE};
     if (syscall(SYS_mount_setattr, AT_FDCWD, "/", AT_RECURSIVE, &apart, sizeof(apart)) < 0 ||
-        mount("ferry", BUILDING_SITE, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC,
+        mount("ferry", STAGING_DIRECTORY, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC,
               "mode=755,size=64k,nr_inodes=64") < 0)
         return -errno;
-    return chdir(BUILDING_SITE) < 0 ? -errno : 0;
+    return chdir(STAGING_DIRECTORY) < 0 ? -errno : 0;
 }
 
 static int become_root(void)
@@ -268,43 +268,43 @@ static int become_root(void)
 // 3. Make it the root, which puts the old root on top of it.
 // 4. Unmount the old root. The process then holds nothing of it, so the host can unmount its file
 //    systems.
-static int change_root(struct site *site, const struct sandbox_places *places)
+static int change_root(struct staging *staging, const struct sandbox_access *allowed)
 {
     const struct mount_attr read_only = {.attr_set = MOUNT_ATTR_RDONLY};
     int r = mount_root();
     if (r < 0)
         return r;
-    r = sandbox_namespaces_fill(site);
+    r = sandbox_namespaces_fill(staging);
     if (r == 0)
         r = become_root();
     if (r < 0) {
         // The old root stays in use, and needs its /proc back.
         if (chdir("/") == 0)
-            umount2(BUILDING_SITE, UMOUNT_DETACH);
+            umount2(STAGING_DIRECTORY, UMOUNT_DETACH);
         return r;
     }
     if (chdir("/") < 0 ||
         syscall(SYS_mount_setattr, AT_FDCWD, "/", 0, &read_only, sizeof(read_only)) < 0)
         return -errno;
-    return places->machine_dir < 0 ? 0 : reopen(places);
+    return allowed->machine_dir < 0 ? 0 : reopen(allowed);
 }
 
-int sandbox_enter_namespaces(const struct sandbox_places *places, struct error *err)
+int sandbox_enter_namespaces(const struct sandbox_access *allowed, struct error *err)
 {
-    auto_free struct site *site = calloc(1, sizeof(*site));
-    if (!site)
+    auto_free struct staging *staging = calloc(1, sizeof(*staging));
+    if (!staging)
         return error_set_errno(err, ENOMEM, "preparing");
-    site->readable = places->readable ? places->readable : sandbox_readable;
-    int r = sandbox_namespaces_enter(places->user != 0, err);
+    staging->readable = allowed->readable ? allowed->readable : sandbox_readable;
+    int r = sandbox_namespaces_enter(allowed->user != 0, err);
     if (r == 0) {
-        r = clone_trees(site, places);
+        r = clone_trees(staging, allowed);
         if (r == 0)
-            r = change_root(site, places);
+            r = change_root(staging, allowed);
         if (r < 0)
             error_set_errno(err, -r, "creating a root directory");
     }
-    for (unsigned i = 0; i < site->count; i++)
-        close(site->trees[i].fd);
+    for (unsigned i = 0; i < staging->count; i++)
+        close(staging->trees[i].fd);
     return r;
 }
 

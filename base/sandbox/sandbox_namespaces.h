@@ -13,12 +13,12 @@
 #include "base/error.h"
 #include "base/sandbox/sandbox.h"
 
-// Enters the namespaces, before the process has a second thread. Opens the descriptors in `places`
+// Enters the namespaces, before the process has a second thread. Opens the descriptors in `allowed`
 // anew below the new root, because the old ones lead out of it; their numbers stay the same. If the
 // kernel does not allow namespaces, the process continues without them, and the call returns -errno
 // with a message that ends with the reason.
-int sandbox_enter_namespaces(const struct sandbox_places *places, struct error *err);
-// Enters the user namespace if `places` has a user. In that case sandbox_enter_namespaces() does
+int sandbox_enter_namespaces(const struct sandbox_access *allowed, struct error *err);
+// Enters the user namespace if `allowed` has a user. In that case sandbox_enter_namespaces() does
 // not enter one: creating the new root needs root's privileges, and the process becomes that user
 // only afterwards.
 //

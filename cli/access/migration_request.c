@@ -152,18 +152,19 @@ static uint64_t request_measure_data(const char *path)
     return sum;
 }
 
-// Returns the mark by which the target can recognise a file that both hosts reach, or 0.
+// Returns the probe lock by which the target can recognise a file that both hosts reach, or 0.
 static uint64_t request_mark_disk(struct migration_request *q, const struct disk_config *disk)
 {
     const struct block_file_config how = {.read_only = disk->read_only, .no_links = disk->no_links};
     struct error ignored = {0};
-    uint64_t mark;
+    uint64_t probe;
     int fd = block_image_open(disk->path, &how, &ignored);
     if (fd < 0)
         return 0;
     q->marked[q->marked_count++] = fd;
-    return random_bytes(&mark, sizeof(mark)) || block_image_mark(fd, disk->read_only, mark) ? 0
-                                                                                            : mark;
+    return random_bytes(&probe, sizeof(probe)) || block_image_set_probe(fd, disk->read_only, probe)
+               ? 0
+               : probe;
 }
 
 // Predicts what the machine's process will offer (source_offer_disk()). The sizes are lower bounds,
@@ -180,7 +181,7 @@ static struct migrate_disk request_preview_disk(struct migration_request *q,
         request_report(q->client ? q->notes : q->obstacles, "examining disk%u at '%s': %s",
                        disk->number, disk->path, strerror(errno));
     if (S_ISREG(st.st_mode) && q->disks != MIGRATE_DISKS_COPY)
-        offer.mark = request_mark_disk(q, disk);
+        offer.probe = request_mark_disk(q, disk);
     if (q->disks == MIGRATE_DISKS_COPY || (q->disks == MIGRATE_DISKS_AUTO && S_ISREG(st.st_mode))) {
         const uint64_t own = request_measure_data(disk->path),
                        base = request_measure_data(disk->base);
@@ -199,7 +200,7 @@ static json_t *request_make_preview(struct migration_request *q)
         const struct disk_config *disk = &q->config.disks[i];
         const struct migrate_disk offer = request_preview_disk(q, disk);
         json_array_append_new(disks, migrate_disk_to_json(&offer, &disk->identity));
-        if (q->dry_run && !offer.size && !offer.mark)
+        if (q->dry_run && !offer.size && !offer.probe)
             request_report(
                 q->notes,
                 "only the migration itself checks that the target reaches the same disk%u",
@@ -217,8 +218,8 @@ static json_t *request_make_preview(struct migration_request *q)
 
 // ---- the request ----
 
-// The target recognises other shared files by their marks. A block device needs --disk, because the
-// same path often means another device there.
+// The target recognises other shared files by their probes. A block device needs --disk, because
+// the same path often means another device there.
 static bool request_keeps_path(const struct migration_request *q, const struct disk_config *disk)
 {
     return block_nbd_is_address(disk->path) ||

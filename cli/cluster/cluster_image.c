@@ -73,27 +73,27 @@ int cluster_image_list(const struct common_options *common, struct error *err)
 
 // ---- waiting for orders ----
 
-struct order_wait {
-    const json_t *order; // the answer of image.spread or image.remove
+struct job_wait {
+    const json_t *job; // the answer of image.spread or image.remove
     bool is_removal, quiet;
     size_t shown; // the number of hosts that were done at the last line, plus one
 };
 
 // Counts the job's hosts that appear in one of the image's lists.
-static size_t order_wait_count(const struct order_wait *wait, const json_t *image, const char *list)
+static size_t job_wait_count(const struct job_wait *wait, const json_t *image, const char *list)
 {
     const json_t *host;
     size_t i, count = 0;
     json_array_foreach (json_object_get(image, list), i, host)
-        count += json_list_has_value(json_object_get(wait->order, "hosts"), host);
+        count += json_list_has_value(json_object_get(wait->job, "hosts"), host);
     return count;
 }
 
-static int order_wait_check(void *opaque, const json_t *result, struct error *err)
+static int job_wait_check(void *opaque, const json_t *result, struct error *err)
 {
-    struct order_wait *wait = opaque;
-    const json_t *hosts = json_object_get(wait->order, "hosts"), *image = NULL, *one;
-    const json_t *id = json_object_get(wait->order, "digest");
+    struct job_wait *wait = opaque;
+    const json_t *hosts = json_object_get(wait->job, "hosts"), *image = NULL, *one;
+    const json_t *id = json_object_get(wait->job, "digest");
     size_t i, all = json_array_size(hosts), failed = 0;
     if (!result)
         return 1; // the store may be electing a leader
@@ -102,7 +102,7 @@ static int order_wait_check(void *opaque, const json_t *result, struct error *er
             json_equal(json_object_get(one, "checksum_id"), id))
             image = one;
     }
-    size_t done = all - order_wait_count(wait, image, "pending");
+    size_t done = all - job_wait_count(wait, image, "pending");
     if (!wait->quiet && !wait->is_removal && wait->shown != done + 1)
         fprintf(stderr, "%zu of %zu hosts are done\n", done, all);
     wait->shown = done + 1;
@@ -124,13 +124,13 @@ int cluster_image_remove(const struct common_options *common, const char *name, 
                          struct error *err)
 {
     json_t *params = json_pack("{s:s}", "name", name);
-    json_auto_t *order = NULL;
+    json_auto_t *job = NULL;
     if (host)
         json_object_set_new(params, "hosts", json_pack("[s]", host));
-    int r = daemon_call(common, "image.remove", params, &order, err);
-    struct order_wait wait = {.order = order, .is_removal = true};
+    int r = daemon_call(common, "image.remove", params, &job, err);
+    struct job_wait wait = {.job = job, .is_removal = true};
     if (!r)
-        r = daemon_await(common, 0, "image.copies", json_object(), order_wait_check, &wait, err);
+        r = daemon_await(common, 0, "image.copies", json_object(), job_wait_check, &wait, err);
     if (!r)
         output_name(name, "removed", common->format);
     return r;
@@ -172,14 +172,14 @@ static int spread_run(const struct subcommand *command, void *values, struct err
 {
     const struct spread_options *o = values;
     const char *name = o->common.arguments[0];
-    json_auto_t *order = NULL;
+    json_auto_t *job = NULL;
     int r = daemon_call(
         &o->common, "image.spread",
         json_pack("{s:s, s:o*, s:o*}", "name", name, "hosts", o->hosts, "host_labels", o->labels),
-        &order, err);
-    struct order_wait wait = {.order = order, .quiet = o->quiet};
+        &job, err);
+    struct job_wait wait = {.job = job, .quiet = o->quiet};
     if (!r && !o->no_wait)
-        r = daemon_await(&o->common, o->timeout, "image.copies", json_object(), order_wait_check,
+        r = daemon_await(&o->common, o->timeout, "image.copies", json_object(), job_wait_check,
                          &wait, err);
     if (!r)
         output_name(name, o->no_wait ? "spreading" : "spread", o->common.format);

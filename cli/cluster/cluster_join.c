@@ -14,7 +14,7 @@
 struct join_options {
     struct common_options common;
     uint64_t timeout;
-    struct etcd_place etcd;
+    struct etcd_location etcd;
 };
 
 static int cluster_join_take_answer(void *opaque, const json_t *answer, struct error *err)
@@ -99,7 +99,7 @@ static int cluster_join_create(const struct join_options *o, const char *method,
                                json_t **result, struct error *err)
 {
     json_t *etcd;
-    int r = etcd_place_read(&o->etcd, &etcd, err);
+    int r = etcd_location_read(&o->etcd, &etcd, err);
     if (etcd)
         json_object_set_new(params, "etcd", etcd);
     if (!r)

@@ -14,7 +14,7 @@ enum { FILE_MAX = 256 << 10 };
 
 static const char scheme[] = "etcd://";
 
-static int etcd_options_read_text(json_t *place, const char *name, const char *path,
+static int etcd_options_read_text(json_t *location, const char *name, const char *path,
                                   struct error *err)
 {
     if (!path)
@@ -28,20 +28,20 @@ static int etcd_options_read_text(json_t *place, const char *name, const char *p
         return error_set_errno(err, -r, "'%s' can't be read", path);
     if (strcmp(name, "password") == 0)
         text[strcspn(text, "\r\n")] = 0;
-    if (json_object_set_new(place, name, json_string(text)))
+    if (json_object_set_new(location, name, json_string(text)))
         return error_set(err, EINVAL, "'%s' is not a text file", path);
     return 0;
 }
 
 // Adds the endpoints and the prefix of a URL.
-static int take_url(const struct etcd_place *options, json_t *place, struct error *err)
+static int take_url(const struct etcd_location *options, json_t *location, struct error *err)
 {
     bool tls = options->ca || options->certificate;
     const char *at = options->url + sizeof(scheme) - 1;
     json_t *endpoints = json_array();
     struct host_port known;
     size_t length = 0;
-    json_object_set_new(place, "endpoints", endpoints);
+    json_object_set_new(location, "endpoints", endpoints);
     if (strncmp(options->url, scheme, sizeof(scheme) - 1) != 0)
         return error_set(err, EINVAL, "--store '%s': the URL must begin with etcd://",
                          options->url);
@@ -62,12 +62,12 @@ static int take_url(const struct etcd_place *options, json_t *place, struct erro
                          "--store '%s': the URL must name endpoints and a prefix, as in "
                          "etcd://10.0.0.1:2379/ferry",
                          options->url);
-    json_object_set_new(place, "prefix",
+    json_object_set_new(location, "prefix",
                         json_sprintf("%s%s", at, at[strlen(at) - 1] == '/' ? "" : "/"));
     return 0;
 }
 
-int etcd_place_read(const struct etcd_place *options, json_t **out, struct error *err)
+int etcd_location_read(const struct etcd_location *options, json_t **out, struct error *err)
 {
     *out = NULL;
     if (!options->url)
@@ -76,23 +76,23 @@ int etcd_place_read(const struct etcd_place *options, json_t **out, struct error
                    ? error_set(err, EINVAL,
                                "--store is missing: the other --store-* options require it")
                    : 0;
-    json_t *place = json_object();
-    int r = take_url(options, place, err);
+    json_t *location = json_object();
+    int r = take_url(options, location, err);
     if (!r && !options->certificate != !options->key)
         r = error_set(err, EINVAL, "--store-cert and --store-key must be used together");
     if (!r)
-        r = etcd_options_read_text(place, "ca", options->ca, err);
+        r = etcd_options_read_text(location, "ca", options->ca, err);
     if (!r)
-        r = etcd_options_read_text(place, "certificate", options->certificate, err);
+        r = etcd_options_read_text(location, "certificate", options->certificate, err);
     if (!r)
-        r = etcd_options_read_text(place, "key", options->key, err);
+        r = etcd_options_read_text(location, "key", options->key, err);
     if (!r)
-        r = etcd_options_read_text(place, "password", options->password, err);
+        r = etcd_options_read_text(location, "password", options->password, err);
     if (!r && options->user)
-        json_object_set_new(place, "user", json_string(options->user));
+        json_object_set_new(location, "user", json_string(options->user));
     if (r)
-        json_decref(place);
+        json_decref(location);
     else
-        *out = place;
+        *out = location;
     return r;
 }

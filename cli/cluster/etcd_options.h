@@ -5,7 +5,7 @@
 
 #include "cli/options.h"
 
-struct etcd_place {
+struct etcd_location {
     const char *url; // etcd://HOST:PORT,HOST:PORT/PREFIX; NULL: the cluster has a store of its own
     const char *ca, *certificate, *key, *user, *password;
 };
@@ -26,4 +26,4 @@ struct etcd_place {
 
 // Builds the parameter `etcd` of `cluster.init`, which is NULL without --store. Reads the files
 // that the options name.
-int etcd_place_read(const struct etcd_place *options, json_t **place, struct error *err);
+int etcd_location_read(const struct etcd_location *options, json_t **location, struct error *err);

@@ -299,7 +299,7 @@ static int vm_check_migration(void *opaque, const json_t *machine, struct error 
     return 1;
 }
 
-static int vm_check_departure(void *opaque, const json_t *operation, struct error *err)
+static int vm_check_outbound(void *opaque, const json_t *operation, struct error *err)
 {
     const char *state = output_text_of(operation, "state");
     if (!operation)
@@ -324,7 +324,7 @@ static int vm_await_migration(const struct vm_options *o, const char *name, cons
     int r = host_is_cluster(awaited.to)
                 ? daemon_await(&o->common, o->timeout, "operation.show",
                                json_pack("{s:s}", "id", output_text_of(result, "operation")),
-                               vm_check_departure, NULL, err)
+                               vm_check_outbound, NULL, err)
                 : daemon_await(&o->common, o->timeout, "vm.show", json_pack("{s:s}", "name", name),
                                vm_check_migration, &awaited, err);
     return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, awaited.to)

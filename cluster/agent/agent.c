@@ -109,16 +109,16 @@ bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct m
                                    const struct local_view *local)
 {
     const struct owner_record *owner = &entry->owner;
-    size_t boot = strcspn(owner->place, "/");
+    size_t boot = strcspn(owner->pid_ns, "/");
     // Receivers of several migrations can have the same epoch, and only the last one has run.
     bool ended = local->epoch == owner->epoch && local->end != END_NOT_STARTED;
-    if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->place[0] ||
+    if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->pid_ns[0] ||
         strcmp(owner->host, self->host) != 0 || ended)
         return false;
     // A reboot has ended all processes of the previous boot.
-    return strncmp(owner->place, self->place, boot + 1) == 0 &&
-           strcmp(owner->place, self->place) != 0 &&
-           strcmp(self->place + boot + 1, FIRST_PID_NAMESPACE) != 0;
+    return strncmp(owner->pid_ns, self->pid_ns, boot + 1) == 0 &&
+           strcmp(owner->pid_ns, self->pid_ns) != 0 &&
+           strcmp(self->pid_ns + boot + 1, FIRST_PID_NAMESPACE) != 0;
 }
 
 // Whether a process that this agent can't see may still be running. This agent has never sent it a
@@ -199,7 +199,7 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     // The deadline of a process that continues may be lifted until it gets the new epoch.
     owner->unbounded =
         (s->entry->machine.no_ha && !owner->offline) || (continues && owner->unbounded);
-    snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
+    snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
     owner->unseen = false;
     if (!owner->offline)
         forget_migration(s, owner);
@@ -335,7 +335,7 @@ static enum agent_action commit_ran(struct step *s)
     owner->copied &= s->local->has_own_disks;
     own_disks_set_holder(owner,
                          s->local->has_own_disks ? record_view_host(s->view, s->self->host) : NULL);
-    snprintf(owner->place, sizeof(owner->place), "%s", s->self->place);
+    snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
     owner->unseen = false;
     if (old->mod && old->restore[0]) {
         change_compare(s->change, RECORD_MACHINE, s->entry->uuid, old->mod);
@@ -559,7 +559,7 @@ static enum agent_action step_started(struct step *s)
         if (s->owner->offline)
             return AGENT_DESTROY; // its migration is over
         if (s->local->ran && (s->entry->machine.restore[0] || disks_have_another_size(s) ||
-                              s->owner->unseen || strcmp(s->owner->place, s->self->place) != 0))
+                              s->owner->unseen || strcmp(s->owner->pid_ns, s->self->pid_ns) != 0))
             return commit_ran(s);
         return should_run(s->entry) && !host_is_stopping(s) ? step_deadline(s) : AGENT_SHUT_DOWN;
     case LOCAL_LOST:
@@ -604,7 +604,7 @@ static enum agent_action step_target(struct step *s)
     owner->migration.stage = MIGRATION_INCOMING;
     snprintf(owner->migration.address, sizeof(owner->migration.address), "%s", local->address);
     snprintf(owner->migration.token, sizeof(owner->migration.token), "%s", local->token);
-    snprintf(owner->migration.place, sizeof(owner->migration.place), "%s", s->self->place);
+    snprintf(owner->migration.pid_ns, sizeof(owner->migration.pid_ns), "%s", s->self->pid_ns);
     owner->migration.copies = local->copies;
     owner->copied |= local->copies; // the copies stay here if the source keeps the machine
     return agent_commit(s);
@@ -838,7 +838,7 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     snprintf(new->host, sizeof(new->host), "%s", migration->target);
     new->incarnation = migration->target_incarnation;
     new->epoch = owner->epoch + 1;
-    memcpy(new->place, migration->place, sizeof(new->place));
+    memcpy(new->pid_ns, migration->pid_ns, sizeof(new->pid_ns));
     new->kept_epoch = owner->epoch; // the source's copy is current until the target has run
     new->copied = migration->copies;
     own_disks_set_holder(new, migration->copies ? target : NULL);

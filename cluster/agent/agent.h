@@ -4,8 +4,7 @@
 //
 // These rules always hold:
 //   - A process starts only for an owner record that names this host, its present incarnation, and
-//   an
-//     epoch that this agent has committed for that one start and knows to be committed.
+//     an epoch that this agent has committed for that one start and knows to be committed.
 //   - The agent releases a machine only after its process is gone, by compare-and-set.
 //   - A machine without a deadline stays with its host when the host is fenced. Its agent takes it
 //     over under the new incarnation and in the same epoch, whether its process still runs or not.
@@ -15,7 +14,7 @@
 //     process was started. Otherwise the machine restarts after its last deadline, or not at all if
 //     it has no deadline.
 //   - Only an agent that has checked, and has found no process, confirms the end of a deleted
-//   machine.
+//     machine.
 #pragma once
 
 #include "cluster/records/view.h"
@@ -24,9 +23,9 @@
 struct agent_self {
     const char *host;
     uint64_t incarnation, status_mod;
-    uint64_t deadline; // of the latest committed renewal
-    bool over;         // a renewal was refused, so the host must register again
-    const char *place; // the agent's PID namespace, as in struct owner_record
+    uint64_t deadline;  // of the latest committed renewal
+    bool over;          // a renewal was refused, so the host must register again
+    const char *pid_ns; // the agent's PID namespace, as in struct owner_record
 };
 
 // The process of a machine on this host. It is found by its lock, so that an agent that was
@@ -58,7 +57,7 @@ struct local_view {
     char token[80];
     bool copies;        // with `address`: the migration copies disks
     bool has_own_disks; // the machine has local disks
-    bool is_tidying;    // stale disk copies are being removed (leftovers.h)
+    bool is_tidying;    // stale disk copies are being removed (stale_copies.h)
     bool ran;           // the guest has started running
     bool migrating;     // its migration has started, and hasn't failed
     bool unprepared;    // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)

@@ -3,8 +3,8 @@
 #include "cluster/agent/deadline.h"
 #include "cluster/agent/host_report.h"
 #include "cluster/agent/lease_targets.h"
-#include "cluster/agent/leftovers.h"
 #include "cluster/agent/local_links.h"
+#include "cluster/agent/stale_copies.h"
 #include "host/machines/forwarding.h"
 
 #include <stdio.h>
@@ -97,7 +97,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         .uuid = slot->uuid,
         .name = machine->name,
         .description = machine->description ? machine->description : "{}",
-        .origins = machine->origins,
+        .path_policy = machine->path_policy,
         .networks = networks,
         .epoch = slot->machine.to_start,
         .deadline_ns = self->deadline,
@@ -195,7 +195,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .networks = networks,
         .name = entry->machine.name,
         .description = description ? description : "{}",
-        .origins = entry->machine.origins,
+        .path_policy = entry->machine.path_policy,
         .epoch = owner->epoch + 1,
         .deadline_ns = self->deadline,
         .unbounded = agent_machine_starts_unbounded(entry),
@@ -229,7 +229,7 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     slot->migration_failure[0] = 0;
     const struct local_start start = {.uuid = slot->uuid,
                                       .description = entry->machine.description,
-                                      .origins = entry->machine.origins};
+                                      .path_policy = entry->machine.path_policy};
     bool sends_snapshots = !options.no_snapshots && start.description &&
                            (host_is_cluster(owner->migration.target) ||
                             facts_has_local_snapshots(driver->local.facts, start.description));
@@ -463,7 +463,7 @@ static bool is_settled(const struct agent_driver *driver, const struct agent_slo
                        const struct machine_entry *entry, enum agent_action action)
 {
     if ((action != AGENT_WAIT && action != AGENT_ORPHAN) || agent_slot_is_working(slot) ||
-        slot->migrating_id[0] || slot->listener.thread.running || slot->departure.running)
+        slot->migrating_id[0] || slot->listener.thread.running || slot->outbound.running)
         return false;
     if (slot->report.view.process != LOCAL_NONE)
         return slot->report.settled;
@@ -489,11 +489,11 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     }
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
-    leftovers_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
+    stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
     slot->report.view.is_bound = slot->is_bound;
     slot->report.view.is_tidying = slot->workers[WORKER_TIDIES].pid;
-    if (departure_follow(&slot->departure, driver, entry)) {
+    if (outbound_follow(&slot->outbound, driver, entry)) {
         // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): true only with an entry
         memcpy(slot->migrating_id, entry->owner.migration.id, sizeof(slot->migrating_id));
         start_listener(driver, slot);
@@ -550,7 +550,7 @@ static bool concerns_us(const struct agent_driver *driver, const struct record_v
                cleanup_hosts_has(&entry->tombstone.pending_cleanup, driver->host, UINT64_MAX);
     return strcmp(owner->host, driver->host) == 0 ||
            strcmp(owner->migration.target, driver->host) == 0 ||
-           (owner_is_handed_over(owner) && strcmp(owner->migration.source, driver->host) == 0) ||
+           (owner_is_transferred(owner) && strcmp(owner->migration.source, driver->host) == 0) ||
            own_disks_may_be_left_on(view, entry, driver->host);
 }
 
@@ -572,7 +572,7 @@ static void forget_unseen(struct agent_driver *driver)
         *at = slot->next;
         local_link_close(&driver->local, slot->uuid);
         arbiter_listener_stop(&slot->listener);
-        departure_stop(&slot->departure);
+        outbound_stop(&slot->outbound);
         free(slot);
     }
 }
@@ -620,7 +620,7 @@ static void agent_ask_for_missing(struct agent_driver *driver, const struct reco
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         bool misses = (slot->seen || slot->known) && !record_view_machine(all, slot->uuid);
         slot->unread = misses && !shared_view_knows(driver->shared, slot->uuid);
-        if (misses && driver->shared->is_part)
+        if (misses && driver->shared->is_filtered)
             json_array_append_new(missing, json_string(slot->uuid));
     }
     shared_view_follow_machines(driver->shared, missing);
@@ -634,7 +634,7 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     struct record_view all = driver->view;
     if (driver->shared->records.without_renewals && host_networks_serve_others())
         shared_view_follow_all(driver->shared);
-    int r = shared_view_begin_part(driver->shared, &driver->records, &all, err);
+    int r = shared_view_begin_filtered(driver->shared, &driver->records, &all, err);
     if (r)
         return r;
     record_view_clear(&driver->view);
@@ -656,9 +656,9 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     }
     atomic_store(&driver->shared->migrates, migrates);
     agent_ask_for_missing(driver, &all);
-    host_networks_name_machines(&all, driver->shared->is_part, &driver->named);
+    host_networks_name_machines(&all, driver->shared->is_filtered, &driver->named);
     all.time_ms = record_client_time_ms(&driver->records);
-    if (network_driver_plan(&driver->networks, driver->host, &all, driver->shared->is_part))
+    if (network_driver_plan(&driver->networks, driver->host, &all, driver->shared->is_filtered))
         shared_view_follow_all(driver->shared);
     shared_view_end(driver->shared);
     return r ? error_set(err, ENOMEM, "out of memory") : 0;

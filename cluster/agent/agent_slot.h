@@ -3,14 +3,14 @@
 
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/arbiter_listener.h"
-#include "cluster/agent/departure.h"
+#include "cluster/agent/outbound.h"
 #include "cluster/agent/preparation.h"
 
 // The processes that work on a machine's files.
 enum {
     WORKER_PREPARES, // creates the machine's disks
     WORKER_REMOVES,  // removes a deleted machine's disks
-    WORKER_TIDIES,   // removes stale disk copies (leftovers.h)
+    WORKER_TIDIES,   // removes stale disk copies (stale_copies.h)
     SLOT_WORKERS
 };
 
@@ -27,7 +27,7 @@ struct agent_slot {
     char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;
-    struct departure_slot departure;
+    struct outbound_slot outbound;
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
     bool orphan_logged, has_own_disks, is_bound;

@@ -54,18 +54,18 @@ static bool arbiter_listener_hand_over(struct arbiter_listener *listener, struct
     struct error reason = {0};
     change_clear(&change);
     if (question->ask == ASK_COMMIT &&
-        departure_hand_over(view, record_view_machine(view, listener->uuid), question->epoch,
-                            question->id, &change) &&
+        outbound_transfer(view, record_view_machine(view, listener->uuid), question->epoch,
+                          question->id, &change) &&
         !arbiter_listener_commit(listener, view, &change))
         return false;
     const struct machine_entry *entry = record_view_machine(view, listener->uuid);
-    if (departure_step(entry, question->id) != DEPARTURE_ASK)
+    if (outbound_step(entry, question->id) != OUTBOUND_ASK)
         return false;
-    enum handover_decision decision = other_cluster_ask(&listener->other, entry, &reason);
-    if (decision == HANDOVER_TO_TARGET)
-        return true; // the guest is paused, so departure.c records the decision later
+    enum cross_cluster_decision decision = other_cluster_ask(&listener->other, entry, &reason);
+    if (decision == DECISION_TO_TARGET)
+        return true; // the guest is paused, so outbound.c records the decision later
     change_clear(&change);
-    if (departure_settle(entry, decision, reason.message, &change))
+    if (outbound_settle(entry, decision, reason.message, &change))
         arbiter_listener_commit(listener, view, &change);
     return false;
 }

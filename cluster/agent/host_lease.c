@@ -41,7 +41,7 @@ static void host_lease_publish(struct host_lease *lease, const char *trouble)
         .status_mod = renewal->status_mod,
         .deadline = renewal->deadline,
         .over = renewal->over,
-        .place = lease->place,
+        .pid_ns = lease->pid_ns,
     };
     if (trouble)
         snprintf(lease->trouble, sizeof(lease->trouble), "%.*s", RECORD_TEXT_SIZE - 1, trouble);
@@ -102,7 +102,7 @@ static void remove_replaced_members(struct host_lease *lease)
 // In failsafe mode, hosts that are flagged as client hosts aren't asked for confirmations. An
 // earlier host with this name may have left the flag set. So a host that could fence others clears
 // it in the transaction that registers the host.
-static int host_lease_remove_client_mark(struct host_lease *lease, struct change *change,
+static int host_lease_remove_client_flag(struct host_lease *lease, struct change *change,
                                          struct error *err)
 {
     struct record record;
@@ -221,7 +221,7 @@ static int do_register(struct host_lease *lease, struct error *err)
     }
     const uint64_t before = status->incarnation;
     if (r > 0) {
-        if (!lease->client_host && host_lease_remove_client_mark(lease, &change, err))
+        if (!lease->client_host && host_lease_remove_client_flag(lease, &change, err))
             return -err->code;
         if (record_client_commit(&lease->records, &change, &revision, err) != CHANGE_COMMITTED)
             return error_set(err, EAGAIN, "registering this host: the store hasn't confirmed it");
@@ -328,7 +328,7 @@ static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err
     snprintf(setup.identity, sizeof(setup.identity), "%s", lease->identity);
     snprintf(setup.boot_id, sizeof(setup.boot_id), "%s", lease->boot_id);
     snprintf(setup.lock_id, sizeof(setup.lock_id), "%s", lease->lock_id);
-    snprintf(setup.place, sizeof(setup.place), "%s", lease->place);
+    snprintf(setup.pid_ns, sizeof(setup.pid_ns), "%s", lease->pid_ns);
     if (lease->records.local)
         snprintf(setup.local, sizeof(setup.local), "%s", lease->records.local);
     else

@@ -23,7 +23,7 @@ struct host_lease {
     const char *runtime_dir;         // see struct heartbeat_link
     bool in_etcd;                    // the cluster's data is in etcd
     bool alone;                      // see struct registration
-    char place[RECORD_PLACE_SIZE];   // ferryd's boot and PID namespace
+    char pid_ns[RECORD_PID_NS_SIZE]; // ferryd's boot and PID namespace
     uint64_t member;                 // ID of this host's member of the store; 0: it has none
     bool client_host;                // not a member of the store; never fences other hosts
     struct store_route *route;       // gets the leader's address on a client host; else NULL

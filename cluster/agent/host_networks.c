@@ -163,7 +163,7 @@ bool host_networks_serve_others(void)
 struct naming {
     const struct record_view *view;
     uint64_t after; // records up to this revision are already written; 0: none
-    bool is_part, complete;
+    bool is_filtered, complete;
 };
 
 static void name_machines(int network, const char *name, void *opaque)
@@ -172,7 +172,7 @@ static void name_machines(int network, const char *name, void *opaque)
     const struct record_view *view = naming->view;
     char lines[LINES_SIZE];
     bool waits = false;
-    if (naming->is_part)
+    if (naming->is_filtered)
         note_serving(network, name, &waits);
     naming->complete &= !waits;
     auto_close int directory =
@@ -210,7 +210,7 @@ static void mix_network(int network, const char *name, void *opaque)
     *state = mix(*state, (uint64_t)there.st_ctim.tv_nsec);
 }
 
-void host_networks_name_machines(const struct record_view *view, bool is_part,
+void host_networks_name_machines(const struct record_view *view, bool is_filtered,
                                  struct named_machines *named)
 {
     struct named_machines now = {0};
@@ -226,7 +226,7 @@ void host_networks_name_machines(const struct record_view *view, bool is_part,
             now.revision = entry->machine.mod;
     }
     bool same = now.members == named->members;
-    struct naming naming = {view, same ? named->revision : 0, is_part, true};
+    struct naming naming = {view, same ? named->revision : 0, is_filtered, true};
     if (!same || now.revision != named->revision)
         host_networks_visit(name_machines, &naming);
     *named = naming.complete ? now : (struct named_machines){0}; // retry if incomplete

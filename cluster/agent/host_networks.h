@@ -29,5 +29,5 @@ struct named_machines {
 // Writes the machines' names into all networks of this host, and removes those of machines that are
 // gone. While the same machines and networks exist, it decodes only the records that have changed.
 // If the view is filtered, networks that serve other hosts stay as they are.
-void host_networks_name_machines(const struct record_view *view, bool is_part,
+void host_networks_name_machines(const struct record_view *view, bool is_filtered,
                                  struct named_machines *named);

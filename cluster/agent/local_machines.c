@@ -19,8 +19,8 @@
 #include "base/process/run_program.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
-#include "cluster/records/handover.h"
-#include "cluster/records/origins.h"
+#include "cluster/records/cross_cluster.h"
+#include "cluster/records/path_policy.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/worker_program.h"
 #include "host/machines/machine_program.h"
@@ -369,7 +369,7 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
 
 // ---- starting ----
 
-// origins_describe(), with the limits of the machine's tenant.
+// path_policy_describe(), with the limits of the machine's tenant.
 static json_t *own_description(const struct local_machines *machines,
                                const struct local_start *start, struct error *err)
 {
@@ -377,10 +377,10 @@ static json_t *own_description(const struct local_machines *machines,
         *err = start->obstacle;
         return NULL;
     }
-    json_t *object =
-        origins_describe(machines->facts, start->origins, start->description, start->uuid, err);
+    json_t *object = path_policy_describe(machines->facts, start->path_policy, start->description,
+                                          start->uuid, err);
     if (object)
-        origins_limit_networks(object, start->networks);
+        path_policy_limit_networks(object, start->networks);
     return object;
 }
 
@@ -546,7 +546,8 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
         origin = json_object();
     else if (cluster_restore_is_named(start->restore))
         origin = json_pack("{s:s}", "restore", start->restore);
-    else if (!(r = origins_resolve(machines->facts, start->origins, start->restore, snapshot, err)))
+    else if (!(r = path_policy_resolve(machines->facts, start->path_policy, start->restore,
+                                       snapshot, err)))
         origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
     if (!r)
         r = request_start(machines, spawn, start, origin, err);
@@ -556,7 +557,7 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 }
 
 // The source reaches the receiver only through ferryd, and its disks must match its offer.
-static json_t *local_place_for_cluster(const struct local_machines *machines, const char *text)
+static json_t *local_inbound_receiver(const struct local_machines *machines, const char *text)
 {
     json_auto_t *description = json_loads(text, 0, NULL);
     const json_t *disk;
@@ -564,7 +565,7 @@ static json_t *local_place_for_cluster(const struct local_machines *machines, co
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         json_int_t size = json_integer_value(json_object_get(disk, "size"));
-        bytes += size ? size : ARRIVAL_READ_ONLY_LIMIT;
+        bytes += size ? size : INBOUND_READ_ONLY_LIMIT;
     }
     return json_pack("{s:s+, s:I}", "listen", "tcp://127.0.0.1:", machines->ports, "disk_bytes",
                      bytes);
@@ -576,14 +577,15 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
     struct local_spawn *spawn = new_spawn(machines, start->uuid, id, start->epoch, err);
     if (!spawn)
         return -err->code;
-    json_t *place = start->from_cluster ? local_place_for_cluster(machines, start->description)
-                                        : json_pack("{s:s}", "listen", machines->listen);
+    json_t *settings = start->from_cluster ? local_inbound_receiver(machines, start->description)
+                                           : json_pack("{s:s}", "listen", machines->listen);
     if (machines->ca && !start->from_cluster)
-        json_object_update_new(place, json_pack("{s:s, s:s, s:s, s:s*}", "certificate",
-                                                machines->certificate, "key", machines->key, "ca",
-                                                machines->ca, "peer", peer[0] ? peer : NULL));
+        json_object_update_new(settings,
+                               json_pack("{s:s, s:s, s:s, s:s*}", "certificate",
+                                         machines->certificate, "key", machines->key, "ca",
+                                         machines->ca, "peer", peer[0] ? peer : NULL));
     spawn->copies = start->new_disks;
-    int r = request_start(machines, spawn, start, json_pack("{s:o}", "receive", place), err);
+    int r = request_start(machines, spawn, start, json_pack("{s:o}", "receive", settings), err);
     if (r)
         snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, err->message);
     return r;
@@ -627,8 +629,7 @@ int local_change_deadline(struct local_machines *machines, const char *uuid, uin
                       NULL, err);
 }
 
-int local_departure_path(const struct local_machines *machines, const char *uuid,
-                         char out[PATH_MAX])
+int local_outbound_path(const struct local_machines *machines, const char *uuid, char out[PATH_MAX])
 {
     int length = snprintf(out, PATH_MAX, "%s/.departure-%s", machines->dir.path, uuid);
     return length < PATH_MAX ? 0 : -ENAMETOOLONG;
@@ -682,7 +683,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
     // only a placeholder.
     char through[PATH_MAX];
     bool departs =
-        host_is_cluster(migration->target) && local_departure_path(machines, uuid, through) == 0;
+        host_is_cluster(migration->target) && local_outbound_path(machines, uuid, through) == 0;
     json_t *params = json_pack("{s:I, s:s, s:s*, s:s, s:s}", "epoch", (json_int_t)epoch, "to",
                                departs ? "tcp://127.0.0.1:1" : migration->address, "host",
                                departs ? migration->target : NULL, "token", migration->token,

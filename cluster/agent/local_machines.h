@@ -31,7 +31,7 @@ struct local_machines {
     const char *host;    // this host's identity
     const char *trace;   // for tests: directory for execution traces, or NULL
     const json_t *facts; // this host's facts, including its pools; may be NULL
-    json_t *cluster;     // how workers get images from other hosts (image_site.h); may be NULL
+    json_t *cluster;     // how workers get images from other hosts (image_context.h); may be NULL
     const char *listen;  // for migrations: "tcp://ADDRESS:0" or "tls://ADDRESS:0"
     const char *ports;   // the ports in `listen`
     const char *certificate, *key, *ca; // with tls://
@@ -69,7 +69,7 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
 struct local_start {
     const char *uuid, *name;
     const char *description; // JSON
-    const char *origins;     // the path access policy (cluster/records/origins.h)
+    const char *path_policy; // the path access policy (cluster/records/path_policy.h)
     const char *networks; // what the guest may reach by --net user; NULL: as the description says
     uint64_t epoch, deadline_ns;
     // No deadline for the guest; a receiver still waits for its source only until `deadline_ns`.
@@ -84,10 +84,10 @@ struct local_start {
     struct error obstacle; // if it has a code, the start fails with this message
     bool from_cluster;     // a receiver's source is in another cluster, and connects through ferryd
 };
-// Writes the path of the socket through which a machine migrates to another cluster (departure.h).
+// Writes the path of the socket through which a machine migrates to another cluster (outbound.h).
 // Returns 0 or -ENAMETOOLONG.
-int local_departure_path(const struct local_machines *machines, const char *uuid,
-                         char out[PATH_MAX]);
+int local_outbound_path(const struct local_machines *machines, const char *uuid,
+                        char out[PATH_MAX]);
 // Writes the path of the machine's control socket to `out`. Returns 0 or -ENAMETOOLONG.
 int local_control_path(const struct local_machines *machines, const char *uuid, char out[PATH_MAX]);
 // Begins to start a machine.

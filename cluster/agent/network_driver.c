@@ -18,13 +18,13 @@ static void network_driver_replace(json_t **member, json_t *value)
 }
 
 bool network_driver_plan(struct network_driver *driver, const char *host,
-                         const struct record_view *view, bool is_part)
+                         const struct record_view *view, bool is_filtered)
 {
     const uint64_t version = network_plans_version(view);
-    if (version != driver->version || is_part != driver->is_partial) {
+    if (version != driver->version || is_filtered != driver->is_partial) {
         driver->host = host;
         driver->version = version;
-        driver->is_partial = is_part;
+        driver->is_partial = is_filtered;
         driver->is_pending = true;
         network_driver_replace(&driver->hosts,
                                view->network_count ? network_plans_hosts(view) : NULL);

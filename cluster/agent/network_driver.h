@@ -28,7 +28,7 @@ struct network_driver {
 // Makes the plans if the records have changed. Starts no program, because the caller holds the
 // shared view. Returns whether this host needs a network, and therefore all records.
 bool network_driver_plan(struct network_driver *driver, const char *host,
-                         const struct record_view *view, bool is_part);
+                         const struct record_view *view, bool is_filtered);
 // Follows the plans. Every few seconds it also repairs what others have removed. `view` has the
 // same networks as before, and `address` is this host's, "NAME:PORT". Returns whether the facts
 // may have changed.

@@ -43,7 +43,7 @@ int other_cluster_open(struct other_cluster *other, const char *host, struct err
         return 0;
     other_cluster_close(other);
     other->access = (struct cluster_access){0};
-    if (!handover_cluster_name(host, name))
+    if (!cross_cluster_name(host, name))
         return error_set(err, EINVAL, "'%s' is not the name of a cluster", host);
     snprintf(directory, sizeof(other->access.directory), "%s/%s", other->clusters, name);
     if (access(directory, F_OK) != 0)
@@ -85,8 +85,9 @@ json_t *other_cluster_call(struct other_cluster *other, const char *host, const 
     return NULL;
 }
 
-enum handover_decision other_cluster_ask(struct other_cluster *other,
-                                         const struct machine_entry *entry, struct error *reason)
+enum cross_cluster_decision other_cluster_ask(struct other_cluster *other,
+                                              const struct machine_entry *entry,
+                                              struct error *reason)
 {
     const struct migration_record *migration = &entry->owner.migration;
     json_auto_t *result = other_cluster_call(
@@ -98,10 +99,10 @@ enum handover_decision other_cluster_ask(struct other_cluster *other,
         error_set(reason, ECANCELED, "%s",
                   why && why[0] ? why : "the other cluster has refused the machine");
     other_cluster_clean(reason->message);
-    for (int i = HANDOVER_TO_SOURCE; owner && i <= HANDOVER_TO_TARGET; i++)
-        if (strcmp(owner, handover_decision_name(i)) == 0)
+    for (int i = DECISION_TO_SOURCE; owner && i <= DECISION_TO_TARGET; i++)
+        if (strcmp(owner, cross_cluster_decision_name(i)) == 0)
             return i;
-    return HANDOVER_UNKNOWN;
+    return DECISION_UNKNOWN;
 }
 
 int other_cluster_relay(struct other_cluster *other, const char *uuid,

@@ -6,7 +6,7 @@
 // thread has its own struct other_cluster.
 #pragma once
 
-#include "cluster/records/handover.h"
+#include "cluster/records/cross_cluster.h"
 #include "store/client/cluster_directory.h"
 
 struct other_cluster {
@@ -27,8 +27,9 @@ json_t *other_cluster_call(struct other_cluster *other, const char *host, const 
                            json_t *params, struct error *err);
 // Asks the other cluster to decide who owns a transferred machine. If it refuses the machine,
 // `reason` says why.
-enum handover_decision other_cluster_ask(struct other_cluster *other,
-                                         const struct machine_entry *entry, struct error *reason);
+enum cross_cluster_decision other_cluster_ask(struct other_cluster *other,
+                                              const struct machine_entry *entry,
+                                              struct error *reason);
 // Relays the connection `fd` of a migration's source to the machine's receiver there, until one
 // side ends or `stop` becomes readable. The cluster must be open.
 int other_cluster_relay(struct other_cluster *other, const char *uuid,

@@ -72,7 +72,7 @@ static int preparation_start_worker(struct preparation *preparation,
         json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
     auto_free char *text = json_dumps(description, JSON_COMPACT);
     const struct local_start start = {
-        .uuid = entry->uuid, .description = text, .origins = entry->machine.origins};
+        .uuid = entry->uuid, .description = text, .path_policy = entry->machine.path_policy};
     int r = text ? local_start_helper(machines, &start, "make", &preparation->pid,
                                       &preparation->output, &preparation->errors, err)
                  : error_set(err, ENOMEM, "out of memory");

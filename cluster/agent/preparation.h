@@ -15,7 +15,8 @@ struct preparation {
     pid_t pid;      // 0: no worker is running
     bool done;      // the machine can start
     bool fills;     // the last worker was only needed to complete the disk
-    bool had_proof; // for leftovers.h: the holder was using the disks when the last worker started
+    bool had_proof; // for stale_copies.h: the holder was using the disks when the last worker
+                    // started
     uint64_t fill_again_ns;
     uint64_t mod;                // revision of the machine record for which the worker was started
     int errors, output;          // the running worker's stderr and stdout

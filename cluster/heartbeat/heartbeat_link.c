@@ -140,7 +140,7 @@ static bool heartbeat_link_adopt(struct heartbeat_link *link, const struct socka
     link->is_outdated = own_program_find(HEARTBEAT_PROGRAM, "", program, NULL) == 0 &&
                         stat(program, &file) == 0 && file.st_ino != link->report.program;
     return strcmp(found->identity, setup->identity) == 0 &&
-           strcmp(found->place, setup->place) == 0 && strcmp(found->lock_id, setup->lock_id) == 0;
+           strcmp(found->pid_ns, setup->pid_ns) == 0 && strcmp(found->lock_id, setup->lock_id) == 0;
 }
 
 static int heartbeat_link_start_process(struct heartbeat_link *link,

@@ -45,7 +45,7 @@ union heartbeat_address {
 
 struct heartbeat_setup {
     char identity[UUID_TEXT_SIZE], boot_id[UUID_TEXT_SIZE], lock_id[HOST_LOCK_ID_SIZE];
-    char place[RECORD_PLACE_SIZE]; // PID namespace of the ferryd that started the heartbeat
+    char pid_ns[RECORD_PID_NS_SIZE]; // PID namespace of the ferryd that started the heartbeat
     char local[LOCAL_SOCKET_PATH_LIMIT + 8]; // the store's address at this host's ferryd
     union heartbeat_address listen;          // for the questions of other hosts
     bool client_host;

@@ -14,14 +14,14 @@
 #include "base/files/json_file.h"
 #include "base/log.h"
 #include "base/process/run_program.h"
-#include "cluster/images/image_site.h"
+#include "cluster/images/image_context.h"
 #include "cluster/worker/worker_program.h"
 
 #define RETRY_NS NSEC_PER_SEC       // doubles with each failure
 #define POLL_NS  (2 * NSEC_PER_SEC) // while the kernel can't report changes
 #define IDLE_NS  (3600 * NSEC_PER_SEC)
 
-struct image_job {
+struct image_runner {
     const char *task;
     bool is_due;
     pid_t pid; // 0: no worker runs
@@ -35,8 +35,8 @@ struct image_driver {
     struct shared_view *shared;
     struct sleeping_thread thread;
     // Used only by the thread itself.
-    struct image_job report, orders;
-    uint64_t seen_orders;
+    struct image_runner report, image_jobs;
+    uint64_t seen_jobs;
     char images[PATH_MAX + 8], names[PATH_MAX + 8];
     struct file_watch directories;
     int changes;  // inotify; -1: there is none
@@ -45,80 +45,81 @@ struct image_driver {
 
 // ---- workers ----
 
-static void image_job_fail(struct image_job *job, const char *reason)
+static void image_runner_fail(struct image_runner *runner, const char *reason)
 {
-    if (job->pause_ns == 4 * RETRY_NS) // log once, and not for brief failures such as elections
-        log_warning("this host's images (%s): %s", job->task, reason);
-    job->pause_ns = job->pause_ns ? 2 * job->pause_ns : RETRY_NS;
-    if (job->pause_ns > job->longest_pause_ns)
-        job->pause_ns = job->longest_pause_ns;
+    if (runner->pause_ns == 4 * RETRY_NS) // log once, and not for brief failures such as elections
+        log_warning("this host's images (%s): %s", runner->task, reason);
+    runner->pause_ns = runner->pause_ns ? 2 * runner->pause_ns : RETRY_NS;
+    if (runner->pause_ns > runner->longest_pause_ns)
+        runner->pause_ns = runner->longest_pause_ns;
     // Add jitter, so that hosts that overloaded the store don't all retry at once.
     uint64_t chance = 0;
     random_bytes(&chance, sizeof(chance));
-    job->retry_ns = clock_boottime_ns() + job->pause_ns / 2 + chance % job->pause_ns;
+    runner->retry_ns = clock_boottime_ns() + runner->pause_ns / 2 + chance % runner->pause_ns;
 }
 
-static void image_job_start(struct image_driver *driver, struct image_job *job)
+static void image_runner_start(struct image_driver *driver, struct image_runner *runner)
 {
-    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, job->task, NULL};
+    const char *const words[] = {PROGRAM_SELF, WORKER_PROGRAM, runner->task, NULL};
     auto_close int input = memfd_create("request", MFD_CLOEXEC);
-    job->errors = memfd_create("errors", MFD_CLOEXEC);
-    int r = input < 0 || job->errors < 0 || json_file_write(input, driver->cluster) != 0 ||
+    runner->errors = memfd_create("errors", MFD_CLOEXEC);
+    int r = input < 0 || runner->errors < 0 || json_file_write(input, driver->cluster) != 0 ||
                     lseek(input, 0, SEEK_SET) != 0
                 ? -ENOMEM
-                : program_start(words, input, -1, job->errors, &job->pid);
+                : program_start(words, input, -1, runner->errors, &runner->pid);
     if (r) {
-        job->pid = 0;
-        cleanup_close(&job->errors);
-        image_job_fail(job, strerror(-r));
+        runner->pid = 0;
+        cleanup_close(&runner->errors);
+        image_runner_fail(runner, strerror(-r));
         return;
     }
-    job->process = (int)syscall(SYS_pidfd_open, job->pid, 0);
-    if (job->process >= 0)
-        sleeper_add(&driver->thread.sleeper, job->process);
+    runner->process = (int)syscall(SYS_pidfd_open, runner->pid, 0);
+    if (runner->process >= 0)
+        sleeper_add(&driver->thread.sleeper, runner->process);
 }
 
-static void image_job_collect(struct image_job *job)
+static void image_runner_collect(struct image_runner *runner)
 {
     char reason[300];
     int status;
-    if (!job->pid || waitpid(job->pid, &status, WNOHANG) != job->pid)
+    if (!runner->pid || waitpid(runner->pid, &status, WNOHANG) != runner->pid)
         return;
-    program_read_reason(job->errors, reason, sizeof(reason));
+    program_read_reason(runner->errors, reason, sizeof(reason));
     if (status)
-        image_job_fail(job, reason[0] ? reason : "the worker was killed");
+        image_runner_fail(runner, reason[0] ? reason : "the worker was killed");
     else
-        job->pause_ns = 0;
-    cleanup_close(&job->process);
-    cleanup_close(&job->errors);
-    job->pid = 0;
+        runner->pause_ns = 0;
+    cleanup_close(&runner->process);
+    cleanup_close(&runner->errors);
+    runner->pid = 0;
 }
 
 // Returns whether the worker has to start now.
-static bool image_job_begins(struct image_job *job, uint64_t now)
+static bool image_runner_begins(struct image_runner *runner, uint64_t now)
 {
-    image_job_collect(job);
-    if (job->pid || !(job->is_due || (job->retry_ns && now >= job->retry_ns)))
+    image_runner_collect(runner);
+    if (runner->pid || !(runner->is_due || (runner->retry_ns && now >= runner->retry_ns)))
         return false;
-    job->is_due = false;
-    job->retry_ns = 0;
+    runner->is_due = false;
+    runner->retry_ns = 0;
     return true;
 }
 
-static uint64_t image_job_limit_sleep(const struct image_job *job, uint64_t now, uint64_t until)
+static uint64_t image_runner_limit_sleep(const struct image_runner *runner, uint64_t now,
+                                         uint64_t until)
 {
-    uint64_t next = job->pid ? now + POLL_NS : job->retry_ns;
+    uint64_t next = runner->pid ? now + POLL_NS : runner->retry_ns;
     return next && next < until ? next : until;
 }
 
 // A worker whose storage hangs doesn't end at once, so nothing waits for it.
-static void image_job_stop(struct image_job *job)
+static void image_runner_stop(struct image_runner *runner)
 {
-    if (!job->pid)
+    if (!runner->pid)
         return;
-    kill(job->pid, SIGKILL);
-    cleanup_close(&job->process);
-    cleanup_close(&job->errors);
+    kill(runner->pid, SIGKILL);
+    cleanup_close(&runner->process);
+    cleanup_close(&runner->errors);
 }
 
 // ---- what has changed ----
@@ -149,24 +150,24 @@ static bool image_driver_watch(struct image_driver *driver, bool *changed)
     return false;
 }
 
-static int image_driver_note_order(void *opaque, const struct record *record, struct error *err)
+static int image_driver_note_job(void *opaque, const struct record *record, struct error *err)
 {
-    return *(bool *)opaque = !record->value.image_order.reason[0];
+    return *(bool *)opaque = !record->value.image_job.reason[0];
 }
 
 // Most hosts have no image job most of the time, so check without starting a worker.
-static void image_driver_check_orders(struct image_driver *driver)
+static void image_driver_check_jobs(struct image_driver *driver)
 {
     const char *host = json_string_value(json_object_get(driver->cluster, "host"));
     struct error err = {0};
-    bool has_order = false;
-    if (image_records_visit(&driver->records, RECORD_IMAGE_ORDER, host, image_driver_note_order,
-                            &has_order, &err))
-        image_job_fail(&driver->orders, err.message);
-    else if (has_order)
-        image_job_start(driver, &driver->orders);
+    bool has_job = false;
+    if (image_records_visit(&driver->records, RECORD_IMAGE_JOB, host, image_driver_note_job,
+                            &has_job, &err))
+        image_runner_fail(&driver->image_jobs, err.message);
+    else if (has_job)
+        image_runner_start(driver, &driver->image_jobs);
     else
-        driver->orders.pause_ns = 0;
+        driver->image_jobs.pause_ns = 0;
     record_client_close(&driver->records);
 }
 
@@ -176,21 +177,23 @@ static void *image_driver_run(void *opaque)
     if (driver->changes >= 0)
         sleeper_add(&driver->thread.sleeper, driver->changes);
     while (!atomic_load(&driver->thread.stop)) {
-        const uint64_t now = clock_boottime_ns(), orders = atomic_load(&driver->shared->orders);
+        const uint64_t now = clock_boottime_ns(),
+                       image_jobs = atomic_load(&driver->shared->image_jobs);
         bool changed;
         uint64_t until = now + (image_driver_watch(driver, &changed) ? IDLE_NS : POLL_NS);
         driver->report.is_due = driver->report.is_due || changed;
-        driver->orders.is_due = driver->orders.is_due || orders != driver->seen_orders;
-        driver->seen_orders = orders;
-        if (image_job_begins(&driver->report, now))
-            image_job_start(driver, &driver->report);
-        if (image_job_begins(&driver->orders, now))
-            image_driver_check_orders(driver);
-        until = image_job_limit_sleep(&driver->report, now, until);
-        sleeper_sleep(&driver->thread.sleeper, image_job_limit_sleep(&driver->orders, now, until));
+        driver->image_jobs.is_due = driver->image_jobs.is_due || image_jobs != driver->seen_jobs;
+        driver->seen_jobs = image_jobs;
+        if (image_runner_begins(&driver->report, now))
+            image_runner_start(driver, &driver->report);
+        if (image_runner_begins(&driver->image_jobs, now))
+            image_driver_check_jobs(driver);
+        until = image_runner_limit_sleep(&driver->report, now, until);
+        sleeper_sleep(&driver->thread.sleeper,
+                      image_runner_limit_sleep(&driver->image_jobs, now, until));
     }
-    image_job_stop(&driver->report);
-    image_job_stop(&driver->orders);
+    image_runner_stop(&driver->report);
+    image_runner_stop(&driver->image_jobs);
     return NULL;
 }
 
@@ -217,9 +220,9 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
     driver->records = *records;
     driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts query at once after a new job
     driver->shared = shared;
-    driver->report = (struct image_job){
+    driver->report = (struct image_runner){
         .task = "report-images", .is_due = true, .longest_pause_ns = 300 * NSEC_PER_SEC};
-    driver->orders = (struct image_job){
+    driver->image_jobs = (struct image_runner){
         .task = "follow-orders", .is_due = true, .longest_pause_ns = 8 * NSEC_PER_SEC};
     snprintf(driver->images, sizeof(driver->images), "%s/images", store);
     snprintf(driver->names, sizeof(driver->names), "%s/names", store);
@@ -232,7 +235,7 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
         image_driver_free(driver);
         return r;
     }
-    shared_view_set_follower(shared, FOLLOWS_ORDERS, &driver->thread.sleeper);
+    shared_view_set_follower(shared, FOLLOWS_IMAGE_JOBS, &driver->thread.sleeper);
     sleeper_wake(&driver->thread.sleeper); // a job may have just arrived
     *out = driver;
     return 0;
@@ -242,7 +245,7 @@ void image_driver_stop(struct image_driver *driver)
 {
     if (!driver)
         return;
-    shared_view_set_follower(driver->shared, FOLLOWS_ORDERS, NULL);
+    shared_view_set_follower(driver->shared, FOLLOWS_IMAGE_JOBS, NULL);
     sleeping_thread_stop(&driver->thread);
     image_driver_free(driver);
 }

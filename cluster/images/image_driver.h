@@ -8,7 +8,7 @@
 
 struct image_driver;
 
-// `cluster` comes from image_site_describe(). Returns 0 or -errno with a message.
+// `cluster` comes from image_context_describe(). Returns 0 or -errno with a message.
 int image_driver_start(struct image_driver **driver, const json_t *cluster,
                        const struct record_client *records, struct shared_view *shared,
                        struct error *err);

@@ -49,7 +49,7 @@ struct fetch_link {
 };
 
 struct fetch {
-    struct image_site *site;
+    struct image_context *context;
     const struct image_fetch_request *request;
     struct arriving_image arriving;
     struct fetch_link links[LINKS];
@@ -113,7 +113,7 @@ static int fetch_add_peer(void *opaque, const struct record *record, struct erro
     struct fetch *fetch = opaque;
     const struct image_copy_record *copy = &record->value.image_copy;
     const char *host = image_record_second(record);
-    if (!name_is_valid(host) || strcmp(host, fetch->site->host) == 0)
+    if (!name_is_valid(host) || strcmp(host, fetch->context->host) == 0)
         return 0;
     pthread_mutex_lock(&fetch->lock);
     struct fetch_peer *peer = fetch->peers, *end = peer + fetch->peer_count;
@@ -243,7 +243,7 @@ static int fetch_link_take(struct fetch_link *link, uint32_t index, struct error
     int unwritten = r ? 0 : arriving_image_write(&fetch->arriving, index, link->buffer, length);
     pthread_mutex_lock(&fetch->lock);
     if (unwritten)
-        error_set_errno(&fetch->fault, -unwritten, "writing to '%s'", fetch->site->store->path);
+        error_set_errno(&fetch->fault, -unwritten, "writing to '%s'", fetch->context->store->path);
     if (r || unwritten) {
         fetch->wanted[index / 8] |= (uint8_t)(1 << index % 8);
         fetch->wanted_count++;
@@ -317,7 +317,7 @@ static void fetch_link_use(struct fetch_link *link, struct fetch_peer *peer)
     link->peer = peer;
     peer->links++;
     pthread_mutex_unlock(&fetch->lock);
-    int r = image_wire_dial(&stream, fetch->site->credentials, peer->host, peer->address,
+    int r = image_wire_dial(&stream, fetch->context->credentials, peer->host, peer->address,
                             fetch->request->digest, &err);
     pthread_mutex_lock(&fetch->lock);
     if (!r && !fetch->ends) {
@@ -400,7 +400,7 @@ static void fetch_write_copy(struct fetch *fetch)
             used += (size_t)snprintf(copy.dropped + used, sizeof(copy.dropped) - used, "%s%s",
                                      used ? " " : "", p->host);
     if (used || !fetch->ends)
-        image_site_write_copy(fetch->site, fetch->request->digest, &copy, &(struct error){0});
+        image_context_write_copy(fetch->context, fetch->request->digest, &copy, &(struct error){0});
 }
 
 // Whether waiting any longer is pointless. The caller holds the lock.
@@ -421,7 +421,7 @@ static void fetch_supervise(struct fetch *fetch)
     for (bool ends = false, knows_peers = false; !ends;) {
         uint64_t now = clock_monotonic_ns();
         if (now >= refresh_ns) {
-            knows_peers = image_records_visit(&fetch->site->records, RECORD_IMAGE_COPY,
+            knows_peers = image_records_visit(&fetch->context->records, RECORD_IMAGE_COPY,
                                               fetch->request->digest, fetch_add_peer, fetch,
                                               &(struct error){0}) == 0;
             pthread_cond_broadcast(&fetch->changed);
@@ -502,10 +502,10 @@ static int fetch_finish(struct fetch *fetch, struct image *image, struct error *
     piece_order_read_asked(&fetch->order, fetch->arriving.asked);
     piece_order_add_boot(&fetch->order);
     arriving_image_set_boot(&fetch->arriving, fetch->order.asked, fetch->order.asked_count);
-    return arriving_image_finish(&fetch->arriving, fetch->site->store, &record, image, err);
+    return arriving_image_finish(&fetch->arriving, fetch->context->store, &record, image, err);
 }
 
-int image_fetch(struct image_site *site, const struct image_fetch_request *request,
+int image_fetch(struct image_context *context, const struct image_fetch_request *request,
                 struct image *image, struct error *err)
 {
     const uint32_t count = request->about->pieces;
@@ -519,7 +519,7 @@ int image_fetch(struct image_site *site, const struct image_fetch_request *reque
     if (!fetch || !have || !wanted || !is_asked || !asked)
         return error_set(err, ENOMEM, "out of memory");
     *fetch = (struct fetch){
-        .site = site,
+        .context = context,
         .request = request,
         .arriving.list = {.count = count, .size = request->about->size},
         .wanted = wanted,
@@ -527,7 +527,7 @@ int image_fetch(struct image_site *site, const struct image_fetch_request *reque
         .wanted_size = (count + 7) / 8,
         .lock = PTHREAD_MUTEX_INITIALIZER,
         .changed = PTHREAD_COND_INITIALIZER};
-    int r = arriving_image_open(&fetch->arriving, site->store, request->digest,
+    int r = arriving_image_open(&fetch->arriving, context->store, request->digest,
                                 request->about->list, have, err);
     if (r)
         return r;
@@ -540,6 +540,6 @@ int image_fetch(struct image_site *site, const struct image_fetch_request *reque
     fetch->wanted_count = count - fetch->have;
     fetch_run(fetch);
     r = fetch_finish(fetch, image, err);
-    arriving_image_close(&fetch->arriving, site->store, r != -EHOSTUNREACH || !fetch->have);
+    arriving_image_close(&fetch->arriving, context->store, r != -EHOSTUNREACH || !fetch->have);
     return r;
 }

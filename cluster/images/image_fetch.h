@@ -5,7 +5,7 @@
 // host that sends something wrong isn't asked again, and this host's copy record names it.
 #pragma once
 
-#include "cluster/images/image_site.h"
+#include "cluster/images/image_context.h"
 
 struct image_fetch_request {
     const char *digest;
@@ -17,5 +17,5 @@ struct image_fetch_request {
 
 // Adds the image to the store, and resumes an earlier partial transfer. No thread runs afterwards.
 // Returns 0, -EHOSTUNREACH if no host sends the rest, or another -errno; with a message.
-int image_fetch(struct image_site *site, const struct image_fetch_request *request,
+int image_fetch(struct image_context *context, const struct image_fetch_request *request,
                 struct image *image, struct error *err);

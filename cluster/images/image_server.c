@@ -13,7 +13,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/wait_ready.h"
-#include "cluster/images/image_site.h"
+#include "cluster/images/image_context.h"
 #include "cluster/images/image_wire.h"
 #include "host/images/pieces.h"
 
@@ -271,7 +271,7 @@ static int image_sender_send_status(struct image_sender *sender)
 {
     char key[IMAGE_WORK_KEY_SIZE];
     auto_close int store = image_sender_open_store();
-    image_site_work_key(sender->digest, key);
+    image_context_work_key(sender->digest, key);
     json_auto_t *status =
         json_pack("{s:b, s:o*}", "preparing", store >= 0 && image_work_is_open(store, key),
                   "transfer", store < 0 ? NULL : piece_source_read_transfer(store, sender->digest));

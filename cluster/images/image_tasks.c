@@ -30,10 +30,10 @@ static void image_task_begin(void)
 
 // The report of this host's images opens each of them for a moment, which prevents a removal.
 // This polls, because flock() can't wait with a timeout, and nothing else reports a free lock.
-static int image_task_remove(struct image_site *site, const char *digest, struct error *err)
+static int image_task_remove(struct image_context *context, const char *digest, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
-    struct image_store store = *site->store;
+    struct image_store store = *context->store;
     int r = saved_machine_protect_images(NULL, &inventory, &store, err);
     if (r)
         return r;
@@ -41,7 +41,7 @@ static int image_task_remove(struct image_site *site, const char *digest, struct
         struct image image;
         r = image_store_remove(&store, digest, err);
         if (r != -EBUSY || tries == REMOVAL_TRIES ||
-            image_store_find(site->store, digest, &image, NULL))
+            image_store_find(context->store, digest, &image, NULL))
             return r;
         image_release(&image);
         if (image.users || inventory_check_image(&inventory, image.path, NULL) != 0)
@@ -53,7 +53,7 @@ static int image_task_remove(struct image_site *site, const char *digest, struct
 // ---- space ----
 
 struct eviction {
-    struct image_site *site;
+    struct image_context *context;
     char digest[IMAGE_DIGEST_SIZE]; // of the oldest image that may be evicted, or ""
     uint64_t added;
     bool has_other_holder;
@@ -63,7 +63,7 @@ static int eviction_note_holder(void *opaque, const struct record *record, struc
 {
     struct eviction *eviction = opaque;
     eviction->has_other_holder = record->value.image_copy.state == IMAGE_COPY_COMPLETE &&
-                                 strcmp(image_record_second(record), eviction->site->host) != 0;
+                                 strcmp(image_record_second(record), eviction->context->host) != 0;
     return eviction->has_other_holder;
 }
 
@@ -72,11 +72,11 @@ static int eviction_note_holder(void *opaque, const struct record *record, struc
 static int eviction_consider(const struct image *image, void *opaque)
 {
     struct eviction *eviction = opaque;
-    json_auto_t *transfer = piece_source_read_transfer(eviction->site->store->fd, image->digest);
+    json_auto_t *transfer = piece_source_read_transfer(eviction->context->store->fd, image->digest);
     if (!transfer || *image->name || image->users || image->added >= eviction->added)
         return 0;
     eviction->has_other_holder = false;
-    image_records_visit(&eviction->site->records, RECORD_IMAGE_COPY, image->digest,
+    image_records_visit(&eviction->context->records, RECORD_IMAGE_COPY, image->digest,
                         eviction_note_holder, eviction, &(struct error){0});
     if (eviction->has_other_holder) {
         memcpy(eviction->digest, image->digest, sizeof(eviction->digest));
@@ -86,14 +86,14 @@ static int eviction_consider(const struct image *image, void *opaque)
 }
 
 // Removes unused images, the oldest first, until `bytes` fit.
-static void image_task_make_space(struct image_site *site, uint64_t bytes)
+static void image_task_make_space(struct image_context *context, uint64_t bytes)
 {
     struct statvfs fs;
-    while (fstatvfs(site->store->fd, &fs) == 0 &&
+    while (fstatvfs(context->store->fd, &fs) == 0 &&
            fs.f_bavail < bytes / fs.f_frsize + fs.f_blocks / SPARE_PART) {
-        struct eviction eviction = {.site = site, .added = UINT64_MAX};
-        image_store_list(site->store, eviction_consider, &eviction, NULL);
-        if (!eviction.digest[0] || image_task_remove(site, eviction.digest, NULL))
+        struct eviction eviction = {.context = context, .added = UINT64_MAX};
+        image_store_list(context->store, eviction_consider, &eviction, NULL);
+        if (!eviction.digest[0] || image_task_remove(context, eviction.digest, NULL))
             return;
     }
 }
@@ -101,7 +101,7 @@ static void image_task_make_space(struct image_site *site, uint64_t bytes)
 // ---- getting an image ----
 
 struct obtaining {
-    struct image_site *site;
+    struct image_context *context;
     const struct image_version *version;
     const struct image_pull_options *options;
     char id[IMAGE_DIGEST_SIZE];
@@ -133,12 +133,12 @@ static int obtaining_check_claim(void *opaque, const struct record *record, stru
     struct obtaining *obtaining = opaque;
     const struct image_copy_record *copy = &record->value.image_copy;
     const char *host = image_record_second(record);
-    if (copy->state != IMAGE_COPY_PREPARING || strcmp(host, obtaining->site->host) == 0 ||
+    if (copy->state != IMAGE_COPY_PREPARING || strcmp(host, obtaining->context->host) == 0 ||
         (obtaining->claim && copy->mod > obtaining->claim))
         return 0;
     struct error why = {0};
-    json_auto_t *status = image_wire_ask_status(obtaining->site->credentials, host, copy->address,
-                                                obtaining->id, &why);
+    json_auto_t *status = image_wire_ask_status(obtaining->context->credentials, host,
+                                                copy->address, obtaining->id, &why);
     obtaining->waits = json_is_true(json_object_get(status, "preparing")) || error_is(&why, "busy");
     return obtaining->waits;
 }
@@ -146,9 +146,9 @@ static int obtaining_check_claim(void *opaque, const struct record *record, stru
 static int obtaining_claim(struct obtaining *obtaining, struct error *err)
 {
     struct image_copy_record copy = {.state = IMAGE_COPY_PREPARING};
-    int r = image_site_write_copy(obtaining->site, obtaining->id, &copy, err);
+    int r = image_context_write_copy(obtaining->context, obtaining->id, &copy, err);
     if (!r)
-        r = image_site_read_copy(obtaining->site, obtaining->id, &copy, err);
+        r = image_context_read_copy(obtaining->context, obtaining->id, &copy, err);
     obtaining->claim = r ? 0 : copy.mod;
     return r;
 }
@@ -157,7 +157,7 @@ static int obtaining_claim(struct obtaining *obtaining, struct error *err)
 // claim, so at least one of the two is seen.
 static int obtaining_read(struct obtaining *obtaining, struct error *err)
 {
-    struct record_client *records = &obtaining->site->records;
+    struct record_client *records = &obtaining->context->records;
     obtaining->waits = false;
     obtaining->found.value.mod = 0;
     int r = image_records_visit(records, RECORD_IMAGE_COPY, obtaining->id, obtaining_check_claim,
@@ -175,13 +175,13 @@ static int obtaining_fetch(struct obtaining *obtaining, struct image *image, str
                                                 .options = obtaining->options};
     // Hosts that wait for this host can receive, too.
     if (obtaining->claim)
-        image_records_write(&obtaining->site->records, RECORD_IMAGE_COPY, obtaining->id,
-                            obtaining->site->host, NULL, obtaining->claim, err);
+        image_records_write(&obtaining->context->records, RECORD_IMAGE_COPY, obtaining->id,
+                            obtaining->context->host, NULL, obtaining->claim, err);
     obtaining->claim = 0;
-    image_task_make_space(obtaining->site, (uint64_t)request.about->pieces * PIECE_SIZE);
-    int r = image_fetch(obtaining->site, &request, image, err);
+    image_task_make_space(obtaining->context, (uint64_t)request.about->pieces * PIECE_SIZE);
+    int r = image_fetch(obtaining->context, &request, image, err);
     if (r)
-        image_site_remove_copy(obtaining->site, request.digest, &(struct error){0});
+        image_context_remove_copy(obtaining->context, request.digest, &(struct error){0});
     return r;
 }
 
@@ -236,45 +236,45 @@ static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image,
 static int obtaining_run(struct obtaining *obtaining, struct image *image, struct error *err)
 {
     const struct image_version *version = obtaining->version;
-    struct image_site *site = obtaining->site;
+    struct image_context *context = obtaining->context;
     struct image_record wanted = {.checksum = version->checksum};
     memcpy(wanted.image.digest, obtaining->id, sizeof(obtaining->id));
-    int r = image_store_adopt(site->store, &wanted, "", image, err);
+    int r = image_store_adopt(context->store, &wanted, "", image, err);
     if (r == -ENOENT)
         r = obtaining_ask_hosts(obtaining, image, err);
     if (r > 0) {
         *err = (struct error){0};
-        image_task_make_space(site, 0);
-        r = image_store_pull_version(site->store, version, obtaining->options, image, err);
+        image_task_make_space(context, 0);
+        r = image_store_pull_version(context->store, version, obtaining->options, image, err);
     }
     // If this fails, the next report of this host's images publishes the image.
     if (!r)
-        image_site_publish(site, image, version->url[0] ? version->name : "",
-                           strcmp(image->digest, obtaining->id) == 0, &(struct error){0});
+        image_context_publish(context, image, version->url[0] ? version->name : "",
+                              strcmp(image->digest, obtaining->id) == 0, &(struct error){0});
     if (obtaining->claim && (r || strcmp(image->digest, obtaining->id) != 0))
-        image_site_remove_copy(site, obtaining->id, &(struct error){0});
+        image_context_remove_copy(context, obtaining->id, &(struct error){0});
     return r;
 }
 
-static int image_task_get(struct image_site *site, const struct image_version *version,
+static int image_task_get(struct image_context *context, const struct image_version *version,
                           const struct image_pull_options *options, struct image *image,
                           struct error *err)
 {
     struct obtaining obtaining = {
-        .site = site, .version = version, .options = options, .watch = site->records};
+        .context = context, .version = version, .options = options, .watch = context->records};
     obtaining.watch.client = NULL;
     char key[IMAGE_WORK_KEY_SIZE];
     struct image_work work;
     if (!image_name_is_valid(version->name) || !image_checksum_id(version->checksum, obtaining.id))
         // Reports the error.
-        return image_store_pull_version(site->store, version, options, image, err);
-    image_site_work_key(obtaining.id, key);
-    int r = image_work_open(site->store, key, &work, obtaining_report_waiting, &obtaining, err);
+        return image_store_pull_version(context->store, version, options, image, err);
+    image_context_work_key(obtaining.id, key);
+    int r = image_work_open(context->store, key, &work, obtaining_report_waiting, &obtaining, err);
     if (r)
         return r;
     r = obtaining_run(&obtaining, image, err);
     record_client_close(&obtaining.watch);
-    image_work_close(site->store, &work, true);
+    image_work_close(context->store, &work, true);
     if (!r)
         *err = (struct error){0};
     return r;
@@ -284,11 +284,11 @@ int image_task_obtain(const json_t *cluster, const struct image_store *store,
                       const struct image_version *version, const struct image_pull_options *options,
                       struct image *image, struct error *err)
 {
-    struct image_site site;
-    int r = image_site_open(&site, cluster, store, err);
+    struct image_context context;
+    int r = image_context_open(&context, cluster, store, err);
     if (!r)
-        r = image_task_get(&site, version, options, image, err);
-    image_site_close(&site);
+        r = image_task_get(&context, version, options, image, err);
+    image_context_close(&context);
     return r;
 }
 
@@ -308,50 +308,50 @@ static int image_task_list_stored(const struct image *image, void *opaque)
 }
 
 // Removes the record of a copy that this host doesn't have.
-static int image_task_retract(struct image_site *site, const char *digest, const char *checksum,
-                              struct error *err)
+static int image_task_retract(struct image_context *context, const char *digest,
+                              const char *checksum, struct error *err)
 {
     char id[IMAGE_DIGEST_SIZE], key[IMAGE_WORK_KEY_SIZE];
     struct image_copy_record copy;
     if (image_checksum_id(checksum, id) && strcmp(id, digest) != 0) {
-        image_site_work_key(id, key);
-        if (image_work_is_open(site->store->fd, key))
+        image_context_work_key(id, key);
+        if (image_work_is_open(context->store->fd, key))
             return 0;
     }
-    int r = image_site_read_copy(site, digest, &copy, err);
-    return r || !copy.mod ? r : image_site_remove_copy(site, digest, err);
+    int r = image_context_read_copy(context, digest, &copy, err);
+    return r || !copy.mod ? r : image_context_remove_copy(context, digest, err);
 }
 
-static int image_task_report_one(struct image_site *site, const char *digest, const char *checksum,
-                                 struct error *err)
+static int image_task_report_one(struct image_context *context, const char *digest,
+                                 const char *checksum, struct error *err)
 {
     char key[IMAGE_WORK_KEY_SIZE];
     struct image image;
     if (!image_digest_is_valid(digest))
         return 0;
-    image_site_work_key(digest, key);
-    if (image_store_find(site->store, digest, &image, NULL) != 0)
-        return image_work_is_open(site->store->fd, key)
+    image_context_work_key(digest, key);
+    if (image_store_find(context->store, digest, &image, NULL) != 0)
+        return image_work_is_open(context->store->fd, key)
                    ? 0
-                   : image_task_retract(site, digest, checksum, err);
-    int r = image_site_publish(site, &image, "", false, err);
+                   : image_task_retract(context, digest, checksum, err);
+    int r = image_context_publish(context, &image, "", false, err);
     image_release(&image);
     return r;
 }
 
 // One image that fails doesn't keep the others from being reported.
-static int image_task_report_all(struct image_site *site, struct error *err)
+static int image_task_report_all(struct image_context *context, struct error *err)
 {
     json_auto_t *images = json_object();
     const char *digest;
     json_t *checksum;
-    int r = record_client_visit(&site->records, RECORD_IMAGE, "", "", 0, image_task_list_recorded,
-                                images, err);
-    if (!r && site->store->fd >= 0)
-        r = image_store_list(site->store, image_task_list_stored, images, err);
+    int r = record_client_visit(&context->records, RECORD_IMAGE, "", "", 0,
+                                image_task_list_recorded, images, err);
+    if (!r && context->store->fd >= 0)
+        r = image_store_list(context->store, image_task_list_stored, images, err);
     json_object_foreach (r ? NULL : images, digest, checksum) {
         struct error why = {0};
-        if (image_task_report_one(site, digest, json_string_value(checksum), &why))
+        if (image_task_report_one(context, digest, json_string_value(checksum), &why))
             *err = why;
     }
     return r ? r : -err->code;
@@ -361,80 +361,80 @@ static int image_task_report_all(struct image_site *site, struct error *err)
 int image_task_report(json_t *cluster, struct error *err)
 {
     struct image_store store = {.fd = -1};
-    struct image_site site;
+    struct image_context context;
     image_task_begin();
-    int r = image_site_open(&site, cluster, &store, err);
+    int r = image_context_open(&context, cluster, &store, err);
     if (!r && image_store_default_path(store.path, NULL) == 0 && access(store.path, F_OK) == 0)
         r = image_store_open(&store, NULL, err);
     if (!r)
-        r = image_task_report_all(&site, err);
-    image_site_close(&site);
+        r = image_task_report_all(&context, err);
+    image_context_close(&context);
     image_store_close(&store);
     return r;
 }
 
 // ---- orders ----
 
-static int image_task_take_order(void *opaque, const struct record *record, struct error *err)
+static int image_task_take_job(void *opaque, const struct record *record, struct error *err)
 {
-    struct record *order = opaque;
-    if (record->value.image_order.reason[0])
+    struct record *job = opaque;
+    if (record->value.image_job.reason[0])
         return 0;
-    order->key = record->key;
-    return record_copy(RECORD_IMAGE_ORDER, &record->value, &order->value) ? -ENOMEM : 1;
+    job->key = record->key;
+    return record_copy(RECORD_IMAGE_JOB, &record->value, &job->value) ? -ENOMEM : 1;
 }
 
-static int image_task_carry_out(struct image_site *site, const struct record *order,
+static int image_task_carry_out(struct image_context *context, const struct record *job,
                                 struct error *err)
 {
-    const char *text = order->value.image_order.version, *digest = image_record_second(order);
+    const char *text = job->value.image_job.version, *digest = image_record_second(job);
     struct image_version version;
     struct image image;
     if (!text) {
-        int r = image_digest_is_valid(digest) ? image_task_remove(site, digest, err) : 0;
-        return r && r != -ENOENT ? r : image_site_remove_copy(site, digest, err);
+        int r = image_digest_is_valid(digest) ? image_task_remove(context, digest, err) : 0;
+        return r && r != -ENOENT ? r : image_context_remove_copy(context, digest, err);
     }
     json_auto_t *object = json_loads(text, 0, NULL);
     int r = cluster_machine_read_image(object, &version, err);
     if (!r)
-        r = image_task_get(site, &version, NULL, &image, err);
+        r = image_task_get(context, &version, NULL, &image, err);
     if (!r)
         image_release(&image);
     return r;
 }
 
 // Returns 1 if there may be another job.
-static int image_task_follow_one(struct image_site *site, struct error *err)
+static int image_task_follow_one(struct image_context *context, struct error *err)
 {
-    struct record order = {0};
+    struct record job = {0};
     struct error why = {0};
-    int r = image_records_visit(&site->records, RECORD_IMAGE_ORDER, site->host,
-                                image_task_take_order, &order, err);
-    if (r || !order.value.mod)
+    int r = image_records_visit(&context->records, RECORD_IMAGE_JOB, context->host,
+                                image_task_take_job, &job, err);
+    if (r || !job.value.mod)
         return r;
-    bool fails = image_task_carry_out(site, &order, &why);
-    snprintf(order.value.image_order.reason, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
+    bool fails = image_task_carry_out(context, &job, &why);
+    snprintf(job.value.image_job.reason, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
              why.message[0] ? why.message : "the image job failed");
     if (fails && why.code == EAGAIN) // the store doesn't answer, so the job is retried
         r = error_set(err, EAGAIN, "%s", why.message);
     else
-        r = image_records_write(&site->records, RECORD_IMAGE_ORDER, order.key.name, NULL,
-                                fails ? &order.value : NULL, order.value.mod, err);
-    record_free(RECORD_IMAGE_ORDER, &order.value);
+        r = image_records_write(&context->records, RECORD_IMAGE_JOB, job.key.name, NULL,
+                                fails ? &job.value : NULL, job.value.mod, err);
+    record_free(RECORD_IMAGE_JOB, &job.value);
     return r && r != -ESTALE ? r : 1;
 }
 
-int image_task_follow_orders(json_t *cluster, struct error *err)
+int image_task_run_jobs(json_t *cluster, struct error *err)
 {
     struct image_store store = {.fd = -1};
-    struct image_site site;
+    struct image_context context;
     image_task_begin();
-    int r = image_site_open(&site, cluster, &store, err);
+    int r = image_context_open(&context, cluster, &store, err);
     if (!r)
         r = image_store_open(&store, NULL, err);
     for (bool more = !r; more; more = r > 0)
-        r = image_task_follow_one(&site, err);
-    image_site_close(&site);
+        r = image_task_follow_one(&context, err);
+    image_context_close(&context);
     image_store_close(&store);
     return r;
 }

@@ -1,5 +1,5 @@
 // What the workers of ferryd do with images in a cluster (struct worker_cluster). `cluster` comes
-// from image_site_describe(). All return 0, or -errno with a message.
+// from image_context_describe(). All return 0, or -errno with a message.
 #pragma once
 
 #include "cluster/worker/cluster_disk.h"
@@ -11,4 +11,4 @@ cluster_image_source image_task_obtain;
 // Updates the records of which images this host has.
 int image_task_report(json_t *cluster, struct error *err);
 // Runs this host's image jobs. A failed job's record gets the reason, and the job isn't retried.
-int image_task_follow_orders(json_t *cluster, struct error *err);
+int image_task_run_jobs(json_t *cluster, struct error *err);

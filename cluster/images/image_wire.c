@@ -23,11 +23,11 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
 {
     const uint64_t deadline = clock_monotonic_ns() + DIAL_NS;
     struct tls_subject subject;
-    struct host_port place;
-    if (!host_port_parse(address, &place))
+    struct host_port endpoint;
+    if (!host_port_parse(address, &endpoint))
         return error_set(err, EINVAL, "it has no address for other hosts");
-    int r = tls_stream_dial(stream, place.host, place.port, credentials, PROTOCOL_STREAM, deadline,
-                            err);
+    int r = tls_stream_dial(stream, endpoint.host, endpoint.port, credentials, PROTOCOL_STREAM,
+                            deadline, err);
     if (r)
         return r;
     // Otherwise a host could be blamed for another host's pieces.

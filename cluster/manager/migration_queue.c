@@ -71,7 +71,7 @@ int migration_queue_read(struct migration_queue *queue, const struct record_view
     queue->waiting_count = 0;
     for (size_t i = 0; !r && unsettled[i]; i++) {
         const struct machine_entry *entry = unsettled[i];
-        if (migration_takes_a_place(entry))
+        if (migration_takes_a_slot(entry))
             migration_queue_begin(queue, view, entry->owner.host, entry->owner.migration.target);
         if (migration_is_waiting(view, entry))
             r = add_waiting(queue, (size_t)(entry - view->machines));

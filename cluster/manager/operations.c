@@ -99,15 +99,15 @@ static struct operation_status operations_check_migration(const struct record_vi
 }
 
 // A machine that another cluster has taken is deleted here, and its tombstone says why.
-static struct operation_status operations_check_departure(const struct record_view *view,
-                                                          const struct machine_entry *entry,
-                                                          const struct operation_record *operation)
+static struct operation_status operations_check_outbound(const struct record_view *view,
+                                                         const struct machine_entry *entry,
+                                                         const struct operation_record *operation)
 {
     if (!entry || !entry->machine.mod || entry->tombstone.reason[0])
         return done();
     if (entry->tombstone.mod)
         return operations_say(OPERATION_CANCELLED, "the machine was deleted");
-    if (owner_is_handed_over(&entry->owner))
+    if (owner_is_transferred(&entry->owner))
         return operations_say(OPERATION_RUNNING,
                               "the machine is paused until '%s' confirms that it has taken over",
                               operation->host);
@@ -143,7 +143,7 @@ struct operation_status operation_check(const struct record_view *view,
     if (!operation->uuid[0] || !method[0])
         return done();
     if (host_is_cluster(operation->host))
-        return operations_check_departure(view, entry, operation);
+        return operations_check_outbound(view, entry, operation);
     bool deletes = strcmp(method, "vm.delete") == 0;
     if (!entry || !entry->machine.mod)
         return deletes ? done() : operations_say(OPERATION_CANCELLED, "the machine was deleted");

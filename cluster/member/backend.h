@@ -40,7 +40,7 @@ struct member_backend {
     json_t *(*describe_member)(struct member *member, const struct member_record *record);
     // Returns the location and login of the external store, for a new member (a borrowed
     // reference). This callback is NULL if the members store the data themselves.
-    const json_t *(*place)(const struct member *member);
+    const json_t *(*location)(const struct member *member);
 };
 
 extern const struct member_backend raft_backend, etcd_backend;

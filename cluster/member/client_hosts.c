@@ -8,12 +8,12 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
-#include "cluster/member/host_part.h"
+#include "cluster/member/filter_index.h"
 #include "cluster/member/member_certificates.h"
 #include "cluster/member/membership.h"
-#include "cluster/member/part_index.h"
 #include "cluster/member/subject.h"
-#include "cluster/records/origins.h"
+#include "cluster/member/watch_filter.h"
+#include "cluster/records/path_policy.h"
 #include "cluster/records/records.h"
 #include "store/net/certificates.h"
 
@@ -68,7 +68,7 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
         return false;
     // Members must decode these records for filtered watches.
     if ((key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE) && op->kind == STORE_PUT)
-        return op->value.length <= PART_RECORD_MAX;
+        return op->value.length <= FILTER_RECORD_MAX;
     // Without its host record, a client host would be mistaken for a member.
     if (key.kind == RECORD_HOST && op->kind == STORE_DELETE)
         return false;
@@ -81,7 +81,7 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
         return false;
     if (key.kind == RECORD_IMAGE_COPY)
         return strcmp(strchr(key.name, '/') + 1, who->name) == 0;
-    if (key.kind == RECORD_IMAGE_ORDER) {
+    if (key.kind == RECORD_IMAGE_JOB) {
         *strchr(key.name, '/') = 0;
         return strcmp(key.name, who->name) == 0;
     }
@@ -125,7 +125,7 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
     case RECORD_HOST: // decides who is dialled, and which certificate a removal revokes
         return after->host.client && tls_subject_is(who, after->host.certificate);
     case RECORD_MACHINE:
-        return origins_are_kept(before ? &before->machine : NULL, &after->machine);
+        return path_policy_is_kept(before ? &before->machine : NULL, &after->machine);
     case RECORD_TENANT: // only the change counter may differ
         return before && are_equal_limits(before->tenant.limits, after->tenant.limits);
     case RECORD_IMAGE: // other hosts verify pieces against this record
@@ -146,7 +146,7 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
 // Other hosts treat a host with a lease as a member, unless its host record has the client flag. In
 // failsafe mode they would wait for its confirmations. But agents write the host record only after
 // registering. So the member sets the flag, and the host has to repeat its request.
-static enum store_status client_host_require_mark(struct member *member,
+static enum store_status client_host_require_flag(struct member *member,
                                                   const struct tls_subject *who)
 {
     const struct record_key parsed = record_key_of(RECORD_HOST, who->name);
@@ -186,7 +186,7 @@ static enum store_status client_host_check_put(struct member *member, const stru
     // Not for a renewal: a host that was replaced still sends renewals, and would flag its
     // successor.
     if (key.kind == RECORD_HOST_STATUS)
-        return client_host_require_mark(member, who);
+        return client_host_require_flag(member, who);
     if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
         key.kind != RECORD_REFUSAL && key.kind != RECORD_IMAGE && key.kind != RECORD_HOST)
         return STORE_OK;
@@ -216,9 +216,9 @@ enum store_status client_host_check_txn(struct member *member, const struct tls_
 }
 
 bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,
-                           enum store_span span, struct store_bytes end, const char *part_of)
+                           enum store_span span, struct store_bytes end, const char *filter_host)
 {
-    return is_of_records(key, span, end) && (!part_of || strcmp(part_of, who->name) == 0);
+    return is_of_records(key, span, end) && (!filter_host || strcmp(filter_host, who->name) == 0);
 }
 
 bool client_host_may_ask(enum protocol_request kind)

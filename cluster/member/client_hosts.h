@@ -23,9 +23,9 @@ struct request;
 bool client_host_may_ask(enum protocol_request kind);
 bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *txn);
 // Whether a client host may replace a record (NULL: there is none) with a new version. It can't
-// raise the trust level of a path (cluster/records/origins.h), nor change what a tenant may do, nor
-// the entries of other hosts in the audit log. Its host record must say that it is a client host,
-// and name its own certificate.
+// raise the trust level of a path (cluster/records/path_policy.h), nor change what a tenant may do,
+// nor the entries of other hosts in the audit log. Its host record must say that it is a client
+// host, and name its own certificate.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
 // Returns STORE_DENIED unless the two functions above allow all of the transaction. A host can't
@@ -33,9 +33,9 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
 // proposes it, and returns STORE_BUSY or the reason why it couldn't.
 enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,
                                         const struct store_txn *txn);
-// `part_of` is the host whose filtered watch is requested (host_part.h), or NULL.
+// `filter_host` is the host whose filtered watch is requested (watch_filter.h), or NULL.
 bool client_host_may_watch(const struct tls_subject *who, struct store_bytes key,
-                           enum store_span span, struct store_bytes end, const char *part_of);
+                           enum store_span span, struct store_bytes end, const char *filter_host);
 
 // Finds the record of a client host that hasn't been removed.
 bool member_find_client_host(struct member *member, uint64_t id, struct member_record *record);

@@ -64,9 +64,9 @@ const struct mvcc_version *member_stored(const struct member *member, const void
 
 static int member_check_address(const char *address, struct error *err)
 {
-    struct host_port place;
+    struct host_port endpoint;
     if (!address || (strncmp(address, "unix:", 5) == 0 && address[5]) ||
-        host_port_parse(address, &place))
+        host_port_parse(address, &endpoint))
         return 0;
     return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT or unix:PATH",
                      address);
@@ -148,7 +148,7 @@ static int open_files(struct member *member, struct error *err)
 static int create_data(struct member *member, struct error *err)
 {
     const struct member_options *o = &member->options;
-    int r = promises_check(o->directory, err);
+    int r = lost_writes_check(o->directory, err);
     if (r || etcd_file_exists(o->directory))
         return r;
     r = wal_find(&member->files, err);
@@ -340,7 +340,7 @@ void member_free(struct member *member)
         return;
     member->backend->free(member);
     member_reads_free(member);
-    part_index_clear(&member->part_index);
+    filter_index_clear(&member->filter_index);
     state_machine_destroy(member->state_machine);
     if (member->own_files)
         files_posix_close(&member->files);

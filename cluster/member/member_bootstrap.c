@@ -28,7 +28,7 @@
 #include "store/client/store_admin.h"
 #include "store/net/certificates.h"
 
-enum { JOIN_TIMEOUT_SECONDS = 5, ETCD_PLACE_MAX = 1 << 20 };
+enum { JOIN_TIMEOUT_SECONDS = 5, ETCD_LOCATION_MAX = 1 << 20 };
 
 // ---- the first log ----
 
@@ -212,18 +212,18 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     size_t length = 0;
     if (member->is_client_host || !byte_reader_left(answer))
         return 0;
-    const uint8_t *text = byte_reader_blob(answer, ETCD_PLACE_MAX, &length);
-    json_t *place = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
-    if (!place)
+    const uint8_t *text = byte_reader_blob(answer, ETCD_LOCATION_MAX, &length);
+    json_t *location = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
+    if (!location)
         return error_set(err, EBADMSG, "the answer is malformed");
     struct etcd_file file;
-    int r = etcd_file_take(&file, place, member->options.directory, err);
+    int r = etcd_file_take(&file, location, member->options.directory, err);
     memcpy(file.cluster, cluster->cluster, sizeof(file.cluster));
     file.id = member->self.id;
     if (!r)
         r = etcd_file_save(&file, member->options.directory, err);
     etcd_file_free(&file);
-    json_decref(place);
+    json_decref(location);
     return r;
 }
 

@@ -4,7 +4,7 @@
 // functions that the others may call:
 //
 //   member_peers.h         connections with other members
-//   member_promises.h      detects a disk that lost votes or acknowledged entries
+//   lost_writes.h          detects a disk that lost votes or acknowledged entries
 //   member_clients.h       connections with clients: requests and watches
 //   member_certificates.h  the CA's key, certificates, and the rights that they give
 //   member_snapshot.h      snapshots of the store: taking and receiving them
@@ -15,9 +15,9 @@
 // connects all parts with the Raft core.
 #pragma once
 
+#include "cluster/member/filter_index.h"
+#include "cluster/member/lost_writes.h"
 #include "cluster/member/member.h"
-#include "cluster/member/member_promises.h"
-#include "cluster/member/part_index.h"
 #include "store/net/connection.h"
 #include "store/raft/raft.h"
 #include "store/state/state_machine.h"
@@ -43,7 +43,7 @@ struct member {
     struct wal_thread *wal_thread;
     struct raft *raft;
     struct state_machine *state_machine;
-    struct part_index part_index; // index of `state_machine` for filtered watches
+    struct filter_index filter_index; // index of `state_machine` for filtered watches
     uint64_t id;
     struct wal_identity identity;
     struct member_record self;
@@ -53,9 +53,9 @@ struct member {
     uv_timer_t timer;
     unsigned ticks_at_once; // ticks to count when the timer next fires
     uv_async_t wal_event;
-    uv_poll_t wal_poll;    // becomes readable when a write that the loop began has ended
-    uint64_t run;          // random id of this process
-    struct promise loaded; // what was on the disk at the start
+    uv_poll_t wal_poll;          // becomes readable when a write that the loop began has ended
+    uint64_t run;                // random id of this process
+    struct durable_state loaded; // what was on the disk at the start
     uint64_t tick_ns;
     uint64_t ticks;
     bool is_client_host; // the result of joining is a client host, not a member

@@ -167,7 +167,7 @@ static enum store_status decide_role(struct member *member, struct admission *a)
     else if (desired == DESIRED_ROLE_ANY)
         a->record.desired_role =
             count < MEMBER_MEMBERS_AUTO ? DESIRED_ROLE_AUTO : DESIRED_ROLE_CLIENT;
-    else if (member->backend->place && desired == DESIRED_ROLE_VOTER)
+    else if (member->backend->location && desired == DESIRED_ROLE_VOTER)
         return STORE_NO_VOTERS;
     else if (desired != DESIRED_ROLE_CLIENT && count >= RAFT_MEMBERS_MAX)
         return STORE_MEMBERS_ENOUGH;
@@ -320,9 +320,9 @@ static bool has_added_member(struct member *member, const struct member_record *
 
 // A new member needs etcd's URL and login. Client hosts must not get the login, because it grants
 // all rights.
-static void put_place(const struct member *member, struct byte_writer *w)
+static void put_etcd_location(const struct member *member, struct byte_writer *w)
 {
-    char *text = json_dumps(member->backend->place(member), JSON_COMPACT);
+    char *text = json_dumps(member->backend->location(member), JSON_COMPACT);
     if (text)
         byte_writer_string(w, text);
     w->failed = w->failed || !text;
@@ -333,7 +333,7 @@ void member_answer_change(struct member *member, const struct request *request,
                           const struct byte_writer *answer)
 {
     bool joins = request->kind == REQUEST_JOIN || request->kind == REQUEST_ENROL;
-    bool needs_place = false;
+    bool needs_location = false;
     if (answer->length <= 10 || answer->data[0] != STORE_OK || !answer->data[9]) {
         member_answer_status(request, STORE_DENIED);
         return;
@@ -346,12 +346,12 @@ void member_answer_change(struct member *member, const struct request *request,
         byte_writer_u16(w, (uint16_t)count);
         for (unsigned i = 0; i < count; i++)
             member_record_encode(w, &records[i]);
-        needs_place = member->backend->place &&
-                      has_added_member(member, records, count, bytes_get_u64(answer->data + 1));
+        needs_location = member->backend->location &&
+                         has_added_member(member, records, count, bytes_get_u64(answer->data + 1));
     }
     if (request->kind == REQUEST_ENROL || request->kind == REQUEST_CLIENT_SIGN)
         member_join_put_certificates(member, request, answer, w);
-    if (needs_place)
-        put_place(member, w);
+    if (needs_location)
+        put_etcd_location(member, w);
     member_answer(request, w);
 }

@@ -47,7 +47,7 @@ struct peer {
     // Earliest ticks for sending the CA's key or a certificate again.
     uint64_t ca_again, certificate_again;
     struct refusals copy; // refusals of a second process with this id
-    struct promises promises;
+    struct lost_writes lost_writes;
 };
 
 struct inbound {
@@ -89,12 +89,12 @@ struct peer *member_peer_find(struct member *member, uint64_t id)
 
 bool member_peers_have_host(const struct member *member, const char *address)
 {
-    struct host_port wanted, place;
+    struct host_port wanted, endpoint;
     const struct peer *peer;
     if (!host_port_parse(address, &wanted))
         return false;
     LIST_FOREACH (peer, &member->peers->list, link)
-        if (host_port_parse(peer->address, &place) && strcmp(place.host, wanted.host) == 0)
+        if (host_port_parse(peer->address, &endpoint) && strcmp(endpoint.host, wanted.host) == 0)
             return true;
     return false;
 }
@@ -277,8 +277,9 @@ static void member_peers_identify(struct peer *peer, struct connection *connecti
 // processes had made durable.
 static void meet(struct peer *peer, uint64_t run)
 {
-    uint8_t reminder[PROMISES_FRAME];
-    if (promises_meet(&peer->promises, peer->member, peer->id, run, reminder) && peer->up)
+    uint8_t reminder[LOST_WRITES_FRAME];
+    if (lost_writes_peer_connected(&peer->lost_writes, peer->member, peer->id, run, reminder) &&
+        peer->up)
         connection_send(peer->connection, PROTOCOL_PROMISED, reminder, sizeof(reminder));
 }
 
@@ -587,7 +588,7 @@ static bool member_peers_take_message(struct inbound *inbound, struct peer *peer
         return false;
     inbound->heard = member->ticks;
     if (peer)
-        promises_note(&peer->promises, member, peer->id, &decoded->message);
+        lost_writes_note(&peer->lost_writes, member, peer->id, &decoded->message);
     int r = raft_step(member->raft, &decoded->message);
     return r != RAFT_ERROR_MALFORMED;
 }
@@ -631,7 +632,7 @@ static bool inbound_frame(void *owner, struct connection *connection, uint16_t t
     case PROTOCOL_CA_WANTED:
         return member_ca_take_frame(member, inbound->id, peer, type, payload, length);
     case PROTOCOL_PROMISED:
-        return promises_take_frame(member, inbound->id, payload, length);
+        return lost_writes_take_frame(member, inbound->id, payload, length);
     case PROTOCOL_CERTIFICATE_WANTED:
     case PROTOCOL_CERTIFICATE:
         return member_renew_take_frame(member, inbound->id, peer, type, payload, length);

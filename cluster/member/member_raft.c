@@ -408,7 +408,7 @@ static void check_leadership(struct member *member)
 void member_raft_failed(struct member *member, int error)
 {
     if (error == RAFT_ERROR_FORGOTTEN)
-        promises_broken(member, "entries that it had acknowledged to the leader");
+        lost_writes_stop_member(member, "entries that it had acknowledged to the leader");
     else
         member_end(member, EIO, "raft: %s", raft_strerror(error));
 }

@@ -227,7 +227,7 @@ static void decode_done(uv_work_t *work, int status)
         member_end(member, EIO, "a received snapshot can't be used");
         return;
     }
-    part_index_clear(&member->part_index);
+    filter_index_clear(&member->filter_index);
     state_machine_destroy(member->state_machine);
     member->state_machine = s->decoded;
     member->state_machine->system_changed = true;

@@ -4,9 +4,9 @@
 
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"
-#include "cluster/member/host_part.h"
 #include "cluster/member/member_clients_internal.h"
 #include "cluster/member/subject.h"
+#include "cluster/member/watch_filter.h"
 #include "cluster/records/records.h"
 
 enum {
@@ -28,9 +28,9 @@ struct watch {
     enum store_span span;
     struct store_bytes key, end, except, lazy; // point to memory behind this struct
     uint64_t lazy_next;   // the first revision of the lazy key that was not delivered
-    bool has_part;        // PROTOCOL_WATCH_PART
+    bool has_filter;      // PROTOCOL_WATCH_FILTERED
     bool is_manager_lazy; // the lazy key is the manager's record
-    struct host_part part;
+    struct watch_filter filter;
     size_t counted; // bytes charged to the client's and the member's limits
 };
 
@@ -46,7 +46,7 @@ static size_t watch_size(const struct watch *watch)
 static bool watch_count_memory(struct watch *watch)
 {
     struct client *client = watch->request.client;
-    size_t more = watch_size(watch) + host_part_bytes(&watch->part) - watch->counted;
+    size_t more = watch_size(watch) + watch_filter_bytes(&watch->filter) - watch->counted;
     if (more && !member_client_may_wait(client, more))
         return false;
     watch->counted += more;
@@ -63,7 +63,7 @@ static void watch_free(struct watch *watch)
     client->member->clients->waiting_bytes -= watch->counted;
     LIST_REMOVE(watch, link);
     LIST_REMOVE(watch, member_link);
-    host_part_free(&watch->part);
+    watch_filter_free(&watch->filter);
     free(watch);
 }
 
@@ -113,9 +113,9 @@ static uint32_t watch_add_lazy(const struct watch *watch, const struct mvcc *mvc
 }
 
 // Writes the events of whole revisions from number `*at` on, as many as a frame should have.
-// Returns their number, and sets `*through` to the last revision. `news` may be NULL.
+// Returns their number, and sets `*through` to the last revision. `changed` may be NULL.
 static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc,
-                              const struct part_news *news, size_t *at, uint64_t *through,
+                              const struct changed_names *changed, size_t *at, uint64_t *through,
                               struct byte_writer *w)
 {
     uint32_t count = 0;
@@ -125,13 +125,13 @@ static uint32_t watch_collect(struct watch *watch, const struct mvcc *mvcc,
         if (event->revision != *through && w->length > EVENTS_BYTES)
             break;
         *through = event->revision;
-        if (news && event->revision > wanted)
-            wanted = host_part_next_news(&watch->part, news, event->revision);
+        if (changed && event->revision > wanted)
+            wanted = watch_filter_next_change(&watch->filter, changed, event->revision);
         if (event->revision < wanted || !watch_sees(watch, event->key->key) ||
             store_bytes_equal(event->key->key, watch->lazy))
             continue;
-        if (watch->has_part) {
-            count += host_part_write_change(&watch->part, mvcc, event, w);
+        if (watch->has_filter) {
+            count += watch_filter_write_change(&watch->filter, mvcc, event, w);
             continue;
         }
         const struct mvcc_version *version = mvcc_version_of(event->key, event->revision);
@@ -148,8 +148,8 @@ static bool watch_has_to_report(const struct watch *watch, uint64_t revision)
 }
 
 // Sends events while the client has capacity for them, always whole revisions. Returns false if the
-// watch has ended. `news` is NULL, or covers all revisions that the watch lacks.
-static bool serve_watch(struct watch *watch, const struct part_news *news)
+// watch has ended. `changed` is NULL, or covers all revisions that the watch lacks.
+static bool serve_watch(struct watch *watch, const struct changed_names *changed)
 {
     struct client *client = watch->request.client;
     struct mvcc *mvcc = &client->member->state_machine->mvcc;
@@ -165,21 +165,21 @@ static bool serve_watch(struct watch *watch, const struct part_news *news)
         if (at < mvcc->event_count && !member_client_has_capacity(client))
             break;
         byte_writer_reset(w);
-        uint32_t count = watch_collect(watch, mvcc, news, &at, &through, w);
+        uint32_t count = watch_collect(watch, mvcc, changed, &at, &through, w);
         bool reports = !count && watch_has_to_report(watch, mvcc->revision);
         if (reports)
             through = mvcc->revision;
         if (count || reports)
             count += watch_add_lazy(watch, mvcc, through, w);
         // A filtered watch can't retry, because its filter has changed.
-        if (w->failed && !watch->has_part)
+        if (w->failed && !watch->has_filter)
             break;
         watch->next = through + 1;
         // All events of a revision are sent together, but a revision that deletes a range can be of
         // any size. If it is too large, the client gets the same answer as after a compaction: it
         // reads the state and watches from there.
-        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX || w->failed || watch->part.failed ||
-            !watch_count_memory(watch)) {
+        if (w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX || w->failed ||
+            watch->filter.failed || !watch_count_memory(watch)) {
             send_events(watch, STORE_COMPACTED, mvcc->revision, 0, NULL, 0);
             return false;
         }
@@ -216,26 +216,27 @@ static enum store_status watch_decode(struct watch *wanted, struct byte_reader *
     wanted->next = byte_reader_u64(body);
     uint8_t flags = byte_reader_left(body) ? byte_reader_u8(body) : 0;
     wanted->progress = flags & PROTOCOL_WATCH_PROGRESS;
-    wanted->has_part = flags & PROTOCOL_WATCH_PART;
+    wanted->has_filter = flags & PROTOCOL_WATCH_FILTERED;
     if (flags & PROTOCOL_WATCH_EXCEPT)
         wanted->except.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->except.length);
     if (flags & PROTOCOL_WATCH_LAZY)
         wanted->lazy.data = byte_reader_blob(body, STORE_KEY_MAX, &wanted->lazy.length);
     wanted->is_manager_lazy =
         store_bytes_equal(wanted->lazy, store_string(record_kind_prefix(RECORD_MANAGER)));
-    if (wanted->has_part && (wanted->next || !host_part_decode(&wanted->part, body)))
+    if (wanted->has_filter && (wanted->next || !watch_filter_decode(&wanted->filter, body)))
         return STORE_INVALID;
     if (body->failed || byte_reader_left(body) || wanted->span > STORE_REST ||
-        flags >= 2 * PROTOCOL_WATCH_PART ||
+        flags >= 2 * PROTOCOL_WATCH_FILTERED ||
         (wanted->lazy.length && !watch_sees(wanted, wanted->lazy)))
         return STORE_INVALID;
     const struct tls_subject *subject = member_client_subject(client);
     if (subject && subject_is_client_host(subject) &&
         !client_host_may_watch(subject, wanted->key, wanted->span, wanted->end,
-                               wanted->has_part ? wanted->part.host : NULL))
+                               wanted->has_filter ? wanted->filter.host : NULL))
         return STORE_DENIED;
     // A filtered watch needs more memory than other watches.
-    return client->watch_count >= (wanted->has_part ? 1 : WATCHES_MAX) ? STORE_TOO_LARGE : STORE_OK;
+    return client->watch_count >= (wanted->has_filter ? 1 : WATCHES_MAX) ? STORE_TOO_LARGE
+                                                                         : STORE_OK;
 }
 
 // Answers with `answer`, and begins the watch. After STORE_OK the watch owns the filter.
@@ -267,8 +268,8 @@ static enum store_status watch_begin(struct member *member, struct watch *wanted
 }
 
 // The answer has the current records that match the filter, and the number of client hosts.
-static enum store_status watch_begin_part(struct member *member, const struct request *request,
-                                          const void *bytes, size_t length)
+static enum store_status watch_begin_filtered(struct member *member, const struct request *request,
+                                              const void *bytes, size_t length)
 {
     struct watch wanted = {.request = *request};
     struct byte_reader body;
@@ -279,15 +280,15 @@ static enum store_status watch_begin_part(struct member *member, const struct re
         size_t count_at = w->length;
         byte_writer_u32(w, 0);
         byte_writer_patch_u32(w, count_at,
-                              host_part_write_state(&wanted.part, &member->state_machine->mvcc,
-                                                    &member->part_index, w));
+                              watch_filter_write_state(&wanted.filter, &member->state_machine->mvcc,
+                                                       &member->filter_index, w));
         byte_writer_u32(w, member->clients->client_hosts);
-        status = wanted.part.failed || w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX
+        status = wanted.filter.failed || w->length > CONNECTION_FRAME_MAX - EVENTS_HEAD_MAX
                      ? STORE_TOO_LARGE
                      : watch_begin(member, &wanted, w);
     }
     if (status != STORE_OK)
-        host_part_free(&wanted.part);
+        watch_filter_free(&wanted.filter);
     return status;
 }
 
@@ -298,11 +299,11 @@ enum store_status member_request_watch(struct member *member, const struct reque
     const uint8_t *bytes = body->data + body->offset;
     size_t length = byte_reader_left(body);
     enum store_status status = watch_decode(&wanted, body);
-    host_part_free(&wanted.part);
+    watch_filter_free(&wanted.filter);
     if (status != STORE_OK)
         return status;
-    if (wanted.has_part) // the answer can be large, so it waits for its turn
-        return member_read_bulk(member, request, watch_begin_part, false, bytes, length);
+    if (wanted.has_filter) // the answer can be large, so it waits for its turn
+        return member_read_bulk(member, request, watch_begin_filtered, false, bytes, length);
     return watch_begin(member, &wanted, member_begin_answer(member));
 }
 
@@ -364,25 +365,26 @@ void member_serve_watches(struct member *member)
     const struct mvcc *mvcc = &member->state_machine->mvcc;
     uint64_t before = member->clients->watched_revision;
     struct watch *watch, *next;
-    struct part_news news = {0};
+    struct changed_names changed = {0};
     bool has_read = false, has_news = false;
     if (before == mvcc->revision)
         return;
     member->clients->watched_revision = mvcc->revision;
     LIST_FOREACH_SAFE (watch, &member->clients->watches, member_link, next) {
-        bool fits = watch->has_part && watch->is_manager_lazy && watch->next > before;
+        bool fits = watch->has_filter && watch->is_manager_lazy && watch->next > before;
         if (fits && !has_read) {
-            has_news = part_news_read(&news, mvcc, before);
+            has_news = changed_names_read(&changed, mvcc, before);
             has_read = true;
         }
         fits = fits && has_news;
-        if (fits && host_part_next_news(&watch->part, &news, watch->next) > mvcc->revision &&
+        if (fits &&
+            watch_filter_next_change(&watch->filter, &changed, watch->next) > mvcc->revision &&
             !watch_has_to_report(watch, mvcc->revision))
             watch->next = mvcc->revision + 1;
-        else if (!serve_watch(watch, fits ? &news : NULL))
+        else if (!serve_watch(watch, fits ? &changed : NULL))
             watch_free(watch);
     }
-    free(news.items);
+    free(changed.items);
 }
 
 bool member_lacks_leader(const struct member *member)

@@ -365,7 +365,7 @@ enum store_status member_request_roles(struct member *member, const struct reque
     if (count == 0 || count > RAFT_MEMBERS_MAX)
         return STORE_INVALID;
     // The new record must not bring back a member that is being removed.
-    if (!member->backend->place && !membership_is_settled(member, &(struct raft_status){0}))
+    if (!member->backend->location && !membership_is_settled(member, &(struct raft_status){0}))
         return STORE_BUSY;
     for (; made < count && status == STORE_OK; made++) {
         byte_writer_init(&values[made]);
@@ -440,11 +440,11 @@ static enum store_status membership_take_votes(struct member *member, const uint
     struct raft_status status = {0};
     struct plan plan;
     bool votes = false;
-    if (!member->backend->place && !membership_is_settled(member, &status))
+    if (!member->backend->location && !membership_is_settled(member, &status))
         return STORE_BUSY;
     if (count >= member_list_records(member, plan.records, RAFT_MEMBERS_MAX))
         return STORE_LAST_MEMBER;
-    if (member->backend->place)
+    if (member->backend->location)
         return STORE_OK; // etcd's own members vote
     const struct membership before = *member->membership;
     for (unsigned i = 0; i < count; i++) {
@@ -509,7 +509,7 @@ enum store_status member_request_remove(struct member *member, const struct requ
         return status;
     const struct store_txn txn = {.then = ops, .then_count = 2 * count};
     status = member_propose_txn(member, &txn, request);
-    if (status == STORE_OK && members && !member->backend->place) {
+    if (status == STORE_OK && members && !member->backend->location) {
         struct raft_status raft;
         raft_inspect(member->raft, &raft);
         member->membership->removal_index = raft.last.index;

@@ -33,7 +33,8 @@ static int raft_backend_open(struct member *member, struct error *err)
     storage->load(storage->context, &stored);
     member->identity = *wal_identity(member->wal);
     member->id = member->self.id = member->identity.member;
-    member->loaded = (struct promise){.term = stored.hard_state.term, .index = stored.last_index};
+    member->loaded =
+        (struct durable_state){.term = stored.hard_state.term, .index = stored.last_index};
     r = random_bytes(&member->run, sizeof(member->run));
     if (r)
         return error_set_errno(err, -r, "getrandom() failed");

@@ -4,7 +4,7 @@
 //   labels, nets     lists of words
 //   pools            list of {name, path, shared, type, size, free} (host/pools/pools.h);
 //                    `POOL:FILE` in a description is FILE below path
-//   directories      list of {role, path, read_only}: what clients may name (origins.h)
+//   directories      list of {role, path, read_only}: what clients may name (path_policy.h)
 //   clusters         names of the other clusters to which its machines can migrate
 //   cpu_level, cpu_features, cpu_id   with the names of Linux and the x86-64 psABI
 //   cpu_model        the host's best model for migration (vmm/cpu/cpu_host.h); "" without KVM

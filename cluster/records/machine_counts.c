@@ -25,7 +25,7 @@ const char *machine_state_of(const struct record_view *view, const struct machin
 }
 
 // Offers of another cluster don't wait in the queue, so they could keep it full for ever.
-bool migration_takes_a_place(const struct machine_entry *entry)
+bool migration_takes_a_slot(const struct machine_entry *entry)
 {
     return entry->owner.mod && migration_is_under_way(&entry->owner) &&
            !owner_is_arriving(&entry->owner);
@@ -110,7 +110,7 @@ void machine_counts_add(struct machine_counts *counts, const struct record_view 
     counts->machines += exists ? sign : 0;
     counts->running += exists && strcmp(machine_state_of(view, entry), "running") == 0 ? sign : 0;
     counts->deleted += !exists && entry->tombstone.mod ? sign : 0;
-    counts->migrating += migration_takes_a_place(entry) ? sign : 0;
+    counts->migrating += migration_takes_a_slot(entry) ? sign : 0;
     counts->waiting += migration_is_waiting(view, entry) ? sign : 0;
     if (machine_holder_is_in_doubt(view, entry)) // if out of memory, the warning omits this machine
         json_set_change(counts->endangered, entry->uuid, sign > 0);

@@ -18,7 +18,7 @@ const char *machine_state_of(const struct record_view *view, const struct machin
 // first.
 bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry);
 // Whether the machine's migration is under way, and counts for the limits.
-bool migration_takes_a_place(const struct machine_entry *entry);
+bool migration_takes_a_slot(const struct machine_entry *entry);
 // Returns the host from which the machine would migrate. Without an owner, that is where its own
 // disks are.
 const char *migration_source_of(const struct owner_record *owner);

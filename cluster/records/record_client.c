@@ -101,26 +101,26 @@ static int record_client_end_turn(struct record_client *records, int r)
     return r;
 }
 
-int record_client_watch_part(struct record_client *records, const char *host,
-                             const json_t *machines, struct store_client **client,
-                             struct byte_reader *state, struct error *err)
+int record_client_watch_filtered(struct record_client *records, const char *host,
+                                 const json_t *machines, struct store_client **client,
+                                 struct byte_reader *state, struct error *err)
 {
     struct store_watch watch = record_client_quiet_watch(0);
-    struct byte_writer part;
+    struct byte_writer filter;
     const json_t *uuid;
     size_t i;
     int r = record_client_begin_turn(records, err);
     if (r)
         return r;
-    byte_writer_init(&part);
-    byte_writer_string(&part, host);
+    byte_writer_init(&filter);
+    byte_writer_string(&filter, host);
     json_array_foreach (machines, i, uuid)
-        byte_writer_string(&part, json_string_value(uuid));
-    watch.part = &part;
+        byte_writer_string(&filter, json_string_value(uuid));
+    watch.filter = &filter;
     watch.state = state;
-    r = part.failed ? error_set(err, ENOMEM, "out of memory")
-                    : store_client_watch(records->client, &watch, err);
-    byte_writer_free(&part);
+    r = filter.failed ? error_set(err, ENOMEM, "out of memory")
+                      : store_client_watch(records->client, &watch, err);
+    byte_writer_free(&filter);
     if (record_client_end_turn(records, r))
         return r;
     *client = records->client;

@@ -93,13 +93,13 @@ int record_client_revision(struct record_client *records, uint64_t *revision, st
 // store_client_ask_progress() asks for it, and it takes over the connection of `records`.
 int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
                         struct error *err);
-// Starts a filtered watch of one host's records (cluster/member/host_part.h) from now on, and takes
-// over the connection of `records`. `machines` is an array of UUIDs, or NULL. `state` gets the
-// present records as a frame of the watch. Returns -EINVAL if the host has to watch all records
+// Starts a filtered watch of one host's records (cluster/member/watch_filter.h) from now on, and
+// takes over the connection of `records`. `machines` is an array of UUIDs, or NULL. `state` gets
+// the present records as a frame of the watch. Returns -EINVAL if the host has to watch all records
 // instead.
-int record_client_watch_part(struct record_client *records, const char *host,
-                             const struct json_t *machines, struct store_client **client,
-                             struct byte_reader *state, struct error *err);
+int record_client_watch_filtered(struct record_client *records, const char *host,
+                                 const struct json_t *machines, struct store_client **client,
+                                 struct byte_reader *state, struct error *err);
 
 // Decodes a key and value of the store, and adds the record to a view.
 int record_view_take(struct record_view *view, const struct store_key_value *kv, struct error *err);

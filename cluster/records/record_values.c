@@ -202,7 +202,7 @@ static const struct field migration_fields[] = {
     FIELD("token", migration_record, token, FIELD_TEXT, true),
     FIELD("tries", migration_record, tries, FIELD_SMALL, true),
     FIELD("reason", migration_record, reason, FIELD_TEXT, true),
-    FIELD("place", migration_record, place, FIELD_TEXT, true),
+    FIELD("place", migration_record, pid_ns, FIELD_TEXT, true),
     FIELD("copies", migration_record, copies, FIELD_BOOL, true),
     FIELD("awaits_source", migration_record, awaits_source, FIELD_BOOL, true),
     FIELD("ticket", migration_record, ticket, FIELD_TEXT, true),
@@ -225,7 +225,7 @@ static const struct field owner_fields[] = {
     FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
     FIELD("copied", owner_record, copied, FIELD_BOOL, true),
     FIELD("restored", owner_record, restored, FIELD_BOOL, true),
-    FIELD("place", owner_record, place, FIELD_TEXT, true),
+    FIELD("place", owner_record, pid_ns, FIELD_TEXT, true),
     FIELD("unseen", owner_record, unseen, FIELD_BOOL, true),
     {0},
 };
@@ -331,8 +331,8 @@ static const struct field image_copy_fields[] = {
     {0},
 };
 
-static const struct field image_order_fields[] = {
-    FIELD("reason", image_order_record, reason, FIELD_TEXT, true),
+static const struct field image_job_fields[] = {
+    FIELD("reason", image_job_record, reason, FIELD_TEXT, true),
     {0},
 };
 
@@ -368,7 +368,7 @@ static const struct field token_fields[] = {
 
 static const struct field audit_fields[] = {
     FIELD("who", audit_record, who, FIELD_TEXT, false),
-    FIELD("origin", audit_record, origin, FIELD_TEXT, false),
+    FIELD("origin", audit_record, peer_address, FIELD_TEXT, false),
     FIELD("tenant", audit_record, tenant, FIELD_TEXT, false),
     FIELD("host", audit_record, host, FIELD_TEXT, false),
     FIELD("method", audit_record, method, FIELD_TEXT, false),
@@ -409,7 +409,7 @@ static const struct field *const kind_fields[RECORD_KINDS] = {
     [RECORD_HOST_COPY] = host_copy_fields,
     [RECORD_IMAGE] = image_fields,
     [RECORD_IMAGE_COPY] = image_copy_fields,
-    [RECORD_IMAGE_ORDER] = image_order_fields,
+    [RECORD_IMAGE_JOB] = image_job_fields,
 };
 
 // Reads an enum field. All these enums have the size of an int.
@@ -537,11 +537,11 @@ static const struct owned {
     {RECORD_MACHINE, "description", offsetof(union record_value, machine.description)},
     {RECORD_MACHINE, "placement", offsetof(union record_value, machine.placement)},
     {RECORD_MACHINE, "next", offsetof(union record_value, machine.next)},
-    {RECORD_MACHINE, "origins", offsetof(union record_value, machine.origins)},
+    {RECORD_MACHINE, "origins", offsetof(union record_value, machine.path_policy)},
     {RECORD_MACHINE, "addresses", offsetof(union record_value, machine.addresses)},
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
-    {RECORD_IMAGE_ORDER, "version", offsetof(union record_value, image_order.version)},
+    {RECORD_IMAGE_JOB, "version", offsetof(union record_value, image_job.version)},
 };
 enum { OWNED_TEXTS = sizeof(owned_texts) / sizeof(owned_texts[0]) };
 

@@ -18,7 +18,7 @@ static const char *const kind_prefixes[RECORD_KINDS] = {
     [RECORD_USAGE_MONTH] = "ferry/months/", [RECORD_TOKEN] = "ferry/tokens/",
     [RECORD_AUDIT] = "ferry/audit/",        [RECORD_REFUSAL] = "ferry/refusals/",
     [RECORD_HOST_COPY] = "ferry/copies/",   [RECORD_IMAGE] = "ferry/images/",
-    [RECORD_IMAGE_COPY] = "ferry/holders/", [RECORD_IMAGE_ORDER] = "ferry/orders/",
+    [RECORD_IMAGE_COPY] = "ferry/holders/", [RECORD_IMAGE_JOB] = "ferry/orders/",
     [RECORD_NETWORK] = "ferry/networks/",   [RECORD_ADDRESSING] = "ferry/addressing",
 };
 
@@ -51,7 +51,7 @@ void record_name_of(const char *tenant, const char *name, char out[RECORD_NAME_S
 static bool fits_kind(enum record_kind kind, const char *name)
 {
     const char *slash = strchr(name, '/');
-    bool is_pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_ORDER;
+    bool is_pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_JOB;
     if (!slash)
         return !is_pair;
     return (is_pair || kind == RECORD_NAME || kind == RECORD_OPERATION) && slash > name &&

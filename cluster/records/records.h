@@ -56,7 +56,7 @@ enum record_kind {
     RECORD_HOST_COPY,   // by host name: another computer has a copy of its disk
     RECORD_IMAGE,       // by digest: an image that hosts can get from each other
     RECORD_IMAGE_COPY,  // by digest and host name: the host has the image, or is getting it
-    RECORD_IMAGE_ORDER, // by host name and digest: a job to fetch or remove the image
+    RECORD_IMAGE_JOB,   // by host name and digest: a job to fetch or remove the image
     RECORD_NETWORK,     // by name: a network of the whole cluster
     RECORD_ADDRESSING,  // one: rewritten by each change that takes an address or a subnet
     RECORD_KINDS
@@ -229,8 +229,8 @@ struct machine_record {
     struct migration_options migrate_with; // of the last request; not for a drain
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
-    char *placement; // constraints on its host (constraints.h); owned, may be NULL
-    char *origins;   // path access policy (origins.h); owned, NULL in old records
+    char *placement;   // constraints on its host (constraints.h); owned, may be NULL
+    char *path_policy; // path access policy (path_policy.h); owned, NULL in old records
     char *addresses; // of its cards in the cluster's networks (networks.h); owned, NULL without any
     // Changes that take effect at the next start: the description (owned) and the sizes. NULL and
     // 0: no change.
@@ -241,7 +241,7 @@ struct machine_record {
     bool restore_force; // restore even if a disk has changed since the snapshot
     uint32_t next_cpus;
     uint64_t next_memory;
-    // The secret shared with the cluster that the machine came from (handover.h), or "".
+    // The secret shared with the cluster that the machine came from (cross_cluster.h), or "".
     char ticket[UUID_TEXT_SIZE];
     // Former hosts remove their copies of these snapshots when the machine returns.
     char removed_snapshots[REMOVED_SNAPSHOTS_SIZE];
@@ -262,7 +262,7 @@ enum migration_stage {
     MIGRATION_ABORTED, // the source still owns the machine
 };
 
-enum { RECORD_PLACE_SIZE = UUID_TEXT_SIZE + 12 };
+enum { RECORD_PID_NS_SIZE = UUID_TEXT_SIZE + 12 };
 enum { DRAIN_TRIES_LIMIT = 5 }; // migration attempts per machine before an operator must act
 
 struct migration_record {
@@ -276,11 +276,11 @@ struct migration_record {
     char token[80];
     // Consecutive attempts of a drain, including this; 0 if requested by an operator.
     uint32_t tries;
-    char reason[RECORD_TEXT_SIZE]; // why the target has aborted it, or ""
-    char place[RECORD_PLACE_SIZE]; // of the target's process, as in struct owner_record
-    bool copies;                   // the target gets copies of disks that only the source has
-    bool awaits_source;            // of an offline migration: the source has no process yet
-    char ticket[UUID_TEXT_SIZE];   // the other cluster's ticket (handover.h), or ""
+    char reason[RECORD_TEXT_SIZE];   // why the target has aborted it, or ""
+    char pid_ns[RECORD_PID_NS_SIZE]; // of the target's process, as in struct owner_record
+    bool copies;                     // the target gets copies of disks that only the source has
+    bool awaits_source;              // of an offline migration: the source has no process yet
+    char ticket[UUID_TEXT_SIZE];     // the other cluster's ticket (cross_cluster.h), or ""
     // The targets of this drain's earlier tries, separated by spaces.
     char failed_targets[(DRAIN_TRIES_LIMIT - 1) * (NAME_LIMIT + 1)];
 };
@@ -345,7 +345,7 @@ struct owner_record {
     bool restored;
     // The PID namespace of the machine's process, as "BOOT-ID/NUMBER". "" means the agent's own
     // namespace.
-    char place[RECORD_PLACE_SIZE];
+    char pid_ns[RECORD_PID_NS_SIZE];
     // Its host can't see that PID namespace, and nothing says that the process has ended. Only with
     // `unbounded`: an operator has to decide.
     bool unseen;
@@ -415,7 +415,7 @@ enum { AUDIT_CHANGES_KEPT = 10000, AUDIT_REFUSALS_KEPT = 2000 };
 
 struct audit_record { // RECORD_AUDIT, RECORD_REFUSAL
     uint64_t mod;
-    char who[100], origin[80]; // the caller, and its address ("" for local users)
+    char who[100], peer_address[80]; // the caller, and its address ("" for local users)
     char tenant[NAME_LIMIT + 1];
     char host[NAME_LIMIT + 1]; // the host that handled the request
     char method[40];
@@ -469,7 +469,7 @@ struct image_copy_record {
 };
 
 // The host removes the record when it has finished the job.
-struct image_order_record {
+struct image_job_record {
     uint64_t mod;
     char reason[RECORD_TEXT_SIZE]; // why it has failed, or ""
     // What to get, as "image" of a description; owned. NULL: the image is to be removed.
@@ -551,7 +551,7 @@ union record_value {
     struct audit_record audit;
     struct cluster_image_record image;
     struct image_copy_record image_copy;
-    struct image_order_record image_order;
+    struct image_job_record image_job;
 };
 
 struct record {
@@ -710,14 +710,14 @@ static inline bool migration_is_under_way(const struct owner_record *owner)
            stage == MIGRATION_SWITCHING;
 }
 
-// Whether the name of a host means another cluster, as "paris:" does (handover.h).
+// Whether the name of a host means another cluster, as "paris:" does (cross_cluster.h).
 static inline bool host_is_cluster(const char *host)
 {
     return host[0] && host[strlen(host) - 1] == ':';
 }
 
 // Whether the machine has left its host for another cluster, which decides which cluster owns it.
-static inline bool owner_is_handed_over(const struct owner_record *owner)
+static inline bool owner_is_transferred(const struct owner_record *owner)
 {
     return host_is_cluster(owner->host) && owner->migration.stage == MIGRATION_DONE;
 }
@@ -726,7 +726,7 @@ static inline bool owner_is_handed_over(const struct owner_record *owner)
 // machine back.
 static inline const char *owner_responsible_host(const struct owner_record *owner)
 {
-    return owner_is_handed_over(owner) ? owner->migration.source : owner->host;
+    return owner_is_transferred(owner) ? owner->migration.source : owner->host;
 }
 
 // Whether another cluster has offered the machine, and still owns it.

@@ -21,7 +21,7 @@ void restored_edit_owner(struct owner_record *owner, const struct host_status_re
     const struct owner_record old = *owner;
     owner->epoch = generation_first_epoch(generation);
     owner->restored = true;
-    // Another cluster may run the machine, so that cluster remains the owner (handover.h).
+    // Another cluster may run the machine, so that cluster remains the owner (cross_cluster.h).
     if (host_is_cluster(old.host))
         return;
     // No report covers a process that its host can't see, or one on a host that was replaced.

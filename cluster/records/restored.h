@@ -42,6 +42,6 @@ bool restored_name_host(const struct record_view *view, const struct host_entry 
 void restored_set_unasked(struct settings_record *settings, const char *cluster, bool unasked);
 // Fills in the change that leaves a machine to the cluster `to`, such as "paris:", which says that
 // it has the machine. Nothing is deleted because of that answer: an operator decides, as after a
-// transfer of ownership without an answer (handover.h). `host` is the host that has asked.
+// transfer of ownership without an answer (cross_cluster.h). `host` is the host that has asked.
 void restored_leave_machine(const struct machine_entry *entry, const char *to, const char *host,
                             struct change *change);

@@ -46,11 +46,12 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
         // Otherwise each of many hosts would wake all others. Client hosts fence no host.
         const struct host_entry *other = record_view_host(&shared->view, key->name);
         return !host || !other || !other->host.client || strcmp(key->name, host) == 0 ||
-               atomic_load(&shared->migrates) || (shared->view.network_count && !shared->is_part);
+               atomic_load(&shared->migrates) ||
+               (shared->view.network_count && !shared->is_filtered);
     }
     // The cluster's networks follow their machines on all hosts, and the limits of their tenants.
     if (key->kind == RECORD_NETWORK || (entry && entry->machine.addresses) ||
-        (key->kind == RECORD_TENANT && shared->view.network_count && !shared->is_part))
+        (key->kind == RECORD_TENANT && shared->view.network_count && !shared->is_filtered))
         return true;
     if (key->kind != RECORD_OWNER)
         return concerns_machines(key->kind);
@@ -60,11 +61,11 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
             strcmp(entry->owner.migration.source, host) == 0);
 }
 
-static bool is_order_for_host(const struct shared_view *shared, const struct record_key *key)
+static bool is_job_for_host(const struct shared_view *shared, const struct record_key *key)
 {
     const char *host = atomic_load(&shared->host);
     size_t length = strcspn(key->name, "/");
-    return key->kind == RECORD_IMAGE_ORDER && host && strlen(host) == length &&
+    return key->kind == RECORD_IMAGE_JOB && host && strlen(host) == length &&
            memcmp(host, key->name, length) == 0;
 }
 
@@ -214,7 +215,7 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     if (kind != STORE_PUT && !gone)
         return 0;
     // If out of memory, the machine only counts as unknown.
-    if (gone && shared->is_part && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
+    if (gone && shared->is_filtered && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
     if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER)
         shared->changed_at = kv->mod_revision;
@@ -223,8 +224,8 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     if (concerns_machines(key.kind))
         shared_view_note_change(shared,
                                 replaces ? record_view_machine(&shared->view, key.name) : NULL);
-    if (!gone && is_order_for_host(shared, &key))
-        shared->orders++;
+    if (!gone && is_job_for_host(shared, &key))
+        shared->image_jobs++;
     if (key.kind == RECORD_OPERATION) {
         if (!gone)
             report_operation(shared, &key, kv);
@@ -289,8 +290,8 @@ static int take_changes(struct shared_view *shared, struct error *err)
 // What replaces the view when a watch begins.
 struct fresh_view {
     struct record_view view, migrations;
-    json_t *absent;  // NULL: the view has all records
-    bool has_orders; // this host has image jobs; only set for a filtered view
+    json_t *absent; // NULL: the view has all records
+    bool has_jobs;  // this host has image jobs; only set for a filtered view
 };
 
 // Replaces the view, unless its read has ended with the error `r`. Frees what isn't needed.
@@ -309,11 +310,11 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared->view = fresh->view;
         shared->migrations = fresh->migrations;
         shared->absent = fresh->absent;
-        shared->is_part = fresh->absent != NULL;
+        shared->is_filtered = fresh->absent != NULL;
         shared->changed_at = shared->view.revision;
         shared_view_note_change(shared, NULL);
         shared->changes_here++;
-        shared->orders += !shared->is_part || fresh->has_orders;
+        shared->image_jobs += !shared->is_filtered || fresh->has_jobs;
         shared->rereads++;
         shared->has_counts = false;
         shared_view_drop_sets(shared);
@@ -342,8 +343,8 @@ static void shared_view_end_watch(struct shared_view *shared)
     shared->watch = NULL;
 }
 
-static int fresh_view_take_part(struct fresh_view *fresh, struct watch_frame *frame,
-                                const json_t *machines, struct error *err)
+static int fresh_view_take_filtered(struct fresh_view *fresh, struct watch_frame *frame,
+                                    const json_t *machines, struct error *err)
 {
     struct store_key_value kv;
     const json_t *uuid;
@@ -357,7 +358,7 @@ static int fresh_view_take_part(struct fresh_view *fresh, struct watch_frame *fr
         struct record_key key;
         if (record_key_parse(kv.key, &key))
             continue;
-        fresh->has_orders |= key.kind == RECORD_IMAGE_ORDER;
+        fresh->has_jobs |= key.kind == RECORD_IMAGE_JOB;
         if (frame->kind == STORE_PUT)
             r = record_view_take(&fresh->view, &kv, err);
         else if (frame->kind == PROTOCOL_EVENT_MIGRATES)
@@ -369,44 +370,43 @@ static int fresh_view_take_part(struct fresh_view *fresh, struct watch_frame *fr
 }
 
 // Starts a filtered watch of this host's records. Returns -EINVAL if the member refuses the filter.
-static int shared_view_watch_part(struct shared_view *shared, struct error *err)
+static int shared_view_watch_filtered(struct shared_view *shared, struct error *err)
 {
     struct fresh_view fresh = {0};
     struct byte_reader state;
     pthread_mutex_lock(&shared->progress);
     json_auto_t *machines = json_deep_copy(shared->machines);
     pthread_mutex_unlock(&shared->progress);
-    int r = record_client_watch_part(&shared->records, atomic_load(&shared->host), machines,
-                                     &shared->watch, &state, err);
+    int r = record_client_watch_filtered(&shared->records, atomic_load(&shared->host), machines,
+                                         &shared->watch, &state, err);
     if (r == -EINVAL)
         return r;
     if (r)
         return shared_view_replace(shared, &fresh, r, err);
     struct watch_frame frame = watch_frame_open(state);
-    r = fresh_view_take_part(&fresh, &frame, machines, err);
+    r = fresh_view_take_filtered(&fresh, &frame, machines, err);
     if (!r)
         shared->client_hosts = byte_reader_u32(&frame.bytes);
     return shared_view_replace(shared, &fresh, r, err);
 }
 
-static bool shared_view_may_be_part(const struct shared_view *shared)
+static bool shared_view_may_filter(const struct shared_view *shared)
 {
     return shared->records.without_renewals && atomic_load(&shared->host);
 }
 
-static bool shared_view_part_is_enough(const struct shared_view *shared)
+static bool shared_view_filter_is_enough(const struct shared_view *shared)
 {
-    return shared_view_may_be_part(shared) &&
-           clock_boottime_ns() >= atomic_load(&shared->all_until);
+    return shared_view_may_filter(shared) && clock_boottime_ns() >= atomic_load(&shared->all_until);
 }
 
 static bool shared_view_has_right_watch(struct shared_view *shared)
 {
     const json_t *uuid;
     size_t i;
-    bool right = shared_view_part_is_enough(shared);
-    if (!shared->is_part)
-        return !right || shared->part_refused;
+    bool right = shared_view_filter_is_enough(shared);
+    if (!shared->is_filtered)
+        return !right || shared->filter_refused;
     pthread_mutex_lock(&shared->progress);
     json_array_foreach (shared->machines, i, uuid)
         right = right && shared_view_knows(shared, json_string_value(uuid));
@@ -421,7 +421,7 @@ static int shared_view_may_resume(struct shared_view *shared, struct error *err)
     const struct settings_record *known = &shared->view.settings;
     struct record now;
     uint64_t revision = 0;
-    if (!shared->records.without_renewals || !shared->resumes || shared->is_part)
+    if (!shared->records.without_renewals || !shared->resumes || shared->is_filtered)
         return 0;
     int r = record_client_get(&shared->records, RECORD_SETTINGS, "", &now, err);
     if (!r)
@@ -449,11 +449,11 @@ static int shared_view_watch_all(struct shared_view *shared, struct error *err)
 static int shared_view_connect(struct shared_view *shared, struct error *err)
 {
     // The agent needs its filtered view first, even if other threads wait for all records.
-    bool part = shared_view_part_is_enough(shared) ||
-                (shared_view_may_be_part(shared) && (shared->is_part || !shared->resumes));
-    int r = part ? shared_view_watch_part(shared, err) : 0;
-    shared->part_refused = r == -EINVAL;
-    if (!part || shared->part_refused)
+    bool filtered = shared_view_filter_is_enough(shared) ||
+                    (shared_view_may_filter(shared) && (shared->is_filtered || !shared->resumes));
+    int r = filtered ? shared_view_watch_filtered(shared, err) : 0;
+    shared->filter_refused = r == -EINVAL;
+    if (!filtered || shared->filter_refused)
         r = shared_view_watch_all(shared, err);
     shared->asked = 0;
     if (!r && shared->watch)
@@ -482,7 +482,7 @@ static void shared_view_publish(struct shared_view *shared, uint64_t through,
 {
     pthread_mutex_lock(&shared->progress);
     shared->through = through;
-    shared->has_all = !shared->is_part;
+    shared->has_all = !shared->is_filtered;
     shared->generation = shared->view.settings.generation;
     pthread_cond_broadcast(&shared->progressed);
     for (int i = 0; i < SHARED_VIEW_FOLLOWERS; i++)
@@ -552,7 +552,7 @@ static void shared_view_free(struct shared_view *shared)
     pthread_rwlock_destroy(&shared->lock);
 }
 
-// ---- from a part to all records, or to another part ----
+// ---- switching between filtered and unfiltered views ----
 
 // A read can wait long for its turn, and the agent needs the records meanwhile. So another thread
 // reads the next view, which replaces the current view when its watch has caught up.
@@ -593,7 +593,7 @@ static void successor_begin(struct shared_view *shared)
     struct shared_view *next = &successor->next;
     shared_view_init(next, &shared->records);
     next->records.client = NULL;
-    next->host = shared_view_part_is_enough(shared) ? atomic_load(&shared->host) : NULL;
+    next->host = shared_view_filter_is_enough(shared) ? atomic_load(&shared->host) : NULL;
     pthread_mutex_lock(&shared->progress);
     next->machines = json_deep_copy(shared->machines);
     pthread_mutex_unlock(&shared->progress);
@@ -606,7 +606,7 @@ static void successor_begin(struct shared_view *shared)
 static int successor_take_over(struct shared_view *shared, struct shared_view *next,
                                struct error *err)
 {
-    struct fresh_view fresh = {next->view, next->migrations, next->absent, next->orders != 0};
+    struct fresh_view fresh = {next->view, next->migrations, next->absent, next->image_jobs != 0};
     next->view = next->migrations = (struct record_view){0};
     next->absent = NULL;
     int r = shared_view_replace(shared, &fresh, 0, err);
@@ -615,8 +615,8 @@ static int successor_take_over(struct shared_view *shared, struct shared_view *n
     shared_view_end_watch(shared);
     shared->watch = next->watch;
     next->watch = NULL;
-    shared->part_refused = next->part_refused;
-    shared->client_hosts = shared->is_part ? next->client_hosts : shared->client_hosts;
+    shared->filter_refused = next->filter_refused;
+    shared->client_hosts = shared->is_filtered ? next->client_hosts : shared->client_hosts;
     shared->silent_since = clock_boottime_ns();
     if (shared->asked > shared->view.revision)
         shared_view_ask(shared, shared->asked);
@@ -657,7 +657,7 @@ static void shared_view_update(struct shared_view *shared)
 {
     struct error err = {0};
     uint64_t before = shared->changes, before_here = shared->changes_here;
-    uint64_t orders = shared->orders, changed_at = shared->changed_at;
+    uint64_t image_jobs = shared->image_jobs, changed_at = shared->changed_at;
     int r = 0;
     if (shared->successor)
         successor_continue(shared);
@@ -671,7 +671,7 @@ static void shared_view_update(struct shared_view *shared)
     pthread_rwlock_unlock(&shared->lock);
     const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
                             [FOLLOWS_ALL] = shared->changes != before,
-                            [FOLLOWS_ORDERS] = shared->orders != orders,
+                            [FOLLOWS_IMAGE_JOBS] = shared->image_jobs != image_jobs,
                             [FOLLOWS_RECORDS] = shared->changed_at != changed_at};
     shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
     if (r)
@@ -769,7 +769,7 @@ void shared_view_follow_all(struct shared_view *shared)
 
 bool shared_view_knows(const struct shared_view *shared, const char *uuid)
 {
-    return !shared->is_part || record_view_machine(&shared->view, uuid) ||
+    return !shared->is_filtered || record_view_machine(&shared->view, uuid) ||
            json_object_get(shared->absent, uuid);
 }
 
@@ -847,7 +847,7 @@ static int shared_view_lock(struct shared_view *shared, struct record_client *re
     if (r)
         return r;
     lock(&shared->lock);
-    if (all && shared->is_part) {
+    if (all && shared->is_filtered) {
         pthread_rwlock_unlock(&shared->lock);
         return error_set(err, EBUSY, "this ferryd hasn't read all records of the store yet");
     }
@@ -867,8 +867,8 @@ int shared_view_begin_alone(struct shared_view *shared, struct record_client *re
     return shared_view_lock(shared, records, view, true, pthread_rwlock_wrlock, err);
 }
 
-int shared_view_begin_part(struct shared_view *shared, struct record_client *records,
-                           struct record_view *view, struct error *err)
+int shared_view_begin_filtered(struct shared_view *shared, struct record_client *records,
+                               struct record_view *view, struct error *err)
 {
     return shared_view_lock(shared, records, view, false, pthread_rwlock_rdlock, err);
 }

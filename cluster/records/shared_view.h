@@ -4,10 +4,10 @@
 // again only if the watch fails. That happens if its member has lost the leader, or if a compaction
 // overtook the watch.
 //
-// A client host uses a filtered watch (cluster/member/host_part.h). It switches to all records
+// A client host uses a filtered watch (cluster/member/watch_filter.h). It switches to all records
 // while shared_view_begin() is in use on that host, or if the member refuses the filter. Only
-// shared_view_begin_part() can return a filtered view. During a switch, the old view is kept up to
-// date until the new view has caught up.
+// shared_view_begin_filtered() can return a filtered view. During a switch, the old view is kept up
+// to date until the new view has caught up.
 //
 // shared_view_begin() returns what a linearizable read would have returned. For this it reads the
 // store's present revision, linearizably, and waits until the view has reached it. Reads of etcd
@@ -25,10 +25,10 @@
 
 // The threads that changes of the records wake. Renewals wake none of them.
 enum shared_view_follower {
-    FOLLOWS_HOST,    // changes that this host's agent has to know
-    FOLLOWS_ALL,     // changes of all hosts and machines
-    FOLLOWS_ORDERS,  // this host's image jobs
-    FOLLOWS_RECORDS, // changes of all records, except that of the manager
+    FOLLOWS_HOST,       // changes that this host's agent has to know
+    FOLLOWS_ALL,        // changes of all hosts and machines
+    FOLLOWS_IMAGE_JOBS, // this host's image jobs
+    FOLLOWS_RECORDS,    // changes of all records, except that of the manager
     SHARED_VIEW_FOLLOWERS,
 };
 
@@ -50,7 +50,7 @@ struct shared_view {
 
     pthread_rwlock_t lock; // guards these; readers hold it while they use the view
     struct record_view view;
-    bool is_part;
+    bool is_filtered;
     json_t *absent;                // set of machines in the filter that may have no records
     struct record_view migrations; // with a filter: owner records of migrating machines
     uint64_t changes;              // of hosts, machines and settings, since the start
@@ -82,14 +82,14 @@ struct shared_view {
     // Used only by the thread itself.
     struct store_client *watch; // NULL: the watch has ended
     unsigned resumes;           // how many more times the watch may be resumed
-    bool part_refused;          // the watched member has refused the filter
+    bool filter_refused;        // the watched member has refused the filter
     uint32_t client_hosts;      // their number at the last filtered read
     unsigned failures;          // consecutive failures of a full read
     uint64_t asked;             // the watch has to report this revision
     uint64_t silent_since;      // time of the last progress request or event (CLOCK_BOOTTIME)
     struct common_clock clock;
-    uint64_t changes_here; // counts the changes that concern this host's agent
-    atomic_ulong orders;   // grows when this host may have new image jobs; other threads read it
+    uint64_t changes_here;   // counts the changes that concern this host's agent
+    atomic_ulong image_jobs; // grows when this host may have new image jobs; other threads read it
     struct successor *successor; // NULL: no other view is being prepared
     uint64_t successor_after;    // earliest start of the next successor (CLOCK_BOOTTIME)
 };
@@ -118,10 +118,10 @@ int shared_view_begin(struct shared_view *shared, struct record_client *records,
 // temporarily.
 int shared_view_begin_alone(struct shared_view *shared, struct record_client *records,
                             struct record_view *view, struct error *err);
-// Like shared_view_begin(), but the view may be filtered. Then `is_part` is set, and a host or
+// Like shared_view_begin(), but the view may be filtered. Then `is_filtered` is set, and a host or
 // machine that is missing from the view may still exist.
-int shared_view_begin_part(struct shared_view *shared, struct record_client *records,
-                           struct record_view *view, struct error *err);
+int shared_view_begin_filtered(struct shared_view *shared, struct record_client *records,
+                               struct record_view *view, struct error *err);
 // Whether the view has all records of this machine, or shows that it has none. Call it before
 // shared_view_end().
 bool shared_view_knows(const struct shared_view *shared, const char *uuid);

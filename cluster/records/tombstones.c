@@ -8,7 +8,7 @@
 #include "host/pools/pools.h"
 
 // Adds a line to the list of locations, unless it is there already.
-static void add_place(char out[RECORD_FILES_SIZE], const char *path, size_t length)
+static void add_location(char out[RECORD_FILES_SIZE], const char *path, size_t length)
 {
     size_t used = strlen(out);
     for (const char *line = out; *line; line += strcspn(line, "\n"), line += *line == '\n')
@@ -32,9 +32,9 @@ static void find_own_files(const char *text, bool has_arrived, char out[RECORD_F
         const char *last = path ? strrchr(path, '/') : NULL;
         size_t pool = path ? pool_name_length(path) : 0;
         if ((from_image || has_arrived) && last && strcmp(last, "/disk") == 0)
-            add_place(out, path, (size_t)(last - path));
+            add_location(out, path, (size_t)(last - path));
         else if (pool && pool_volume_is_generated(path + pool + 1))
-            add_place(out, path, pool + 1);
+            add_location(out, path, pool + 1);
     }
     json_decref(description);
 }
@@ -51,7 +51,7 @@ static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
                     ? snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", path)
                     : 0;
         if (n > 0 && (size_t)n < sizeof(line))
-            add_place(out, line, (size_t)n);
+            add_location(out, line, (size_t)n);
     }
     json_decref(description);
 }

@@ -364,7 +364,7 @@ int cluster_disk_remove(json_t *made, struct error *err)
     if (directory[0])
         failed |= pool_remove_directory(directory, &removal.volumes, err);
     failed |= volumes_remove(json_object_get(made, "pools"), &removal.volumes, err);
-    failed |= volumes_remove_leftovers(json_object_get(made, "copies"), &removal.expected, err);
+    failed |= volumes_remove_stale_copies(json_object_get(made, "copies"), &removal.expected, err);
     failed |= cluster_disk_give_up(&removal, disks, err);
     return failed ? -err->code : 0;
 }

@@ -72,17 +72,18 @@ static void survey_add_marked(struct survey *survey, const json_t *pool, const c
     char path[PATH_MAX], file[PATH_MAX];
     const char *end = strrchr(name, '.'), *made_for = NULL;
     const bool has_snapshots =
-        end && strncmp(end, CLUSTER_SNAPSHOTS_MARK, strlen(CLUSTER_SNAPSHOTS_MARK)) == 0 &&
-        uuid_parse(end + strlen(CLUSTER_SNAPSHOTS_MARK), &(struct uuid){0}) == 0;
+        end && strncmp(end, CLUSTER_SNAPSHOTS_INFIX, strlen(CLUSTER_SNAPSHOTS_INFIX)) == 0 &&
+        uuid_parse(end + strlen(CLUSTER_SNAPSHOTS_INFIX), &(struct uuid){0}) == 0;
     if (has_snapshots) {
-        made_for = end + strlen(CLUSTER_SNAPSHOTS_MARK);
+        made_for = end + strlen(CLUSTER_SNAPSHOTS_INFIX);
         end += strlen(end);
-    } else if (*folder && strncmp(name, POOL_DIRECTORY_MARK, strlen(POOL_DIRECTORY_MARK)) == 0) {
-        made_for = name + strlen(POOL_DIRECTORY_MARK);
+    } else if (*folder &&
+               strncmp(name, POOL_DIRECTORY_PREFIX, strlen(POOL_DIRECTORY_PREFIX)) == 0) {
+        made_for = name + strlen(POOL_DIRECTORY_PREFIX);
         name = "disk";
         end = name + strlen(name);
-    } else if (end && strncmp(end, POOL_VOLUME_MARK, strlen(POOL_VOLUME_MARK)) == 0) {
-        made_for = end + strlen(POOL_VOLUME_MARK);
+    } else if (end && strncmp(end, POOL_VOLUME_INFIX, strlen(POOL_VOLUME_INFIX)) == 0) {
+        made_for = end + strlen(POOL_VOLUME_INFIX);
     } else if (!end || strcmp(end, ".epoch") != 0) {
         return;
     }

@@ -36,17 +36,17 @@ enum {
 
 // ---- where they are ----
 
-struct place {
+struct snapshot_dir {
     struct snapshot_home home;
     char directory[PATH_MAX];
 };
 
 // The disk that has given the directory its name may have left the machine. So any directory with
 // the machine's UUID counts, if it lies beside `disk`.
-static int place_name(const char *disk, const struct uuid *machine, char out[PATH_MAX],
-                      struct error *err)
+static int snapshot_dir_name(const char *disk, const struct uuid *machine, char out[PATH_MAX],
+                             struct error *err)
 {
-    char suffix[sizeof(CLUSTER_SNAPSHOTS_MARK) + UUID_TEXT_SIZE] = CLUSTER_SNAPSHOTS_MARK;
+    char suffix[sizeof(CLUSTER_SNAPSHOTS_INFIX) + UUID_TEXT_SIZE] = CLUSTER_SNAPSHOTS_INFIX;
     const char *file;
     uuid_format(machine, suffix + strlen(suffix));
     if (snprintf(out, PATH_MAX, "%s%s", disk, suffix) >= PATH_MAX - NAME_MAX - 128)
@@ -65,14 +65,15 @@ static int place_name(const char *disk, const struct uuid *machine, char out[PAT
     return 0;
 }
 
-static int place_find(struct place *place, const struct machine_config *config, const char *machine,
-                      struct error *err)
+static int snapshot_dir_find(struct snapshot_dir *location, const struct machine_config *config,
+                             const char *machine, struct error *err)
 {
-    place->home =
-        (struct snapshot_home){.machine = machine, .directory = place->directory, .config = config};
+    location->home = (struct snapshot_home){
+        .machine = machine, .directory = location->directory, .config = config};
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && config->disks[i].path[0] == '/')
-            return place_name(config->disks[i].path, &config->uuid, place->directory, err);
+            return snapshot_dir_name(config->disks[i].path, &config->uuid, location->directory,
+                                     err);
     return error_set(err, ENOTSUP,
                      "a cluster keeps snapshots next to a disk file, and '%s' has none. Save its "
                      "memory to a file (ferry snapshot %s ./FILE)",
@@ -101,7 +102,7 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
     int r = 0;
     for (size_t i = 0; i < json_array_size(disks) && !r; i++) {
         const char *disk = json_string_value(json_array_get(disks, i));
-        if (!disk || *disk != '/' || place_name(disk, machine, directory, NULL) ||
+        if (!disk || *disk != '/' || snapshot_dir_name(disk, machine, directory, NULL) ||
             access(directory, F_OK) != 0)
             continue;
         snapshot_remove_copies_of(disk);
@@ -112,10 +113,10 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 
 // ---- one job at a time ----
 
-static int job_open(const struct place *place, int flags)
+static int job_open(const struct snapshot_dir *location, int flags)
 {
     char path[PATH_MAX + 8];
-    snprintf(path, sizeof(path), "%s/job", place->directory);
+    snprintf(path, sizeof(path), "%s/job", location->directory);
     struct stat st;
     int fd = path_open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
     if (fd < 0 || (fstat(fd, &st) == 0 && S_ISREG(st.st_mode)))
@@ -135,16 +136,16 @@ static int job_write(int job, const char *kind, const char *text)
 
 // Returns the locked file, or -errno with a message. Unlike flock() of a directory, this lock also
 // holds for other hosts.
-static int job_begin(const struct place *place, const char *verb, const char *name,
+static int job_begin(const struct snapshot_dir *location, const char *verb, const char *name,
                      struct error *err)
 {
     char doing[NAME_LIMIT + 40];
-    int r = path_make_directory(place->directory, 0700);
+    int r = path_make_directory(location->directory, 0700);
     if (!r)
-        r = sync_directory_of(place->directory);
-    int job = r && r != -EEXIST ? r : job_open(place, O_RDWR | O_CREAT);
+        r = sync_directory_of(location->directory);
+    int job = r && r != -EEXIST ? r : job_open(location, O_RDWR | O_CREAT);
     if (job < 0)
-        return error_set_errno(err, -job, "the directory for snapshots, '%s'", place->directory);
+        return error_set_errno(err, -job, "the directory for snapshots, '%s'", location->directory);
     snprintf(doing, sizeof(doing), "%s the snapshot '%s'", verb, name);
     r = fcntl(job, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0
             ? -errno
@@ -156,7 +157,7 @@ static int job_begin(const struct place *place, const char *verb, const char *na
                ? error_set(
                      err, EBUSY,
                      "another command is working on the machine's snapshots: wait for it to finish")
-               : error_set_errno(err, -r, "%s in '%s'", doing, place->directory);
+               : error_set_errno(err, -r, "%s in '%s'", doing, location->directory);
 }
 
 // The next command may begin when the caller has the result.
@@ -175,10 +176,10 @@ static bool job_is_locked(int job)
 }
 
 // Returns {"busy", "failure"}.
-static json_t *job_describe(const struct place *place)
+static json_t *job_describe(const struct snapshot_dir *location)
 {
     char line[sizeof(((struct error *)0)->message) + 16] = {0}, failure[sizeof(line) + 32] = "";
-    auto_close int job = job_open(place, O_RDONLY);
+    auto_close int job = job_open(location, O_RDONLY);
     bool runs = job >= 0 && job_is_locked(job);
     if (job >= 0 && pread(job, line, sizeof(line) - 1, 0) < 0)
         line[0] = 0;
@@ -197,11 +198,11 @@ static json_t *job_describe(const struct place *place)
 
 // ---- making and removing ----
 
-struct order {
+struct snapshot_op {
     const json_t *request;
     const char *name; // of the snapshot
     struct machine_config config;
-    struct place place;
+    struct snapshot_dir location;
     struct control_client *client;
     struct runtime_dir dir;
     struct agent_client *agent; // while the guest's file systems are frozen
@@ -209,13 +210,13 @@ struct order {
 
 // Fails if this host doesn't have the files that the machine last used, for example because a mount
 // is missing.
-static int order_check_disks(const struct order *order, struct error *err)
+static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *err)
 {
-    const struct machine_config *config = &order->config;
-    const unsigned new_disks = (unsigned)json_field_number(order->request, "new_disks");
+    const struct machine_config *config = &op->config;
+    const unsigned new_disks = (unsigned)json_field_number(op->request, "new_disks");
     struct disk_expectation expected;
     uint64_t epoch;
-    disk_expectation_from_json(&expected, json_object_get(order->request, "expected"));
+    disk_expectation_from_json(&expected, json_object_get(op->request, "expected"));
     int r = managed_disks_check(config, &expected, new_disks, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (!(new_disks & 1u << i) && managed_disk_is_file(&config->disks[i]))
@@ -224,52 +225,53 @@ static int order_check_disks(const struct order *order, struct error *err)
 }
 
 // The machine thaws the file systems when the connection ends.
-static int order_freeze(void *opaque, struct error *err)
+static int snapshot_op_freeze(void *opaque, struct error *err)
 {
-    struct order *order = opaque;
-    const char *choice = json_field_text(order->request, "freeze");
+    struct snapshot_op *op = opaque;
+    const char *choice = json_field_text(op->request, "freeze");
     struct error why = {0};
     if (strcmp(choice, "off") == 0)
         return 0;
-    int r = machine_client_connect_agent(&order->dir, order->config.name, true, FREEZE_MS,
-                                         &order->agent, &why);
+    int r =
+        machine_client_connect_agent(&op->dir, op->config.name, true, FREEZE_MS, &op->agent, &why);
     if (!r)
-        r = agent_client_call(order->agent, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL, &why);
-    if (r && order->agent) {
-        agent_client_close(order->agent);
-        order->agent = NULL;
+        r = agent_client_call(op->agent, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL, &why);
+    if (r && op->agent) {
+        agent_client_close(op->agent);
+        op->agent = NULL;
     }
     return r && strcmp(choice, "on") == 0
                ? error_set(err, why.code, "freezing the file systems: %s", why.message)
                : 0;
 }
 
-static int order_copy_running(struct order *order, struct snapshot_copy *copy, struct error *err)
+static int snapshot_op_copy_running(struct snapshot_op *op, struct snapshot_copy *copy,
+                                    struct error *err)
 {
-    bool memory = !json_is_true(json_object_get(order->request, "disks_only"));
-    int r = runtime_dir_open(&order->dir, json_field_text(order->request, "runtime_dir"), err);
+    bool memory = !json_is_true(json_object_get(op->request, "disks_only"));
+    int r = runtime_dir_open(&op->dir, json_field_text(op->request, "runtime_dir"), err);
     if (r)
         return r;
-    r = machine_client_connect(&order->dir, order->config.name, ACCESS_TIMEOUT_MS, &order->client,
-                               err);
+    r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client, err);
     if (!r)
-        r = snapshot_copy_running(copy, order->client, memory, order_freeze, order, err);
-    if (order->agent)
-        agent_client_close(order->agent);
-    control_client_close(order->client);
-    runtime_dir_close(&order->dir);
+        r = snapshot_copy_running(copy, op->client, memory, snapshot_op_freeze, op, err);
+    if (op->agent)
+        agent_client_close(op->agent);
+    control_client_close(op->client);
+    runtime_dir_close(&op->dir);
     return r;
 }
 
 // The locks keep a start from changing the disks meanwhile.
-static int order_copy_stopped(struct order *order, struct snapshot_copy *copy, struct error *err)
+static int snapshot_op_copy_stopped(struct snapshot_op *op, struct snapshot_copy *copy,
+                                    struct error *err)
 {
     int disks[MACHINE_DISKS_LIMIT], r = 0;
     unsigned count = 0;
-    for (unsigned i = 0; i < order->config.disk_count && !r; i++) {
-        const char *path = order->config.disks[i].path;
+    for (unsigned i = 0; i < op->config.disk_count && !r; i++) {
+        const char *path = op->config.disks[i].path;
         uint64_t epoch;
-        if (order->config.disks[i].read_only)
+        if (op->config.disks[i].read_only)
             continue;
         int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
         if (fd >= 0)
@@ -277,7 +279,7 @@ static int order_copy_stopped(struct order *order, struct snapshot_copy *copy, s
         r = fd < 0 ? error_set_errno(err, -fd, "disk '%s'", path)
                    : block_image_claim(fd, path, true, err);
         if (!r) // without this check, the file could be a stale or unprotected copy
-            r = disk_epoch_read(path, &order->config.uuid, &epoch, err);
+            r = disk_epoch_read(path, &op->config.uuid, &epoch, err);
     }
     if (!r)
         r = snapshot_copy_stopped(copy, err);
@@ -286,19 +288,19 @@ static int order_copy_stopped(struct order *order, struct snapshot_copy *copy, s
     return r;
 }
 
-static int order_create(struct order *order, struct error *err)
+static int snapshot_op_create(struct snapshot_op *op, struct error *err)
 {
     struct snapshot_copy copy;
-    int r = order_check_disks(order, err);
+    int r = snapshot_op_check_disks(op, err);
     if (!r)
-        r = snapshot_restore_finish(&order->place.home, err);
+        r = snapshot_restore_finish(&op->location.home, err);
     if (r)
         return r;
-    r = snapshot_copy_begin(&copy, &order->place.home, &order->config, order->name, err);
+    r = snapshot_copy_begin(&copy, &op->location.home, &op->config, op->name, err);
     if (!r)
-        r = json_is_true(json_object_get(order->request, "runs"))
-                ? order_copy_running(order, &copy, err)
-                : order_copy_stopped(order, &copy, err);
+        r = json_is_true(json_object_get(op->request, "runs"))
+                ? snapshot_op_copy_running(op, &copy, err)
+                : snapshot_op_copy_stopped(op, &copy, err);
     return snapshot_copy_end(&copy, r, err);
 }
 
@@ -320,33 +322,33 @@ static int restore_check_start(const struct machine_config *config, bool runs, s
     return r ? r : restore_check_networks(config, runs ? config : NULL, err);
 }
 
-static int order_verify(struct order *order, struct error *err)
+static int snapshot_op_verify(struct snapshot_op *op, struct error *err)
 {
-    const struct snapshot_home *home = &order->place.home;
-    if (!json_is_true(json_object_get(order->request, "restore")))
-        return snapshot_verify(home, order->name, err) < 0 ? -err->code : 0;
-    int r = order_check_disks(order, err);
+    const struct snapshot_home *home = &op->location.home;
+    if (!json_is_true(json_object_get(op->request, "restore")))
+        return snapshot_verify(home, op->name, err) < 0 ? -err->code : 0;
+    int r = snapshot_op_check_disks(op, err);
     if (!r)
-        r = restore_check_start(&order->config,
-                                json_is_true(json_object_get(order->request, "runs")), err);
-    return r ? r : snapshot_restore_check(home, order->name, err);
+        r = restore_check_start(&op->config, json_is_true(json_object_get(op->request, "runs")),
+                                err);
+    return r ? r : snapshot_restore_check(home, op->name, err);
 }
 
-static int order_remove(struct order *order, struct error *err)
+static int snapshot_op_remove(struct snapshot_op *op, struct error *err)
 {
-    return snapshot_remove(&order->place.home, order->name, err);
+    return snapshot_remove(&op->location.home, op->name, err);
 }
 
 // Copying can take longer than a client waits. So a child process copies, and continues in the
 // background if necessary.
-static int order_run(struct order *order, const char *verb,
-                     int (*work)(struct order *order, struct error *err), json_t **result,
-                     struct error *err)
+static int snapshot_op_run(struct snapshot_op *op, const char *verb,
+                           int (*work)(struct snapshot_op *op, struct error *err), json_t **result,
+                           struct error *err)
 {
     int ends[2];
-    if (!snapshot_name_is_valid(order->name))
-        return error_set(err, EINVAL, "'%s' is not a name for a snapshot", order->name);
-    auto_close int job = job_begin(&order->place, verb, order->name, err);
+    if (!snapshot_name_is_valid(op->name))
+        return error_set(err, EINVAL, "'%s' is not a name for a snapshot", op->name);
+    auto_close int job = job_begin(&op->location, verb, op->name, err);
     if (job < 0)
         return job;
     pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? program_fork_detached() : -1;
@@ -354,7 +356,7 @@ static int order_run(struct order *order, const char *verb,
         return error_set_errno(err, errno, "starting a process");
     if (child == 0) {
         signal(SIGPIPE, SIG_IGN);
-        if (!job_end(job, work(order, err), err))
+        if (!job_end(job, work(op, err), err))
             *err = (struct error){0};
         _exit(write(ends[1], err, sizeof(*err)) != sizeof(*err));
     }
@@ -362,28 +364,30 @@ static int order_run(struct order *order, const char *verb,
     auto_close int answer = ends[0];
     bool done = poll(&(struct pollfd){.fd = answer, .events = POLLIN}, 1, ANSWER_MS) > 0;
     if (done && read(answer, err, sizeof(*err)) != sizeof(*err))
-        error_set(err, EIO, "%s the snapshot '%s' was interrupted", verb, order->name);
+        error_set(err, EIO, "%s the snapshot '%s' was interrupted", verb, op->name);
     if (!err->code)
         *result = json_pack("{s:b}", "done", done);
     return -err->code;
 }
 
 // Read the job first: a client that sees the job finished must also see its snapshot.
-static int order_list(const struct order *order, bool has_place, json_t **result, struct error *err)
+static int snapshot_op_list(const struct snapshot_op *op, bool has_free_slot, json_t **result,
+                            struct error *err)
 {
-    json_auto_t *answer = has_place ? job_describe(&order->place)
-                                    : json_pack("{s:s, s:s}", "busy", "", "failure", "");
-    json_t *list = has_place ? snapshot_list(&order->place.home, err) : json_array();
+    json_auto_t *answer = has_free_slot ? job_describe(&op->location)
+                                        : json_pack("{s:s, s:s}", "busy", "", "failure", "");
+    json_t *list = has_free_slot ? snapshot_list(&op->location.home, err) : json_array();
     if (json_object_set_new(answer, "snapshots", list) != 0)
         return err->code ? -err->code : error_set(err, ENOMEM, "out of memory");
     json_object_set_new(answer, "names",
-                        has_place ? snapshot_list_names(&order->place.home, NULL) : json_array());
+                        has_free_slot ? snapshot_list_names(&op->location.home, NULL)
+                                      : json_array());
     *result = json_incref(answer);
     return 0;
 }
 
 // A disk that shares its blocks with its base, or has arrived without it, has no map.
-static void order_forget_unused_bases(struct machine_config *config)
+static void snapshot_op_forget_unused_bases(struct machine_config *config)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (snapshot_has_map(&config->disks[i]))
@@ -393,83 +397,82 @@ static void order_forget_unused_bases(struct machine_config *config)
     }
 }
 
-static int order_read_description(struct order *order, struct error *err)
+static int snapshot_op_read_description(struct snapshot_op *op, struct error *err)
 {
-    int r = machine_config_from_json(&order->config, json_object_get(order->request, "description"),
-                                     err);
-    order_forget_unused_bases(&order->config);
-    managed_disks_read_identities(&order->config);
+    int r = machine_config_from_json(&op->config, json_object_get(op->request, "description"), err);
+    snapshot_op_forget_unused_bases(&op->config);
+    managed_disks_read_identities(&op->config);
     return r;
 }
 
-static bool order_has_checksums(const struct order *order)
+static bool snapshot_op_has_checksums(const struct snapshot_op *op)
 {
     struct machine_config then;
     if (machine_config_init(&then) != 0)
         return false;
-    json_auto_t *record = snapshot_read(&order->place.home, order->name, &then, &(struct error){0});
+    json_auto_t *record = snapshot_read(&op->location.home, op->name, &then, &(struct error){0});
     machine_config_free(&then);
     return json_object_get(json_array_get(json_object_get(record, "files"), 0), "sums");
 }
 
 // The result has "copied_id" if other hosts may have copies of the snapshot.
-static int order_run_removal(struct order *order, json_t **result, struct error *err)
+static int snapshot_op_run_removal(struct snapshot_op *op, json_t **result, struct error *err)
 {
-    const uint64_t id = snapshot_transfer_find_arrived(&order->place.home, order->name);
-    int r = order_run(order, "removing", order_remove, result, err);
+    const uint64_t id = snapshot_transfer_find_arrived(&op->location.home, op->name);
+    int r = snapshot_op_run(op, "removing", snapshot_op_remove, result, err);
     if (!r && id)
         json_object_set_new(*result, "copied_id", json_integer((json_int_t)id));
     return r;
 }
 
-static int order_carry_out(struct order *order, json_t **result, struct error *err)
+static int snapshot_op_carry_out(struct snapshot_op *op, json_t **result, struct error *err)
 {
-    const char *action = json_field_text(order->request, "action");
-    const char *machine = json_field_text(order->request, "machine");
+    const char *action = json_field_text(op->request, "action");
+    const char *machine = json_field_text(op->request, "machine");
     if (strcmp(action, "list") == 0)
-        return order_list(order, place_find(&order->place, &order->config, machine, NULL) == 0,
-                          result, err);
-    int r = place_find(&order->place, &order->config, machine, err);
+        return snapshot_op_list(
+            op, snapshot_dir_find(&op->location, &op->config, machine, NULL) == 0, result, err);
+    int r = snapshot_dir_find(&op->location, &op->config, machine, err);
     if (r)
         return r;
     if (strcmp(action, "create") == 0)
-        return order_run(order, "making", order_create, result, err);
+        return snapshot_op_run(op, "making", snapshot_op_create, result, err);
     if (strcmp(action, "remove") == 0)
-        return order_run_removal(order, result, err);
-    r = order_run(order, "verifying", order_verify, result, err);
+        return snapshot_op_run_removal(op, result, err);
+    r = snapshot_op_run(op, "verifying", snapshot_op_verify, result, err);
     if (!r)
-        json_object_set_new(*result, "checksums", json_boolean(order_has_checksums(order)));
+        json_object_set_new(*result, "checksums", json_boolean(snapshot_op_has_checksums(op)));
     return r;
 }
 
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
 {
-    struct order order = {.request = request, .name = json_field_text(request, "snapshot")};
-    if (machine_config_init(&order.config) != 0)
+    struct snapshot_op op = {.request = request, .name = json_field_text(request, "snapshot")};
+    if (machine_config_init(&op.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = order_read_description(&order, err);
+    int r = snapshot_op_read_description(&op, err);
     if (!r)
-        r = order_carry_out(&order, result, err);
-    machine_config_free(&order.config);
+        r = snapshot_op_carry_out(&op, result, err);
+    machine_config_free(&op.config);
     return r;
 }
 
 int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
                                 disk_export_sink *sink, void *opaque, struct error *err)
 {
-    struct order order = {.request = request};
+    struct snapshot_op op = {.request = request};
     if (snapshot && !snapshot_name_is_valid(snapshot))
         return error_set(err, EINVAL, "'%.60s' is not a name for a snapshot", snapshot);
-    if (machine_config_init(&order.config) != 0)
+    if (machine_config_init(&op.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = order_read_description(&order, err);
+    int r = snapshot_op_read_description(&op, err);
     if (!r)
-        r = place_find(&order.place, &order.config, json_field_text(request, "machine"), err);
+        r = snapshot_dir_find(&op.location, &op.config, json_field_text(request, "machine"), err);
     if (!r && !snapshot)
-        r = order_check_disks(&order, err);
+        r = snapshot_op_check_disks(&op, err);
     if (!r)
-        r = disk_export_open(&order.place.home, snapshot, id, sink, opaque, err);
-    machine_config_free(&order.config);
+        r = disk_export_open(&op.location.home, snapshot, id, sink, opaque, err);
+    machine_config_free(&op.config);
     return r;
 }
 
@@ -479,15 +482,16 @@ int cluster_snapshots_send(json_t *description, struct error *err)
 {
     enum { SOCKET = 3 };
     struct machine_config config;
-    struct place place;
+    struct snapshot_dir location;
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     json_object_del(description, "image"); // only for cluster_disk_make()
     int r = machine_config_from_json(&config, description, err);
     if (!r && program_fork_detached() == 0) {
         managed_disks_read_identities(&config);
-        snapshot_send_serve(SOCKET,
-                            place_find(&place, &config, config.name, NULL) ? NULL : &place.home);
+        snapshot_send_serve(SOCKET, snapshot_dir_find(&location, &config, config.name, NULL)
+                                        ? NULL
+                                        : &location.home);
         _exit(0);
     }
     machine_config_free(&config);
@@ -518,13 +522,13 @@ bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned n
 
 void cluster_snapshots_receive(int socket, const struct machine_config *config, const char *removed)
 {
-    struct place place;
+    struct snapshot_dir location;
     json_auto_t *ids = json_array();
     char *end;
     for (json_int_t id; (id = strtoll(removed, &end, 10)) > 0; removed = end)
         json_array_append_new(ids, json_integer(id));
-    if (place_find(&place, config, config->name, NULL) == 0)
-        snapshot_receive_serve(socket, &place.home, config, UINT64_MAX, ids);
+    if (snapshot_dir_find(&location, config, config->name, NULL) == 0)
+        snapshot_receive_serve(socket, &location.home, config, UINT64_MAX, ids);
 }
 
 // ---- restoring ----
@@ -552,17 +556,17 @@ bool cluster_restore_is_named(const char *request)
     return restore_parse(request, name, &epoch);
 }
 
-static int restore_replace(const struct place *place, int job, const char *name, uint64_t epoch,
-                           struct error *err)
+static int restore_replace(const struct snapshot_dir *location, int job, const char *name,
+                           uint64_t epoch, struct error *err)
 {
     struct snapshot_restore restore;
-    int r = snapshot_restore_begin(&restore, &place->home, name, err);
+    int r = snapshot_restore_begin(&restore, &location->home, name, err);
     if (!r)
-        r = restore_check_start(place->home.config, false, err);
+        r = restore_check_start(location->home.config, false, err);
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // the locks keep the machine from starting until the files are replaced
-        r = snapshot_has_run_since(&place->home, restore.record, epoch, err);
+        r = snapshot_has_run_since(&location->home, restore.record, epoch, err);
     // If this host was cut off from NFS for long, another host may have removed the copies.
     if (!r && (pwrite(job, "b", 1, 0) != 1 || fdatasync(job) != 0))
         r = error_set_errno(err, errno, "the lock of the snapshots may be lost");
@@ -578,18 +582,18 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
                           struct error *err)
 {
     char name[NAME_LIMIT + 1];
-    struct place place;
+    struct snapshot_dir location;
     uint64_t epoch;
     if (!restore_parse(request, name, &epoch))
         return error_set(err, EINVAL, "'%s' names no snapshot", request);
-    int job = place_find(&place, config, config->name, err);
+    int job = snapshot_dir_find(&location, config, config->name, err);
     if (!job)
-        job = job_begin(&place, "restoring", name, err);
+        job = job_begin(&location, "restoring", name, err);
     if (job < 0)
         return job;
     printf("copies the disks of the snapshot '%s'\n", name);
     fflush(stdout);
-    return job_end(job, restore_replace(&place, job, name, epoch, err), err);
+    return job_end(job, restore_replace(&location, job, name, epoch, err), err);
 }
 
 // Whether the memory of a snapshot fits the machine as it is now.
@@ -611,22 +615,22 @@ int cluster_restore_before_start(const struct machine_config *config, const char
 {
     char name[NAME_LIMIT + 1];
     struct machine_config then;
-    struct place place;
+    struct snapshot_dir location;
     uint64_t epoch;
     *state = 0;
-    if (place_find(&place, config, config->name, NULL))
+    if (snapshot_dir_find(&location, config, config->name, NULL))
         return 0;
-    int r = snapshot_restore_finish(&place.home, err);
+    int r = snapshot_restore_finish(&location.home, err);
     if (r || !request || !restore_parse(request, name, &epoch))
         return r;
     if (machine_config_init(&then) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    json_auto_t *record = snapshot_read(&place.home, name, &then, err);
+    json_auto_t *record = snapshot_read(&location.home, name, &then, err);
     r = record ? 0 : -err->code;
     // If an earlier start has claimed the disks, its guest may have changed them.
     if (json_is_true(json_object_get(record, "memory")) && restore_fits(&then, config) &&
-        snapshot_has_run_since(&place.home, record, epoch, NULL) == 0)
-        r = snapshot_file_path(&place.home, name, "state", state, err);
+        snapshot_has_run_since(&location.home, record, epoch, NULL) == 0)
+        r = snapshot_file_path(&location.home, name, "state", state, err);
     machine_config_free(&then);
     return r;
 }

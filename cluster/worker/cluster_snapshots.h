@@ -2,9 +2,9 @@
 // writes to, so that each host with this disk has them:
 //
 //   DISK.ferry-UUID/snapshots, restoring   as in a machine's data directory
-//   (host/snapshots/snapshots.h) DISK.ferry-UUID/job                    locked while a process
-//   changes them; says what that
-//                                          does, or why it has failed
+//                                          (host/snapshots/snapshots.h)
+//   DISK.ferry-UUID/job                    locked while a process changes the snapshots; contains
+//                                          what the process is doing, or why it has failed
 //
 // Whoever can write to the pool can forge these files. So a restore only replaces files that the
 // machine's description names.
@@ -21,7 +21,7 @@
 #include "host/snapshots/disk_export.h"
 #include "vmm/config/machine_config.h"
 
-#define CLUSTER_SNAPSHOTS_MARK ".ferry-"
+#define CLUSTER_SNAPSHOTS_INFIX ".ferry-"
 
 // The worker's task "snapshots". `request` has the "action" (list, create, verify or remove), the
 // parameters of its method, "machine" (a name for messages), its "description" with this host's

@@ -33,7 +33,7 @@ void disk_filler_close(struct disk_filler *filler)
     cleanup_close(&filler->disk);
     cleanup_close(&filler->chunks);
     piece_source_close(&filler->source);
-    free(filler->marks);
+    free(filler->chunk_flags);
     free(filler->list.entries);
     free(filler->have);
     free(filler->is_used);
@@ -68,13 +68,13 @@ static int disk_filler_lock(struct disk_filler *filler, int flags, struct error 
 static void disk_filler_take_disk(struct disk_filler *filler, int fd)
 {
     filler->disk = fd;
-    block_image_mark(fd, false, 0);
+    block_image_set_probe(fd, false, 0);
 }
 
 static void disk_filler_count(struct disk_filler *filler)
 {
     for (uint32_t i = 0; i < filler->header.chunks; i++)
-        filler->missing += filler->marks[i] != 1;
+        filler->missing += filler->chunk_flags[i] != 1;
     filler->log_at = BLOCK_INCOMPLETE_HEADER + (uint64_t)filler->header.chunks;
 }
 
@@ -84,10 +84,10 @@ int disk_filler_open(struct disk_filler *filler, struct error *err)
     if (r)
         return r;
     r = block_incomplete_read_header(filler->chunks, &filler->header);
-    if (!r && !(filler->marks = malloc(filler->header.chunks)))
+    if (!r && !(filler->chunk_flags = malloc(filler->header.chunks)))
         r = -ENOMEM;
     if (!r)
-        r = file_range_read_all(filler->chunks, filler->marks, filler->header.chunks,
+        r = file_range_read_all(filler->chunks, filler->chunk_flags, filler->header.chunks,
                                 BLOCK_INCOMPLETE_HEADER);
     if (r)
         return error_set_errno(err, -r, "reading '%s" BLOCK_INCOMPLETE_CHUNKS "'", filler->path);
@@ -112,13 +112,15 @@ static int disk_filler_write_files(struct disk_filler *filler, uint64_t size)
     piece_list_digest(&filler->list, header->list);
     int r = ftruncate(filler->chunks, 0) ? -errno
                                          : block_incomplete_write_header(filler->chunks, header);
-    if (r || !(filler->marks = malloc(header->chunks)))
+    if (r || !(filler->chunk_flags = malloc(header->chunks)))
         return r ? r : -ENOMEM;
-    memset(filler->marks, 1, header->chunks); // the all-zero chunks between the pieces need no copy
+    memset(filler->chunk_flags, 1,
+           header->chunks); // the all-zero chunks between the pieces need no copy
     for (uint32_t i = 0; i < filler->list.count; i++)
-        filler->marks[disk_filler_chunk_of(filler, i)] = 0;
+        filler->chunk_flags[disk_filler_chunk_of(filler, i)] = 0;
     disk_filler_count(filler);
-    r = file_range_write(filler->chunks, filler->marks, header->chunks, BLOCK_INCOMPLETE_HEADER);
+    r = file_range_write(filler->chunks, filler->chunk_flags, header->chunks,
+                         BLOCK_INCOMPLETE_HEADER);
     r = r ? r : disk_filler_open_file(filler->path, BLOCK_INCOMPLETE_DATA, O_CREAT);
     if (r < 0)
         return r;
@@ -195,8 +197,8 @@ static int disk_filler_load_list(struct disk_filler *filler, struct error *err)
     if (!filler->have || !filler->is_used || !filler->used || !filler->buffer)
         return error_set(err, ENOMEM, "out of memory");
     piece_list_digest(&filler->list, digest);
-    if (!piece_list_is_valid(&filler->list, filler->marks ? filler->header.list : digest) ||
-        (filler->marks && (filler->list.size - 1) / PIECE_SIZE + 1 != filler->header.chunks))
+    if (!piece_list_is_valid(&filler->list, filler->chunk_flags ? filler->header.list : digest) ||
+        (filler->chunk_flags && (filler->list.size - 1) / PIECE_SIZE + 1 != filler->header.chunks))
         return error_set(err, EBADMSG,
                          "the image %.12s has other contents than when the disk was created: "
                          "delete the machine, and create it again",
@@ -239,7 +241,7 @@ struct filler_batch {
 
 static bool disk_filler_lacks(const struct disk_filler *filler, uint32_t piece)
 {
-    return filler->marks[disk_filler_chunk_of(filler, piece)] != 1;
+    return filler->chunk_flags[disk_filler_chunk_of(filler, piece)] != 1;
 }
 
 static void disk_filler_consider(const struct disk_filler *filler, uint32_t piece,
@@ -298,7 +300,7 @@ int disk_filler_step(struct disk_filler *filler, struct error *err)
     for (uint32_t i = 0; i < batch.count && !r; i++) {
         const uint32_t chunk = disk_filler_chunk_of(filler, batch.pieces[i]);
         r = file_range_write(filler->chunks, "\1", 1, BLOCK_INCOMPLETE_HEADER + (uint64_t)chunk);
-        filler->marks[chunk] = 1;
+        filler->chunk_flags[chunk] = 1;
         filler->missing--;
     }
     return r ? error_set_errno(err, -r, "writing '%s'", filler->path) : (int)batch.count;

@@ -14,9 +14,9 @@ struct disk_filler {
     const struct image_store *store;
     int disk, chunks; // -1 until the disk is open
     struct block_incomplete_header header;
-    uint8_t *marks;   // 1 for each chunk that is filled
-    uint32_t missing; // chunks that aren't filled yet
-    uint64_t log_at;  // offset of the next entry in the log of used chunks
+    uint8_t *chunk_flags; // 1 for each chunk that is filled
+    uint32_t missing;     // chunks that aren't filled yet
+    uint64_t log_at;      // offset of the next entry in the log of used chunks
     // The image.
     char digest[IMAGE_DIGEST_SIZE];
     struct piece_source source;

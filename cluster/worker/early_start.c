@@ -163,7 +163,7 @@ static int early_run_step(struct early_run *run, struct error *err)
     const uint64_t now = clock_monotonic_ns();
     if (r > 0)
         run->copied_ns = now;
-    if (r >= 0 && filler->disk >= 0 && filler->marks[0] == 1)
+    if (r >= 0 && filler->disk >= 0 && filler->chunk_flags[0] == 1)
         early_run_show_disk(run, now);
     else if (r >= 0)
         early_run_show_child(run);

@@ -170,7 +170,7 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
         int (*run)(json_t *object, struct error *err);
         int (*ask)(json_t *params, json_t **result, struct error *err);
     } tasks[] = {{"report-images", .run = cluster->report_images},
-                 {"follow-orders", .run = cluster->follow_orders},
+                 {"follow-orders", .run = cluster->run_image_jobs},
                  {"version", .ask = worker_find_version},
                  {"remove", .run = cluster_disk_remove},
                  {"space", .run = worker_print_space},

@@ -14,7 +14,7 @@
 //             cluster. Prints {"result": DESCRIPTION}
 //   version   {"image": NAME, "images": those of the cluster}. Prints {"result": VERSION}
 //   images    {"images": those of the cluster}. Prints {"result": [{name, title, published,
-//   stored}]}
+//             stored}]}
 //
 // An error is the last line of standard error. Tasks with a result print {"code", "text"}.
 #pragma once
@@ -27,8 +27,8 @@
 // (cluster/images/image_tasks.h).
 struct worker_cluster {
     cluster_image_source *source;
-    int (*report_images)(json_t *cluster, struct error *err); // the task "report-images"
-    int (*follow_orders)(json_t *cluster, struct error *err); // the task "follow-orders"
+    int (*report_images)(json_t *cluster, struct error *err);  // the task "report-images"
+    int (*run_image_jobs)(json_t *cluster, struct error *err); // the task "follow-orders"
 };
 
 // Does the task. `file` may be NULL. Returns the exit status.

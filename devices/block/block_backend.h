@@ -31,12 +31,12 @@ enum block_operation {
 };
 
 // Which file a request is for. Only an overlay has files other than the image (block_overlay.h).
-enum block_place { BLOCK_IN_IMAGE, BLOCK_IN_BASE, BLOCK_IN_MAP, BLOCK_PLACES };
+enum block_file_role { BLOCK_IN_IMAGE, BLOCK_IN_BASE, BLOCK_IN_MAP, BLOCK_FILE_ROLES };
 
 // The open files of one disk. A plain disk has only an image; the other descriptors are -1. For an
 // NBD disk, the image is the socket on which connections arrive.
 struct block_files {
-    int fds[BLOCK_PLACES];
+    int fds[BLOCK_FILE_ROLES];
 };
 
 // The submitter owns the request, and keeps it and the memory of its iovecs until it has completed.
@@ -53,7 +53,7 @@ struct block_request {
     uint64_t progress;
     unsigned attempt;
     // For an overlay, which passes requests on to the backend of its files.
-    enum block_place place; // else 0
+    enum block_file_role file_role; // else 0
     struct overlay_split *split;
     bool fresh;
 };
@@ -93,8 +93,8 @@ struct block_backend_ops {
     // and shortens *length to where another file begins. Returns its descriptor, or -1: they are
     // zero. Any thread; a range that is being written may be out of date. NULL if there are no
     // files.
-    int (*find)(const struct block_backend *backend, enum block_place place, uint64_t offset,
-                uint64_t *length);
+    int (*find)(const struct block_backend *backend, enum block_file_role file_role,
+                uint64_t offset, uint64_t *length);
     // Frees the backend and closes its descriptors.
     void (*destroy)(struct block_backend *backend);
 };
@@ -160,8 +160,8 @@ struct block_file_config {
     struct block_rings *rings; // the pool for its io_uring (block_rings.h); NULL: its own
     bool no_links;             // fail if the path contains a symbolic link
     struct reconnect_delay reconnect_delay;
-    const int *overlay_fds; // of an overlay, by enum block_place: its base and its map, which the
-                            // backend takes over with the image. Else NULL
+    const int *overlay_fds; // of an overlay, by enum block_file_role: its base and its map, which
+                            // the backend takes over with the image. Else NULL
 };
 
 // A raw image: a regular file or block device that block_image_open() opened. On success the

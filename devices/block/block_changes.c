@@ -26,8 +26,8 @@ void block_changes_free(struct block_changes *changes)
 
 uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length)
 {
-    uint64_t first = offset / BLOCK_CHANGES_CLUSTER, fresh = 0;
-    uint64_t last = length ? (offset + length - 1) / BLOCK_CHANGES_CLUSTER : 0;
+    uint64_t first = offset / DIRTY_BLOCK_SIZE, fresh = 0;
+    uint64_t last = length ? (offset + length - 1) / DIRTY_BLOCK_SIZE : 0;
     for (uint64_t at = first; length && at <= last && at / 64 < changes->word_count;
          at = (at / 64 + 1) * 64) {
         uint64_t mask = UINT64_MAX << at % 64;
@@ -39,7 +39,7 @@ uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint
         fresh += (uint64_t)__builtin_popcountll(mask & ~before);
     }
     atomic_fetch_add(&changes->marked, fresh);
-    return fresh * BLOCK_CHANGES_CLUSTER;
+    return fresh * DIRTY_BLOCK_SIZE;
 }
 
 uint64_t block_changes_next(struct block_changes *changes, uint64_t word)
@@ -64,15 +64,15 @@ uint64_t block_changes_next(struct block_changes *changes, uint64_t word)
 uint64_t block_changes_take(struct block_changes *changes, uint64_t word)
 {
     // Most words are empty, and reading them costs less.
-    uint64_t marks =
+    uint64_t dirty =
         atomic_load(&changes->words[word]) ? atomic_exchange(&changes->words[word], 0) : 0;
-    atomic_fetch_sub(&changes->marked, (uint64_t)__builtin_popcountll(marks));
-    return marks;
+    atomic_fetch_sub(&changes->marked, (uint64_t)__builtin_popcountll(dirty));
+    return dirty;
 }
 
 uint64_t block_changes_bytes(const struct block_changes *changes)
 {
-    // A mark may be taken before it is counted.
+    // A dirty bit may be taken before it is counted.
     int64_t marked = (int64_t)atomic_load(&changes->marked);
-    return marked > 0 ? (uint64_t)marked * BLOCK_CHANGES_CLUSTER : 0;
+    return marked > 0 ? (uint64_t)marked * DIRTY_BLOCK_SIZE : 0;
 }

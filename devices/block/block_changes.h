@@ -12,25 +12,25 @@
 #include <stdint.h>
 
 enum {
-    BLOCK_CHANGES_CLUSTER = 4096, // bytes for each mark
-    BLOCK_CHANGES_WORD = 64 * BLOCK_CHANGES_CLUSTER,
+    DIRTY_BLOCK_SIZE = 4096, // bytes for each dirty bit
+    BLOCK_CHANGES_WORD = 64 * DIRTY_BLOCK_SIZE,
 };
 
 struct block_changes {
-    _Atomic uint64_t *words; // cluster n is bit n % 64 of word n / 64
+    _Atomic uint64_t *words; // block n is bit n % 64 of word n / 64
     uint64_t word_count;
-    _Atomic bool *groups;    // whether a page of words may have marks
-    _Atomic uint64_t marked; // clusters
+    _Atomic bool *groups;    // whether a page of words may have dirty bits
+    _Atomic uint64_t marked; // blocks
 };
 
 // Creates a clean bitmap for a disk of `size` bytes. 0 or -ENOMEM.
 int block_changes_init(struct block_changes *changes, uint64_t size);
 void block_changes_free(struct block_changes *changes);
 // Marks a range of the disk. What lies behind its end is ignored. Returns how many bytes had no
-// mark before.
+// dirty bit before.
 uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length);
-// Returns the first word from `word` on that has marks, or word_count. It skips the parts of the
-// disk that weren't written. One thread at a time.
+// Returns the first word from `word` on that has dirty bits, or word_count. It skips the parts of
+// the disk that weren't written. One thread at a time.
 uint64_t block_changes_next(struct block_changes *changes, uint64_t word);
 // Returns the dirty bits of one word, and clears them.
 uint64_t block_changes_take(struct block_changes *changes, uint64_t word);

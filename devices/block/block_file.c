@@ -109,7 +109,7 @@ int block_file_advance(struct block_request *request, ssize_t bytes)
 
 static int block_file_transfer(struct block_file *f, struct block_request *request)
 {
-    int fd = f->fds[request->place];
+    int fd = f->fds[request->file_role];
     while (request->progress < request->length) {
         if (!block_file_may_submit(f))
             return BLOCK_FILE_HELD;
@@ -151,7 +151,7 @@ static void copy_bounced(const struct block_request *request, uint64_t offset, u
 // Only the image itself is opened for direct I/O.
 static bool is_aligned(const struct block_file *f, const struct block_request *request)
 {
-    return request->place != BLOCK_IN_IMAGE ||
+    return request->file_role != BLOCK_IN_IMAGE ||
            ((request->offset | request->length) & (f->direct_alignment - 1)) == 0;
 }
 
@@ -246,7 +246,7 @@ static int transfer_bounced(struct block_file *f, struct block_request *request)
 
 bool block_file_fits(const struct block_file *f, const struct block_request *request)
 {
-    if (request->place != BLOCK_IN_IMAGE)
+    if (request->file_role != BLOCK_IN_IMAGE)
         return true;
     if (!is_aligned(f, request))
         return false;
@@ -340,7 +340,7 @@ static int run(struct block_file *f, struct block_request *request)
     case BLOCK_FLUSH:
         if (!block_file_may_submit(f))
             return BLOCK_FILE_HELD;
-        return fdatasync(f->fds[request->place]) < 0 ? -errno : 0;
+        return fdatasync(f->fds[request->file_role]) < 0 ? -errno : 0;
     case BLOCK_DISCARD:
     case BLOCK_WRITE_ZEROES:
         return deallocate(f, request);
@@ -370,7 +370,7 @@ int block_file_check(struct block_file *f, struct block_request *request)
         note_write(f, request);
     if (request->operation == BLOCK_FLUSH)
         return f->cache == BLOCK_CACHE_UNSAFE ? 0 : 1;
-    if (request->place != BLOCK_IN_IMAGE)
+    if (request->file_role != BLOCK_IN_IMAGE)
         return request->length == 0 ? 0 : 1; // the overlay has checked it
     if (request->offset > b->size || request->length > b->size - request->offset)
         return -EINVAL;
@@ -469,16 +469,16 @@ int block_file_refresh(struct block_backend *backend)
     return read_geometry(block_file_from_backend(backend));
 }
 
-int block_file_find(const struct block_backend *backend, enum block_place place, uint64_t offset,
-                    uint64_t *length)
+int block_file_find(const struct block_backend *backend, enum block_file_role file_role,
+                    uint64_t offset, uint64_t *length)
 {
-    return ((const struct block_file *)backend)->fds[place];
+    return ((const struct block_file *)backend)->fds[file_role];
 }
 
 void block_file_destroy(struct block_backend *backend)
 {
     struct block_file *f = block_file_from_backend(backend);
-    for (unsigned i = 0; i < BLOCK_PLACES; i++)
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++)
         if (f->fds[i] >= 0)
             close(f->fds[i]);
     free(f);

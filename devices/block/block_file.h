@@ -11,8 +11,8 @@ struct block_uring;
 struct block_file {
     struct block_backend backend; // first
     int fd;
-    int fds[BLOCK_PLACES]; // of an overlay; [BLOCK_IN_IMAGE] is `fd`, the others -1 without one
-    char name[128];        // for messages
+    int fds[BLOCK_FILE_ROLES]; // of an overlay; [BLOCK_IN_IMAGE] is `fd`, the others -1 without one
+    char name[128];            // for messages
     enum block_cache cache;
     bool is_device;            // a block device, else a regular file
     uint32_t device_sector;    // the device's sector size
@@ -55,8 +55,8 @@ void block_file_cancel_held(struct block_file *file);
 void block_file_complete(struct block_file *file, struct block_request *request, int result);
 // The implementation of refresh, find and destroy for both engines.
 int block_file_refresh(struct block_backend *backend);
-int block_file_find(const struct block_backend *backend, enum block_place place, uint64_t offset,
-                    uint64_t *length);
+int block_file_find(const struct block_backend *backend, enum block_file_role file_role,
+                    uint64_t offset, uint64_t *length);
 void block_file_destroy(struct block_backend *backend);
 
 // Sets io_uring as the file's engine; -errno if it is not available.

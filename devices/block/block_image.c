@@ -16,7 +16,7 @@
 
 void block_files_close(struct block_files *files)
 {
-    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         if (files->fds[i] >= 0)
             close(files->fds[i]);
         files->fds[i] = -1;
@@ -26,7 +26,7 @@ void block_files_close(struct block_files *files)
 int block_files_duplicate(const struct block_files *files, struct block_files *copy)
 {
     *copy = (struct block_files){{-1, -1, -1}};
-    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         if (files->fds[i] < 0)
             continue;
         copy->fds[i] = fcntl(files->fds[i], F_DUPFD_CLOEXEC, 0);
@@ -67,8 +67,8 @@ int block_image_open(const char *path, const struct block_file_config *config, s
     return error_set_errno(err, code, "disk image '%s' can't be opened", path);
 }
 
-// The lock of an image covers every byte that a file can have, but not every offset. The marks of
-// block_image_mark() lie behind it.
+// The lock of an image covers every byte that a file can have, but not every offset. The probe
+// locks of block_image_set_probe() lie behind it.
 #define LOCKED_BYTES (INT64_C(1) << 62)
 
 static int set_lock(int fd, short type, off_t start, off_t length)
@@ -194,14 +194,14 @@ int block_image_unlock(int fd)
 }
 
 // Never directly behind the image's lock: the kernel would merge the two locks.
-static off_t block_image_place_of(uint64_t mark)
+static off_t block_image_probe_offset(uint64_t probe)
 {
-    return LOCKED_BYTES + 2 + (off_t)(mark % (LOCKED_BYTES - 4));
+    return LOCKED_BYTES + 2 + (off_t)(probe % (LOCKED_BYTES - 4));
 }
 
-int block_image_mark(int fd, bool read_only, uint64_t mark)
+int block_image_set_probe(int fd, bool read_only, uint64_t probe)
 {
-    return set_lock(fd, read_only ? F_RDLCK : F_WRLCK, block_image_place_of(mark), 1);
+    return set_lock(fd, read_only ? F_RDLCK : F_WRLCK, block_image_probe_offset(probe), 1);
 }
 
 void block_image_unmark(int fd)
@@ -209,13 +209,15 @@ void block_image_unmark(int fd)
     set_lock(fd, F_UNLCK, LOCKED_BYTES, 0);
 }
 
-bool block_image_has_mark(int fd, bool read_only, uint64_t mark)
+bool block_image_has_probe(int fd, bool read_only, uint64_t probe)
 {
     // A write lock conflicts with every lock, and the answer contains the range of the existing
     // lock.
-    struct flock lock = {
-        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = block_image_place_of(mark), .l_len = 1};
+    struct flock lock = {.l_type = F_WRLCK,
+                         .l_whence = SEEK_SET,
+                         .l_start = block_image_probe_offset(probe),
+                         .l_len = 1};
     return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK &&
-           (read_only || lock.l_type == F_WRLCK) && lock.l_start == block_image_place_of(mark) &&
-           lock.l_len == 1;
+           (read_only || lock.l_type == F_WRLCK) &&
+           lock.l_start == block_image_probe_offset(probe) && lock.l_len == 1;
 }

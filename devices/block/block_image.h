@@ -30,14 +30,14 @@ bool block_image_holder(int fd, bool read_only, char *out, size_t size);
 // Unlocks the image; the descriptor stays open. 0 or -errno.
 int block_image_unlock(int fd);
 
-// Marks show that two descriptors, perhaps on different hosts, belong to the same file. A mark is a
-// lock on one byte at an offset that no file reaches; the number of the mark determines the offset.
-// So a mark does not change the image, ends with its process, and is visible wherever the image's
-// lock is.
+// Probe locks show that two descriptors, perhaps on different hosts, belong to the same file. A
+// probe lock is a lock on one byte at an offset that no file reaches; the number of the probe lock
+// determines the offset. So a probe lock does not change the image, ends with its process, and is
+// visible wherever the image's lock is.
 //
-// Puts a mark on an open image, in addition to its lock. 0 or -errno.
-int block_image_mark(int fd, bool read_only, uint64_t mark);
+// Puts a probe lock on an open image, in addition to its lock. 0 or -errno.
+int block_image_set_probe(int fd, bool read_only, uint64_t probe);
 void block_image_unmark(int fd);
-// Whether another descriptor of the same file has set this mark. If `read_only` is false, the other
-// descriptor must be open for writing.
-bool block_image_has_mark(int fd, bool read_only, uint64_t mark);
+// Whether another descriptor of the same file has set this probe lock. If `read_only` is false, the
+// other descriptor must be open for writing.
+bool block_image_has_probe(int fd, bool read_only, uint64_t probe);

@@ -119,7 +119,7 @@ struct block_incomplete {
     int chunks_fd, timer_fd;
     struct io_watch *watch;
     uint32_t chunks;
-    uint8_t *known, *marks; // one for each chunk; `marks` is a buffer
+    uint8_t *known, *chunk_flags; // one for each chunk; `chunk_flags` is a buffer
     uint64_t log_end;
     uint64_t interval_ns;
     struct block_request *held, **held_end;
@@ -134,11 +134,11 @@ static struct block_incomplete *incomplete_from_backend(struct block_backend *ba
 }
 
 // After a failed sync, the kernel treats the chunk flags as written, and the next sync would
-// succeed without them. So from then on, each mark is written again first.
-static bool incomplete_sync_marks(struct block_incomplete *d, uint32_t first, uint32_t end)
+// succeed without them. So from then on, each chunk flag is written again first.
+static bool incomplete_sync_flags(struct block_incomplete *d, uint32_t first, uint32_t end)
 {
     for (uint32_t i = first; i < end && d->sync_has_failed; i++)
-        if (d->marks[i] == 1 &&
+        if (d->chunk_flags[i] == 1 &&
             file_range_write(d->chunks_fd, "\1", 1, BLOCK_INCOMPLETE_HEADER + (uint64_t)i) != 0)
             return false;
     if (fdatasync(d->chunks_fd) == 0)
@@ -148,17 +148,17 @@ static bool incomplete_sync_marks(struct block_incomplete *d, uint32_t first, ui
 }
 
 // Reads the chunk flags from the file, and sets `flags` for the chunks that are present. For
-// writing, it makes the marks durable first. After a failure the requests wait for the next
+// writing, it makes the chunk flags durable first. After a failure the requests wait for the next
 // attempt.
 static void incomplete_learn(struct block_incomplete *d, uint32_t first, uint32_t end,
                              uint8_t flags)
 {
-    if (file_range_read_all(d->chunks_fd, d->marks + first, end - first,
+    if (file_range_read_all(d->chunks_fd, d->chunk_flags + first, end - first,
                             BLOCK_INCOMPLETE_HEADER + (uint64_t)first) != 0 ||
-        (flags & CHUNK_WRITABLE && !incomplete_sync_marks(d, first, end)))
+        (flags & CHUNK_WRITABLE && !incomplete_sync_flags(d, first, end)))
         return;
     for (uint32_t i = first; i < end; i++)
-        d->known[i] |= d->marks[i] == 1 ? flags : 0;
+        d->known[i] |= d->chunk_flags[i] == 1 ? flags : 0;
 }
 
 static bool incomplete_has(const struct block_incomplete *d, uint32_t first, uint32_t end,
@@ -335,11 +335,11 @@ static int incomplete_refresh(struct block_backend *backend)
     return r;
 }
 
-static int incomplete_find(const struct block_backend *backend, enum block_place place,
+static int incomplete_find(const struct block_backend *backend, enum block_file_role file_role,
                            uint64_t offset, uint64_t *length)
 {
     const struct block_backend *file = ((const struct block_incomplete *)backend)->file;
-    return file->ops->find(file, place, offset, length);
+    return file->ops->find(file, file_role, offset, length);
 }
 
 static void incomplete_free(struct block_incomplete *d)
@@ -385,7 +385,7 @@ static int incomplete_load(struct block_incomplete *d)
     d->known = calloc(2, d->chunks);
     if (!d->known)
         return -ENOMEM;
-    d->marks = d->known + d->chunks;
+    d->chunk_flags = d->known + d->chunks;
     d->timer_fd = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC | TFD_NONBLOCK);
     return d->timer_fd < 0 ? -errno : 0;
 }

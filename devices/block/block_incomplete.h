@@ -9,7 +9,7 @@
 //               each chunk that the guest has used, in that order. Only the machine appends these
 //
 // Two rules keep the guest's data safe over a power failure. The filler marks a chunk only after
-// its data is durable. The guest writes to a chunk only after its mark is durable.
+// its data is durable. The guest writes to a chunk only after its chunk flag is durable.
 #pragma once
 
 #include <limits.h>
@@ -22,7 +22,7 @@
 
 enum {
     BLOCK_INCOMPLETE_CHUNK = 256 << 10,
-    BLOCK_INCOMPLETE_HEADER = 128, // bytes before the marks
+    BLOCK_INCOMPLETE_HEADER = 128, // bytes before the chunk flags
 };
 
 struct block_incomplete_header {

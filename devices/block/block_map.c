@@ -19,7 +19,7 @@ enum {
     VERSION = 1,
     VERSION_AT = 8,
     KIND_AT = 12,
-    CLUSTER_SIZE_AT = 16,
+    BLOCK_SIZE_AT = 16,
     ID_AT = 24,
     BASE_SIZE_AT = 40,
     BASE_CHANGED_AT = 48,
@@ -28,7 +28,7 @@ enum {
     CRC_AT = BLOCK_MAP_PAGE - 4,
 
     BITS_PER_PAGE = 8 * BLOCK_MAP_PAGE,
-    // A new disk gets clusters of the smallest size with which its map has at most this many bytes.
+    // A new disk gets blocks of the smallest size with which its map has at most this many bytes.
     COMFORTABLE_BYTES = 32 << 20,
     LARGEST_BYTES = 128 << 20,
 };
@@ -39,18 +39,18 @@ _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
                "the map's words have the byte order of its file");
 
 enum page_state {
-    PAGE_CHANGED = 1, // has marks that `saved` lacks
-    PAGE_STAGED = 2,  // `saved` has marks that the file lacks
+    PAGE_CHANGED = 1, // has bits that `saved` lacks
+    PAGE_STAGED = 2,  // `saved` has bits that the file lacks
 };
 
 // ---- header ----
 
-uint32_t block_map_cluster_size(uint64_t size)
+uint32_t block_map_choose_block_size(uint64_t size)
 {
-    uint32_t cluster = BLOCK_MAP_LEAST_CLUSTER;
-    while (cluster < BLOCK_MAP_LARGEST_CLUSTER && size / cluster / 8 > COMFORTABLE_BYTES)
-        cluster *= 2;
-    return cluster;
+    uint32_t block = BLOCK_MAP_SMALLEST_BLOCK;
+    while (block < BLOCK_MAP_LARGEST_BLOCK && size / block / 8 > COMFORTABLE_BYTES)
+        block *= 2;
+    return block;
 }
 
 // A CRC without the usual inversions. Bytes that end with this CRC count as zeros in the header's
@@ -105,7 +105,7 @@ int block_map_write_header(int fd, const struct block_map_header *header)
     memcpy(page, magic, MAGIC_SIZE);
     bytes_put_u32(page + VERSION_AT, VERSION);
     bytes_put_u32(page + KIND_AT, header->kind);
-    bytes_put_u32(page + CLUSTER_SIZE_AT, header->cluster_size);
+    bytes_put_u32(page + BLOCK_SIZE_AT, header->block_size);
     memcpy(page + ID_AT, header->id.bytes, sizeof(header->id.bytes));
     bytes_put_u64(page + BASE_SIZE_AT, header->base_size);
     bytes_put_u64(page + BASE_CHANGED_AT, header->base_changed_ns);
@@ -133,14 +133,13 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
                          "'%s' has version %" PRIu32
                          " of the format, but this ferry supports version %d",
                          name, version, VERSION);
-    uint32_t cluster = bytes_get_u32(page + CLUSTER_SIZE_AT);
+    uint32_t block = bytes_get_u32(page + BLOCK_SIZE_AT);
     if (bytes_get_u32(page + CRC_AT) != crc32c(0, page, CRC_AT) ||
-        (kind != BLOCK_MAP_OVERLAY && kind != BLOCK_MAP_COPY) ||
-        cluster < BLOCK_MAP_LEAST_CLUSTER || cluster > BLOCK_MAP_LARGEST_CLUSTER ||
-        (cluster & (cluster - 1)))
+        (kind != BLOCK_MAP_OVERLAY && kind != BLOCK_MAP_COPY) || block < BLOCK_MAP_SMALLEST_BLOCK ||
+        block > BLOCK_MAP_LARGEST_BLOCK || (block & (block - 1)))
         return error_set(err, EBADMSG, "'%s' is damaged", name);
     *header = (struct block_map_header){.kind = (enum block_map_kind)kind,
-                                        .cluster_size = cluster,
+                                        .block_size = block,
                                         .base_size = bytes_get_u64(page + BASE_SIZE_AT),
                                         .base_changed_ns = bytes_get_u64(page + BASE_CHANGED_AT)};
     memcpy(header->id.bytes, page + ID_AT, sizeof(header->id.bytes));
@@ -167,8 +166,8 @@ static uint64_t block_map_bytes_of(const struct block_map *map)
 // Sets the size of the map, whose memory is empty. -EFBIG if the map would be too large.
 static int block_map_allocate(struct block_map *map, uint64_t size)
 {
-    map->clusters = size / map->header.cluster_size + (size % map->header.cluster_size != 0);
-    map->page_count = map->clusters / BITS_PER_PAGE + 1;
+    map->blocks = size / map->header.block_size + (size % map->header.block_size != 0);
+    map->page_count = map->blocks / BITS_PER_PAGE + 1;
     if (block_map_bytes_of(map) > LARGEST_BYTES)
         return -EFBIG;
     map->bits = reserve(block_map_bytes_of(map));
@@ -199,7 +198,7 @@ int block_map_grow(struct block_map *map, uint64_t size)
         return r;
     uint64_t pages = map->page_count < grown.page_count ? map->page_count : grown.page_count;
     memcpy(grown.pages, map->pages, pages);
-    // Only pages with marks get memory.
+    // Only pages with bits get memory.
     for (uint64_t i = 0; i < pages; i++) {
         static const uint8_t none[BLOCK_MAP_PAGE];
         size_t at = i * BLOCK_MAP_PAGE;
@@ -222,18 +221,17 @@ static int block_map_damaged(const char *name, struct error *err)
                      name);
 }
 
-// Adds the marks of one page of the file.
+// Adds the bits of one page of the file.
 static int merge_page(struct block_map *map, uint64_t page, const uint64_t *words)
 {
     enum { WORDS = BLOCK_MAP_PAGE / sizeof(*words) };
     uint64_t first = page * WORDS;
     for (uint64_t i = 0; i < WORDS; i++) {
-        uint64_t cluster = (first + i) * 64;
+        uint64_t block = (first + i) * 64;
         if (!words[i])
             continue;
-        // A mark behind the end of the disk.
-        if (cluster >= map->clusters ||
-            (map->clusters - cluster < 64 && words[i] >> (map->clusters - cluster)))
+        // A bit behind the end of the disk.
+        if (block >= map->blocks || (map->blocks - block < 64 && words[i] >> (map->blocks - block)))
             return -EBADMSG;
         map->bits[first + i] |= words[i];
         ((uint64_t *)map->saved)[first + i] |= words[i];
@@ -274,7 +272,7 @@ int block_map_load(struct block_map *map, int fd, const char *name, uint64_t siz
     int r = block_map_read_header(fd, name, &map->header, err);
     if (r < 0)
         return r;
-    map->cluster_shift = (unsigned)__builtin_ctz(map->header.cluster_size);
+    map->block_shift = (unsigned)__builtin_ctz(map->header.block_size);
     r = block_map_allocate(map, size);
     if (r < 0)
         return error_set_errno(err, -r, "'%s': allocating the map for a disk of this size", name);
@@ -284,14 +282,14 @@ int block_map_load(struct block_map *map, int fd, const char *name, uint64_t siz
     return r;
 }
 
-// ---- marks ----
+// ---- bits ----
 
 uint64_t block_map_run(const struct block_map *map, uint64_t offset, uint64_t length, bool *marked)
 {
-    uint64_t first = offset >> map->cluster_shift;
-    uint64_t last = (offset + length - 1) >> map->cluster_shift;
+    uint64_t first = offset >> map->block_shift;
+    uint64_t last = (offset + length - 1) >> map->block_shift;
     *marked = map->bits[first / 64] >> first % 64 & 1;
-    const uint64_t flip = *marked ? UINT64_MAX : 0; // turns clusters with the same state into zeros
+    const uint64_t flip = *marked ? UINT64_MAX : 0; // turns blocks with the same state into zeros
     uint64_t at = first + 1; // another thread may be setting the first block's bit right now
     while (at <= last) {
         uint64_t others = (map->bits[at / 64] ^ flip) >> at % 64;
@@ -301,15 +299,15 @@ uint64_t block_map_run(const struct block_map *map, uint64_t offset, uint64_t le
         }
         at = (at / 64 + 1) * 64;
     }
-    return at > last ? length : (at << map->cluster_shift) - offset;
+    return at > last ? length : (at << map->block_shift) - offset;
 }
 
 void block_map_mark(struct block_map *map, uint64_t offset, uint64_t length)
 {
     if (length == 0)
         return;
-    uint64_t last = (offset + length - 1) >> map->cluster_shift;
-    for (uint64_t at = offset >> map->cluster_shift; at <= last; at = (at / 64 + 1) * 64) {
+    uint64_t last = (offset + length - 1) >> map->block_shift;
+    for (uint64_t at = offset >> map->block_shift; at <= last; at = (at / 64 + 1) * 64) {
         uint64_t mask = UINT64_MAX << at % 64;
         if (at / 64 == last / 64)
             mask &= UINT64_MAX >> (63 - last % 64);

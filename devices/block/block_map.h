@@ -1,17 +1,17 @@
-// A map of the clusters of a disk that were written since a named point. It is kept in a file of
+// A map of the blocks of a disk that were written since a named point. It is kept in a file of
 // its own beside the image: IMAGE.map (docs/reference/disk-map.md has the format).
 //
 // Bits are only ever set. A new point starts a new file. So after a power failure, any mixture of
 // old and new bytes of a page of the map is a valid state, and pages need no checksum and no
-// journal. What is left to the user of the map is the order between a cluster and its bit:
+// journal. What is left to the user of the map is the order between a block and its bit:
 //
-//   Overlay: the bit says that the image has the cluster's contents. So the data must be durable
+//   Overlay: the bit says that the image has the block's contents. So the data must be durable
 //   before the bit is: mark after the write has completed, stage, sync the image, write the staged
 //   pages, sync the map.
 //
-//   Changes since a point (backups, migration of disks): the bit says that the cluster may have
+//   Changes since a point (backups, migration of disks): the bit says that the block may have
 //   changed. So the bit must be durable before the data is written: mark, stage, write the staged
-//   pages, sync the map, write the data. Only the first write to a cluster has to wait.
+//   pages, sync the map, write the data. Only the first write to a block has to wait.
 //
 // The map does no writes itself: the caller passes them to the host together with its other I/O.
 //
@@ -28,12 +28,12 @@
 enum {
     BLOCK_MAP_PAGE = 4096, // the header, and the unit in which the map is written
     BLOCK_MAP_POINT_SIZE = 64,
-    BLOCK_MAP_LEAST_CLUSTER = 4096,
-    BLOCK_MAP_LARGEST_CLUSTER = 1 << 20,
+    BLOCK_MAP_SMALLEST_BLOCK = 4096,
+    BLOCK_MAP_LARGEST_BLOCK = 1 << 20,
 };
 
 enum block_map_kind {
-    BLOCK_MAP_OVERLAY = 1, // the image has the marked clusters, and the base has the others
+    BLOCK_MAP_OVERLAY = 1, // the image has the marked blocks, and the base has the others
     BLOCK_MAP_COPY = 2,    // the image has everything. It began as a copy of its base
 };
 
@@ -51,17 +51,17 @@ void block_digest_decode(const uint8_t bytes[BLOCK_DIGEST_SIZE], struct block_di
 // Only `base_digest` ever changes.
 struct block_map_header {
     enum block_map_kind kind;
-    uint32_t cluster_size; // bytes, a power of two
-    struct uuid id;        // of this map
+    uint32_t block_size; // bytes, a power of two
+    struct uuid id;      // of this map
     char point[BLOCK_MAP_POINT_SIZE];
     // The base as it was at that point: its bytes, and the time of its last change (0: unknown).
     uint64_t base_size, base_changed_ns;
     struct block_digest base_digest;
 };
 
-// Chooses a cluster size for a new map of a disk with `size` bytes.
-uint32_t block_map_cluster_size(uint64_t size);
-// Writes the header of a new map, whose clusters are all unmarked, to an empty file and syncs it. 0
+// Chooses a block size for a new map of a disk with `size` bytes.
+uint32_t block_map_choose_block_size(uint64_t size);
+// Writes the header of a new map, whose blocks are all unmarked, to an empty file and syncs it. 0
 // or -errno.
 int block_map_write_header(int fd, const struct block_map_header *header);
 // Replaces the base's digest in a header, if it differs. After a power failure, the header has the
@@ -73,13 +73,13 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
 
 struct block_map {
     struct block_map_header header;
-    unsigned cluster_shift;
-    uint64_t clusters; // of the disk
-    uint64_t *bits;    // cluster n is bit n % 64 of word n / 64
-    uint8_t *saved;    // the map as it is in the file or, for the staged pages, will be
-    uint8_t *pages;    // enum page_state (block_map.c) for each page of the map
+    unsigned block_shift;
+    uint64_t blocks; // of the disk
+    uint64_t *bits;  // block n is bit n % 64 of word n / 64
+    uint8_t *saved;  // the map as it is in the file or, for the staged pages, will be
+    uint8_t *pages;  // enum page_state (block_map.c) for each page of the map
     uint64_t page_count;
-    uint64_t changed;   // number of pages with marks that aren't staged yet
+    uint64_t changed;   // number of pages with bits that aren't staged yet
     uint64_t unwritten; // number of staged pages
     uint64_t next;      // no page before this one is staged
 };
@@ -89,27 +89,27 @@ struct block_map {
 int block_map_load(struct block_map *map, int fd, const char *name, uint64_t size,
                    struct error *err);
 void block_map_free(struct block_map *map);
-// Reads the file again and adds its marks, after another process may have written it.
+// Reads the file again and adds its bits, after another process may have written it.
 int block_map_reload(struct block_map *map, int fd, const char *name, struct error *err);
 // Adapts the map to a disk that has grown. No write of a staged page may be under way. 0 or -errno.
 int block_map_grow(struct block_map *map, uint64_t size);
 
 // Returns how many bytes from `offset` on have the same state, at most `length` (not 0). *marked
 // returns that state. The range lies on the disk. Any thread may call this, because bits are only
-// set: another thread sees an unmarked range that may have marks by now.
+// set: another thread sees an unmarked range that may have bits by now.
 uint64_t block_map_run(const struct block_map *map, uint64_t offset, uint64_t length, bool *marked);
-// Whether the cluster of this byte is marked.
+// Whether the block of this byte is marked.
 static inline bool block_map_has(const struct block_map *map, uint64_t offset)
 {
-    uint64_t cluster = offset >> map->cluster_shift;
-    return map->bits[cluster / 64] >> cluster % 64 & 1;
+    uint64_t block = offset >> map->block_shift;
+    return map->bits[block / 64] >> block % 64 & 1;
 }
-// Marks all clusters of the range.
+// Marks all blocks of the range.
 void block_map_mark(struct block_map *map, uint64_t offset, uint64_t length);
 
-// Saving. Stage takes a copy of the pages with new marks. Then the caller writes the staged pages:
+// Saving. Stage takes a copy of the pages with new bits. Then the caller writes the staged pages:
 // `next` returns the next piece in *data and its place in the file, or false if none is left, and
-// `written` reports success. After a failure, the same pages come again. Marks that are set
+// `written` reports success. After a failure, the same pages come again. Bits that are set
 // meanwhile belong to the next stage.
 void block_map_stage(struct block_map *map);
 bool block_map_next(const struct block_map *map, struct iovec *data, uint64_t *file_offset);
@@ -117,7 +117,7 @@ void block_map_written(struct block_map *map, const struct iovec *data);
 // Stages and writes all changed pages, for a caller that may wait. It doesn't sync. Returns 0 or
 // -errno.
 int block_map_save(struct block_map *map, int fd);
-// Whether the file lacks marks.
+// Whether the file lacks bits.
 static inline bool block_map_is_unsaved(const struct block_map *map)
 {
     return map->changed > 0 || map->unwritten > 0;

@@ -74,7 +74,7 @@ static void nbd_lose(struct block_nbd *n, const char *why)
         n->given_up = true;
     // The server of a fenced disk ends connections whenever the owner changes. If the next one
     // fails, the helper reports that.
-    if ((n->place.fenced && was_ready) || !connection_state_set(&n->connection, why))
+    if ((n->endpoint.fenced && was_ready) || !connection_state_set(&n->connection, why))
         return;
     if (n->given_up)
         log_warning("disk '%s': %s; requests fail until the server is back", n->address, why);
@@ -93,7 +93,7 @@ static int begin_handshake(struct block_nbd *n, int fd)
         close(fd);
         return -ENOMEM;
     }
-    if (nbd_library.nbd_set_export_name(n->handle, n->place.export_name) == 0 &&
+    if (nbd_library.nbd_set_export_name(n->handle, n->endpoint.export_name) == 0 &&
         nbd_library.nbd_aio_connect_socket(n->handle, fd) == 0)
         return 0; // the handle owns the descriptor now
     nbd_disconnect(n);
@@ -107,7 +107,7 @@ static const char *check_export(struct block_nbd *n, bool first)
     if (size < NBD_SECTOR)
         return "the server's disk is empty";
     n->only_reads = nbd_library.nbd_is_read_only(n->handle) > 0 && !n->backend.read_only;
-    if (n->only_reads && !n->place.fenced)
+    if (n->only_reads && !n->endpoint.fenced)
         return "the server offers the disk read-only (add ',ro')";
     uint64_t whole = (uint64_t)size - (uint64_t)size % NBD_SECTOR;
     if (!first && whole < n->backend.size)
@@ -516,7 +516,7 @@ int block_nbd_create(struct block_backend **backend, int control_fd, const char 
     if (n->delay.limited && n->timer_fd < 0)
         r = error_set_errno(err, errno, "disk '%s': can't create a timer", address);
     if (r == 0)
-        r = block_nbd_parse(address, &n->place, err);
+        r = block_nbd_parse(address, &n->endpoint, err);
     if (r == 0)
         r = handshake(n, &limit, err);
     if (r < 0) {

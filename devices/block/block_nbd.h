@@ -25,7 +25,7 @@
 
 enum { BLOCK_NBD_TEXT = 200 }; // a message's limit, with its terminating zero
 
-struct block_nbd_place {
+struct block_nbd_endpoint {
     struct host_port server; // or
     char path[108];          // of a Unix socket; "" for none
     char export_name[256];
@@ -43,7 +43,7 @@ struct block_nbd_place {
 // machine serves it (rbd_server.h).
 bool block_nbd_is_address(const char *path);
 // Parses an address. Errors name it.
-int block_nbd_parse(const char *address, struct block_nbd_place *place, struct error *err);
+int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, struct error *err);
 
 // Waits some seconds for the first connection and the handshake, and stops when *cancelled becomes
 // true (may be NULL). Any thread may call it. On success the control socket belongs to the backend.

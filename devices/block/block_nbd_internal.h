@@ -38,7 +38,7 @@ struct block_nbd {
     struct block_backend backend; // first
     struct connection_state connection;
     char *address;
-    struct block_nbd_place place;
+    struct block_nbd_endpoint endpoint;
     enum block_cache cache;
     struct reconnect_delay delay;
     int control_fd;
@@ -51,7 +51,7 @@ struct block_nbd {
     int socket;                // a duplicate of the handle's, which libnbd closes whenever it likes
     bool ending;               // the connection is unusable: to be closed outside of libnbd
     bool can_flush;
-    bool only_reads; // this connection can't write, but another one may (block_nbd_place.fenced)
+    bool only_reads; // this connection can't write, but another one may (block_nbd_endpoint.fenced)
     uint64_t size_there; // from the last handshake; used after refresh
 
     struct nbd_request requests[NBD_IN_FLIGHT_LIMIT];

@@ -54,13 +54,13 @@ struct block_overlay {
     char name[128];
     uint64_t base_size; // whole sectors
 
-    // Writes to unmarked clusters are `fresh`. If one covers only part of a cluster, the rest comes
+    // Writes to unmarked blocks are `fresh`. If one covers only part of a block, the rest comes
     // from the base first. No other fresh write runs meanwhile: it could be overwritten.
     unsigned fresh; // in flight
     struct block_request *filled;
     struct job fill;
-    uint8_t *fill_buffer;     // one cluster
-    uint64_t fill_offsets[2]; // of the clusters
+    uint8_t *fill_buffer;     // one block
+    uint64_t fill_offsets[2]; // of the blocks
     unsigned fill_count, fill_at;
     struct block_request *waiting, **waiting_end;
     bool starting; // overlay_start_waiting() does not nest
@@ -90,9 +90,9 @@ static void overlay_complete(struct block_overlay *o, struct block_request *requ
 }
 
 static void overlay_pass(struct block_overlay *o, struct block_request *request,
-                         enum block_place place)
+                         enum block_file_role file_role)
 {
-    request->place = place;
+    request->file_role = file_role;
     o->files->ops->submit(o->files, request);
 }
 
@@ -108,7 +108,7 @@ static void overlay_run_job(struct block_overlay *o, struct job *job,
 }
 
 static void overlay_submit_job(struct block_overlay *o, struct job *job,
-                               enum block_operation operation, enum block_place place,
+                               enum block_operation operation, enum block_file_role file_role,
                                uint64_t offset)
 {
     job->request = (struct block_request){.operation = operation,
@@ -117,7 +117,7 @@ static void overlay_submit_job(struct block_overlay *o, struct job *job,
                                           .iov = &job->iov,
                                           .iov_count = operation == BLOCK_FLUSH ? 0 : 1};
     job->in_flight = true;
-    overlay_pass(o, &job->request, place);
+    overlay_pass(o, &job->request, file_role);
 }
 
 // ---- requests for several files ----
@@ -168,17 +168,17 @@ static uint64_t take_buffers(struct overlay_split *split, uint64_t length, struc
     return taken;
 }
 
-// Which file has the contents at `offset`, and for how many bytes. BLOCK_PLACES: none, they are
+// Which file has the contents at `offset`, and for how many bytes. BLOCK_FILE_ROLES: none, they are
 // zero.
-static enum block_place overlay_find_place(const struct block_overlay *o, uint64_t offset,
-                                           uint64_t *length)
+static enum block_file_role overlay_find_file(const struct block_overlay *o, uint64_t offset,
+                                              uint64_t *length)
 {
     bool marked;
     *length = block_map_run(&o->map, offset, *length, &marked);
     if (marked)
         return BLOCK_IN_IMAGE;
     if (offset >= o->base_size)
-        return BLOCK_PLACES;
+        return BLOCK_FILE_ROLES;
     if (*length > o->base_size - offset)
         *length = o->base_size - offset;
     return BLOCK_IN_BASE;
@@ -189,15 +189,15 @@ static bool submit_piece(struct block_overlay *o, struct overlay_split *split, u
 {
     const struct block_request *parent = split->parent;
     uint64_t offset = parent->offset + split->done, length = parent->length - split->done;
-    enum block_place place = overlay_find_place(o, offset, &length);
+    enum block_file_role file_role = overlay_find_file(o, offset, &length);
     struct block_request *piece = &split->pieces[n];
     *piece = (struct block_request){
         .operation = parent->operation, .offset = offset, .iov = split->iovecs[n], .split = split};
     if (parent->operation == BLOCK_DISCARD) {
         split->done += length;
-        if (place != BLOCK_IN_IMAGE)
+        if (file_role != BLOCK_IN_IMAGE)
             return false; // nothing is stored there
-    } else if (place == BLOCK_PLACES) {
+    } else if (file_role == BLOCK_FILE_ROLES) {
         split->done += take_buffers(split, length, NULL, NULL);
         return false;
     } else {
@@ -206,7 +206,7 @@ static bool submit_piece(struct block_overlay *o, struct overlay_split *split, u
     }
     piece->length = length;
     split->pending++;
-    overlay_pass(o, piece, place);
+    overlay_pass(o, piece, file_role);
     return true;
 }
 
@@ -248,21 +248,21 @@ static void end_piece(struct block_overlay *o, const struct block_request *piece
         run_split(o, split);
 }
 
-// ---- writes to unmarked clusters ----
+// ---- writes to unmarked blocks ----
 
-// Whether the cluster of this byte is unmarked, and the disk's contents before or behind the
+// Whether the block of this byte is unmarked, and the disk's contents before or behind the
 // request share it.
 static bool overlay_splits_unmarked(const struct block_overlay *o, uint64_t edge)
 {
-    return edge & (o->map.header.cluster_size - 1) && edge < o->backend.size &&
+    return edge & (o->map.header.block_size - 1) && edge < o->backend.size &&
            !block_map_has(&o->map, edge);
 }
 
-// Finds the clusters of which the request covers only a part.
+// Finds the blocks of which the request covers only a part.
 static unsigned find_partial(const struct block_overlay *o, const struct block_request *request,
                              uint64_t offsets[2])
 {
-    uint64_t mask = ~(uint64_t)(o->map.header.cluster_size - 1);
+    uint64_t mask = ~(uint64_t)(o->map.header.block_size - 1);
     uint64_t end = request->offset + request->length;
     unsigned count = 0;
     if (overlay_splits_unmarked(o, request->offset))
@@ -278,7 +278,7 @@ static void overlay_next_fill(struct block_overlay *o, struct job *job)
 {
     uint64_t offset = o->fill_offsets[o->fill_at];
     uint64_t left = o->backend.size - offset;
-    size_t length = left < o->map.header.cluster_size ? (size_t)left : o->map.header.cluster_size;
+    size_t length = left < o->map.header.block_size ? (size_t)left : o->map.header.block_size;
     size_t in_base = offset >= o->base_size           ? 0
                      : o->base_size - offset < length ? (size_t)(o->base_size - offset)
                                                       : length;
@@ -388,7 +388,7 @@ static void overlay_start_round(struct block_overlay *o)
 {
     o->served = o->flushes;
     o->flushes = NULL;
-    // Only marks whose data was written before the sync begins.
+    // Only bits whose data was written before the sync begins.
     block_map_stage(&o->map);
     o->save.result = 0;
     o->save.step = SAVE_DATA;
@@ -481,9 +481,9 @@ static void overlay_begin_flush(struct block_overlay *o, struct block_request *r
 static void overlay_begin_read(struct block_overlay *o, struct block_request *request)
 {
     uint64_t length = request->length;
-    enum block_place place = overlay_find_place(o, request->offset, &length);
-    if (length == request->length && place != BLOCK_PLACES)
-        overlay_pass(o, request, place);
+    enum block_file_role file_role = overlay_find_file(o, request->offset, &length);
+    if (length == request->length && file_role != BLOCK_FILE_ROLES)
+        overlay_pass(o, request, file_role);
     else
         overlay_begin_split(o, request);
 }
@@ -603,7 +603,7 @@ static void copy_geometry(struct block_overlay *o)
     struct block_backend *b = &o->backend;
     b->size = o->files->size;
     b->logical_block_size = o->files->logical_block_size;
-    // Writes of whole clusters need nothing from the base.
+    // Writes of whole blocks need nothing from the base.
     b->physical_block_size = o->files->physical_block_size;
     if (b->physical_block_size < PAGE)
         b->physical_block_size = PAGE;
@@ -631,12 +631,13 @@ static int overlay_reload(struct block_backend *backend, struct error *err)
     return block_map_reload(&o->map, o->map_fd, o->name, err);
 }
 
-static int overlay_find(const struct block_backend *backend, enum block_place unused,
+static int overlay_find(const struct block_backend *backend, enum block_file_role unused,
                         uint64_t offset, uint64_t *length)
 {
     const struct block_overlay *o = (const struct block_overlay *)backend; // its first member
-    enum block_place place = overlay_find_place(o, offset, length);
-    return place == BLOCK_PLACES ? -1 : o->files->ops->find(o->files, place, offset, length);
+    enum block_file_role file_role = overlay_find_file(o, offset, length);
+    return file_role == BLOCK_FILE_ROLES ? -1
+                                         : o->files->ops->find(o->files, file_role, offset, length);
 }
 
 static void free_overlay(struct block_overlay *o)
@@ -686,7 +687,7 @@ static struct block_overlay *overlay_load(int map_fd, const char *name, uint64_t
     if (r == 0 && size < o->map.header.base_size)
         r = error_set(err, EINVAL,
                       "disk image '%s' is smaller than its base: the image was truncated", name);
-    if (r == 0 && posix_memalign((void **)&o->fill_buffer, PAGE, o->map.header.cluster_size))
+    if (r == 0 && posix_memalign((void **)&o->fill_buffer, PAGE, o->map.header.block_size))
         r = error_set(err, ENOMEM, "disk image '%s': out of memory", name);
     if (r < 0) {
         free_overlay(o);

@@ -1,4 +1,4 @@
-// A disk that begins as a read-only base image. Its own image has only the clusters that were
+// A disk that begins as a read-only base image. Its own image has only the blocks that were
 // written since, at the same offsets as on the disk: a sparse file. A map beside it says which
 // (block_map.h). docs/internals/disks.md explains the order of writes.
 //
@@ -28,7 +28,7 @@ int block_overlay_find_kind(const char *path, struct error *err);
 int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
                              struct error *err);
 // Makes qemu-img refuse an image that it would take for a whole raw disk: writes a qcow2 header
-// with an unknown feature to the first sector, whose cluster must be unmarked. 0 or -errno.
+// with an unknown feature to the first sector, whose block must be unmarked. 0 or -errno.
 int block_overlay_write_warning(int fd);
 // Opens the base, locks it shared, and opens the map of an image. Refuses a base that has changed
 // since the disk was made. Fills the last two descriptors of `files`. 0 or -errno.

@@ -49,7 +49,7 @@ static bool uring_prepare(struct block_file *f, struct block_request *request)
         u->in_flight < u->ring.params.cq_entries ? uring_next_entry(f) : NULL;
     if (!sqe)
         return false;
-    const int file_index = (int)request->place; // of the registered files
+    const int file_index = (int)request->file_role; // of the registered files
     uint64_t at = request->offset + request->progress;
     switch (request->operation) {
     case BLOCK_READ:
@@ -292,7 +292,7 @@ static const struct block_backend_ops block_uring_ops = {
 int block_uring_create(struct block_file *f, struct block_rings *rings)
 {
     struct block_uring *u = calloc(1, sizeof(*u));
-    unsigned files = f->fds[BLOCK_IN_MAP] < 0 ? 1 : BLOCK_PLACES;
+    unsigned files = f->fds[BLOCK_IN_MAP] < 0 ? 1 : BLOCK_FILE_ROLES;
     int rc = u ? block_rings_acquire(rings, f->fds, files, &u->ring) : -ENOMEM;
     if (rc < 0) {
         free(u);

@@ -67,7 +67,7 @@ void disk_right_encode_answer(const struct error *result, uint8_t bytes[DISK_RIG
 
 // The key of this process. The first call makes it.
 const uint8_t *disk_right_key(void);
-// For a disk's helper and its guard, which both use the key of their parent.
+// For a disk's I/O helper and its lock helper, which both use the key of their parent.
 void disk_right_set_key(const uint8_t key[DISK_RIGHT_KEY]);
 
 struct disk_right_server {

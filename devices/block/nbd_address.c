@@ -22,83 +22,85 @@ static bool nbd_address_copy(char *to, size_t size, const char *from, size_t len
     return true;
 }
 
-static bool parse_unix(const char *rest, struct block_nbd_place *place)
+static bool parse_unix(const char *rest, struct block_nbd_endpoint *endpoint)
 {
     const char *query = strstr(rest, "?socket=");
     if (*rest != '/' || !query || query[8] != '/')
         return false;
-    return nbd_address_copy(place->export_name, sizeof(place->export_name), rest + 1,
+    return nbd_address_copy(endpoint->export_name, sizeof(endpoint->export_name), rest + 1,
                             (size_t)(query - rest - 1)) &&
-           nbd_address_copy(place->path, sizeof(place->path), query + 8, strlen(query + 8));
+           nbd_address_copy(endpoint->path, sizeof(endpoint->path), query + 8, strlen(query + 8));
 }
 
-static bool parse_tcp(const char *rest, struct block_nbd_place *place)
+static bool parse_tcp(const char *rest, struct block_nbd_endpoint *endpoint)
 {
     size_t length = strcspn(rest, "/");
     const char *name = rest[length] == '/' ? rest + length + 1 : "";
-    if (!host_port_parse_part(rest, length, true, &place->server))
+    if (!host_port_parse_part(rest, length, true, &endpoint->server))
         return false;
-    if (!*place->server.port)
-        strcpy(place->server.port, "10809");
-    return nbd_address_copy(place->export_name, sizeof(place->export_name), name, strlen(name));
+    if (!*endpoint->server.port)
+        strcpy(endpoint->server.port, "10809");
+    return nbd_address_copy(endpoint->export_name, sizeof(endpoint->export_name), name,
+                            strlen(name));
 }
 
 // Parses what follows '?' in an address with TLS: "tls-certificates=DIR" or "tls-psk-file=FILE".
-static bool parse_tls_file(const char *query, struct block_nbd_place *place)
+static bool parse_tls_file(const char *query, struct block_nbd_endpoint *endpoint)
 {
     static const char directory[] = "tls-certificates=", file[] = "tls-psk-file=";
     bool is_directory = strncmp(query, directory, sizeof(directory) - 1) == 0;
     if (!is_directory && strncmp(query, file, sizeof(file) - 1) != 0)
         return false;
     const char *path = strchr(query, '=') + 1;
-    char *to = is_directory ? place->certificates : place->psk_file;
-    return *path == '/' && nbd_address_copy(to, sizeof(place->psk_file), path, strlen(path));
+    char *to = is_directory ? endpoint->certificates : endpoint->psk_file;
+    return *path == '/' && nbd_address_copy(to, sizeof(endpoint->psk_file), path, strlen(path));
 }
 
-static bool parse_tls(const char *rest, struct block_nbd_place *place)
+static bool parse_tls(const char *rest, struct block_nbd_endpoint *endpoint)
 {
     char address[700];
     size_t length = strcspn(rest, "?"), user = strcspn(rest, "@/?");
-    place->tls = true;
-    if (rest[length] && !parse_tls_file(rest + length + 1, place))
+    endpoint->tls = true;
+    if (rest[length] && !parse_tls_file(rest + length + 1, endpoint))
         return false;
     if (rest[user] == '@') {
-        if (!*place->psk_file || !nbd_address_copy(place->user, sizeof(place->user), rest, user))
+        if (!*endpoint->psk_file ||
+            !nbd_address_copy(endpoint->user, sizeof(endpoint->user), rest, user))
             return false;
         rest += user + 1;
         length -= user + 1;
     }
-    return nbd_address_copy(address, sizeof(address), rest, length) && parse_tcp(address, place);
+    return nbd_address_copy(address, sizeof(address), rest, length) && parse_tcp(address, endpoint);
 }
 
-static int parse_fenced(const char *address, struct block_nbd_place *place, struct error *err)
+static int parse_fenced(const char *address, struct block_nbd_endpoint *endpoint, struct error *err)
 {
-    place->fenced = parse_tls(address + 8, place) && !*place->psk_file && *place->export_name &&
-                    !strpbrk(place->export_name, "/%?");
-    if (!*place->certificates)
-        strcpy(place->certificates, DISK_RIGHT_CERTIFICATES);
+    endpoint->fenced = parse_tls(address + 8, endpoint) && !*endpoint->psk_file &&
+                       *endpoint->export_name && !strpbrk(endpoint->export_name, "/%?");
+    if (!*endpoint->certificates)
+        strcpy(endpoint->certificates, DISK_RIGHT_CERTIFICATES);
     if (!strchr(address + 8, ':'))
-        strcpy(place->server.port, DISK_RIGHT_PORT);
-    return place->fenced ? 0
-                         : error_set(err, EINVAL,
-                                     "disk '%s': not a valid address for `ferry serve-disks` "
-                                     "(ferry://HOST[:PORT]/DISK[?tls-certificates=/DIRECTORY])",
-                                     address);
+        strcpy(endpoint->server.port, DISK_RIGHT_PORT);
+    return endpoint->fenced ? 0
+                            : error_set(err, EINVAL,
+                                        "disk '%s': not a valid address for `ferry serve-disks` "
+                                        "(ferry://HOST[:PORT]/DISK[?tls-certificates=/DIRECTORY])",
+                                        address);
 }
 
-int block_nbd_parse(const char *address, struct block_nbd_place *place, struct error *err)
+int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, struct error *err)
 {
     struct rbd_address image;
-    *place = (struct block_nbd_place){.path = ""};
+    *endpoint = (struct block_nbd_endpoint){.path = ""};
     if (rbd_address_is(address))
         return rbd_address_parse(address, &image, err);
     bool tls = strncmp(address, "nbds://", 7) == 0;
     if (strncmp(address, "ferry://", 8) == 0)
-        return parse_fenced(address, place, err);
-    bool fits = tls                                  ? parse_tls(address + 7, place)
-                : strncmp(address, "nbd://", 6) == 0 ? parse_tcp(address + 6, place)
-                                                     : parse_unix(address + 11, place);
-    if (fits && !strchr(place->export_name, '%') && !strchr(place->export_name, '?'))
+        return parse_fenced(address, endpoint, err);
+    bool fits = tls                                  ? parse_tls(address + 7, endpoint)
+                : strncmp(address, "nbd://", 6) == 0 ? parse_tcp(address + 6, endpoint)
+                                                     : parse_unix(address + 11, endpoint);
+    if (fits && !strchr(endpoint->export_name, '%') && !strchr(endpoint->export_name, '?'))
         return 0;
     return tls ? error_set(err, EINVAL,
                            "disk '%s': not a valid address of an NBD server with TLS "

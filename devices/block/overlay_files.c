@@ -23,7 +23,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
 {
     char name[PATH_MAX];
     struct block_map_header header = {.kind = base ? BLOCK_MAP_OVERLAY : BLOCK_MAP_COPY,
-                                      .cluster_size = block_map_cluster_size(size),
+                                      .block_size = block_map_choose_block_size(size),
                                       .point = "base"};
     int r = block_overlay_map_path(path, name);
     if (r == 0)

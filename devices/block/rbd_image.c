@@ -14,7 +14,7 @@
 #define BLOCKLISTED (-ESHUTDOWN)
 
 enum {
-    HANDOVER_MS = 2000, // for the previous owner to give the lock up by itself
+    LOCK_TRANSFER_MS = 2000, // for the previous owner to give the lock up by itself
     PAUSE_MS = 20,
     OWNER_SIZE = 128,
     WATCHERS = 64,
@@ -204,11 +204,11 @@ static bool rbd_image_is_alive(struct rbd_image *i, const struct holder *holder)
 
 // Waits until the previous owner has given the lock up, because after a migration it does so by
 // itself. Returns as rbd_image_find_holder().
-static int await_handover(struct rbd_image *i, const struct owner *previous, struct holder *holder,
-                          struct error *err)
+static int await_lock_transfer(struct rbd_image *i, const struct owner *previous,
+                               struct holder *holder, struct error *err)
 {
     const struct timespec pause = {.tv_nsec = PAUSE_MS * (long)NSEC_PER_MSEC};
-    uint64_t end = clock_monotonic_ns() + HANDOVER_MS * NSEC_PER_MSEC;
+    uint64_t end = clock_monotonic_ns() + LOCK_TRANSFER_MS * NSEC_PER_MSEC;
     int r = rbd_image_find_holder(i, holder, err);
     while (r > 0 && previous && strcmp(holder->client, previous->client) == 0 &&
            clock_monotonic_ns() < end) {
@@ -240,7 +240,7 @@ static int take_from(struct rbd_image *i, const struct holder *holder, struct er
 static int find_replaceable(struct rbd_image *i, const struct owner *previous,
                             struct holder *holder, struct error *err)
 {
-    int r = await_handover(i, previous, holder, err);
+    int r = await_lock_transfer(i, previous, holder, err);
     if (r <= 0 || (previous && strcmp(holder->client, previous->client) == 0))
         return r;
     if (rbd_image_is_alive(i, holder))

@@ -339,7 +339,7 @@ bool rbd_server_suspend(struct rbd_server *s, unsigned limit_ms)
     return is_idle;
 }
 
-void rbd_server_have_guard(struct rbd_server *s)
+void rbd_server_lock_on_request(struct rbd_server *s)
 {
     pthread_mutex_lock(&s->mutex);
     s->locks_itself = false;

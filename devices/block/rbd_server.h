@@ -38,7 +38,7 @@ void rbd_server_init(struct rbd_server *server, struct rbd_image *image);
 // Serves a connection until it ends and its requests have ended. Closes it.
 void rbd_server_run(struct rbd_server *server, int fd);
 // From now on the image is locked only on request, through the lock helper's socket.
-void rbd_server_have_guard(struct rbd_server *server);
+void rbd_server_lock_on_request(struct rbd_server *server);
 // Keeps new requests waiting, and waits until none is in flight. Returns false if that takes more
 // than `limit_ms`.
 bool rbd_server_suspend(struct rbd_server *server, unsigned limit_ms);

@@ -51,12 +51,12 @@ static struct use use_of(const struct why *why, const json_t *before, const json
 // ---- others on the host ----
 
 struct others {
-    const char *name;            // the machine that used the most CPU time; NULL if all were idle
-    double weight, used;         // of that machine
-    unsigned count;              // machines that used CPU time
-    double machines;             // CPU time used by all those machines
-    double programs;             // used by everything else on the host
-    double host, idle, withheld; // the host's CPUs: total, idle, and lost to steal time
+    const char *name;          // the machine that used the most CPU time; NULL if all were idle
+    double weight, used;       // of that machine
+    unsigned count;            // machines that used CPU time
+    double machines;           // CPU time used by all those machines
+    double programs;           // used by everything else on the host
+    double host, idle, stolen; // the host's CPUs: total, idle, and lost to steal time
 };
 
 static struct others others_of(const struct why *why)
@@ -83,8 +83,8 @@ static struct others others_of(const struct why *why)
     }
     double busy = why_growth(old_host, host, "busy_ns") / 1e9 / why->seconds;
     others.host = why_number(host, "cpus");
-    others.withheld = why_growth(old_host, host, "steal_ns") / 1e9 / why->seconds;
-    others.idle = others.host - busy - others.withheld;
+    others.stolen = why_growth(old_host, host, "steal_ns") / 1e9 / why->seconds;
+    others.idle = others.host - busy - others.stolen;
     others.programs = busy - others.machines - own;
     return others;
 }
@@ -114,10 +114,10 @@ static void explain_wait(struct why *why, const struct use *use)
         snprintf(because, sizeof(because), "it may only use CPU %.60s, and other CPUs are idle",
                  use->affinity);
         snprintf(action, sizeof(action), "ferry cpu %s --cpu-affinity none", why->name);
-    } else if (others.withheld > use->waited / 2) {
+    } else if (others.stolen > use->waited / 2) {
         snprintf(because, sizeof(because),
                  "this host is a virtual machine, and gets %.0f %% less CPU time than it needs",
-                 100 * others.withheld / (others.host > 0 ? others.host : 1));
+                 100 * others.stolen / (others.host > 0 ? others.host : 1));
         snprintf(action, sizeof(action), "give this host more CPU time, or use another host");
     } else if (machines && ratio > 1.25) {
         snprintf(because, sizeof(because), "`%s` has %s its weight", others.name,

@@ -134,7 +134,7 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
 
 // The old copy from a completed migration is kept, because it speeds up a migration back to this
 // host.
-bool disk_evidence_is_leftover(const struct disk_evidence *found, const struct disk_facts *facts)
+bool disk_evidence_is_stale_copy(const struct disk_evidence *found, const struct disk_facts *facts)
 {
     return found->copy != DISK_COPY_OLD && !disk_rules_refuse_deletion(facts);
 }

@@ -52,7 +52,7 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
                                            const struct disk_expectation *expected,
                                            unsigned number);
 // Whether an agent deletes such a file by itself.
-bool disk_evidence_is_leftover(const struct disk_evidence *found, const struct disk_facts *facts);
+bool disk_evidence_is_stale_copy(const struct disk_evidence *found, const struct disk_facts *facts);
 // Returns the state of a file, on any host, at the path of a disk that a deleted machine had last.
 enum disk_state disk_evidence_judge_deleted(const struct disk_evidence *found,
                                             const struct disk_expectation *expected);

@@ -164,7 +164,8 @@ static int disk_files_move_map(const char *staged, const char *path)
 char *disk_files_link_target(const char *path)
 {
     struct stat st;
-    bool is_link = !strstr(path, CONFINED_MARK) && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
+    bool is_link =
+        !strstr(path, CONFINED_SEPARATOR) && lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
     return is_link ? realpath(path, NULL) : NULL;
 }
 

@@ -22,8 +22,8 @@ static uint64_t incoming_disks_time_ns(const struct statx_timestamp *time)
 
 // The migration record was last modified when the machine left. If it was modified right after its
 // creation, the file is a copy and has lost that timestamp.
-static bool incoming_disks_predates_departure(const struct inventory_machine *machine,
-                                              const struct disk_stamp *stamp)
+static bool incoming_disks_predates_outgoing(const struct inventory_machine *machine,
+                                             const struct disk_stamp *stamp)
 {
     enum { COPY_MS = 10 };
     struct statx record;
@@ -51,7 +51,7 @@ struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, 
 void incoming_disks_recognise(struct inventory_machine *machine,
                               const struct machine_config *config)
 {
-    if (!machine || machine->migration != SAVED_MIGRATED || machine->departure)
+    if (!machine || machine->migration != SAVED_MIGRATED || machine->outgoing)
         return;
     for (size_t i = 0; i < machine->disk_count; i++) {
         struct inventory_disk *old = &machine->disks[i];
@@ -65,8 +65,7 @@ void incoming_disks_recognise(struct inventory_machine *machine,
             continue;
         const struct disk_stamp stamp = disk_stamp_read(old->path);
         old->identity = derived;
-        if (old->state == DISK_STATE_UNKNOWN &&
-            incoming_disks_predates_departure(machine, &stamp)) {
+        if (old->state == DISK_STATE_UNKNOWN && incoming_disks_predates_outgoing(machine, &stamp)) {
             old->state = DISK_STATE_OLD;
             old->stamp = stamp;
         }
@@ -79,7 +78,7 @@ int incoming_disks_check_variables(const struct inventory *inventory,
 {
     const struct disk_stamp stamp = disk_stamp_read(path);
     struct error why = {0};
-    if (stamp.size && !incoming_disks_predates_departure(machine, &stamp))
+    if (stamp.size && !incoming_disks_predates_outgoing(machine, &stamp))
         return error_set(err, EEXIST,
                          "the UEFI variables can't replace '%s' on the target, which may have "
                          "changed since the machine left: move that file away",

@@ -356,18 +356,18 @@ static int inventory_read_unlisted(struct inventory_machine *machine, int dir)
 // ---- states ----
 
 // Returns the state of a copy that the machine may have had when it left, and sets its stamp.
-static enum disk_state inventory_apply_departure(const struct inventory_machine *machine,
-                                                 struct inventory_disk *disk)
+static enum disk_state inventory_apply_outgoing(const struct inventory_machine *machine,
+                                                struct inventory_disk *disk)
 {
     char uuid[UUID_TEXT_SIZE];
     struct disk_identity left;
-    const json_t *object = json_list_find(json_object_get(machine->departure, "disks"), "uuid",
+    const json_t *object = json_list_find(json_object_get(machine->outgoing, "disks"), "uuid",
                                           uuid_format(&disk->identity.uuid, uuid));
     if (disk_identity_from_json(&left, object, NULL) != 0 ||
         disk_identity_compare(&disk->identity, &left) != DISK_SAME) {
         if (disk->state == DISK_STATE_OLD)
             return DISK_STATE_OLD;
-        return machine->departure && !object ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+        return machine->outgoing && !object ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
     }
     if (!json_is_true(json_object_get(object, "copied")))
         return DISK_STATE_SHARED;
@@ -385,7 +385,7 @@ static enum disk_state inventory_find_state(const struct inventory_machine *mach
     if (disk->state == DISK_STATE_INCOMPLETE || (!is_described && !may_be_plugged))
         return disk->state;
     if (machine->migration == SAVED_MIGRATED)
-        return disk->is_outdated ? DISK_STATE_OLD : inventory_apply_departure(machine, disk);
+        return disk->is_outdated ? DISK_STATE_OLD : inventory_apply_outgoing(machine, disk);
     if (!is_described)
         return DISK_STATE_DETACHED;
     return migration_record_is_here(machine->migration) ? DISK_STATE_CURRENT : DISK_STATE_UNKNOWN;
@@ -422,21 +422,21 @@ static void inventory_settle_states(struct inventory_machine *machine)
 
 // ---- machines ----
 
-static enum saved_migration inventory_read_migration(int dir, json_t **departure)
+static enum saved_migration inventory_read_migration(int dir, json_t **outgoing)
 {
     auto_close int fd = regular_file_open(dir, MIGRATION_RECORD);
-    int r = fd < 0 ? fd : migration_record_read(fd, departure);
+    int r = fd < 0 ? fd : migration_record_read(fd, outgoing);
     return r == -ENOENT ? SAVED_AT_HOME : r < 0 ? SAVED_DAMAGED : (enum saved_migration)r;
 }
 
 static int inventory_read_machine(struct inventory *inventory, int root, const char *name,
                                   unsigned flags, bool is_wanted)
 {
-    json_auto_t *departure = NULL;
+    json_auto_t *outgoing = NULL;
     auto_close int dir = openat(root, name, O_PATH | O_DIRECTORY | O_CLOEXEC);
     if (dir < 0)
         return errno == ENOENT || errno == ENOTDIR ? 0 : -errno;
-    enum saved_migration migration = inventory_read_migration(dir, &departure);
+    enum saved_migration migration = inventory_read_migration(dir, &outgoing);
     if (!is_wanted && migration_record_is_here(migration))
         return 0;
     if (array_reserve(inventory->machines, inventory->machine_count, inventory->machine_capacity))
@@ -447,7 +447,7 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     struct inventory_machine *machine = &inventory->machines[inventory->machine_count++];
     *machine = (struct inventory_machine){.directory = directory,
                                           .migration = migration,
-                                          .departure = json_incref(departure),
+                                          .outgoing = json_incref(outgoing),
                                           .snapshots = json_array(),
                                           .needs = json_array()};
     snprintf(machine->name, sizeof(machine->name), "%s", name);
@@ -513,7 +513,7 @@ void inventory_close(struct inventory *inventory)
         }
         free(machine->disks);
         free(machine->directory);
-        json_decref(machine->departure);
+        json_decref(machine->outgoing);
         json_decref(machine->snapshots);
         json_decref(machine->needs);
     }

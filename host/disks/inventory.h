@@ -42,7 +42,7 @@ struct inventory_machine {
     char name[NAME_LIMIT + 1];
     char *directory;
     enum saved_migration migration;
-    json_t *departure; // migration_record.h; NULL: none
+    json_t *outgoing; // migration_record.h; NULL: none
     struct inventory_disk *disks;
     size_t disk_count, disk_capacity;
     json_t *snapshots;      // the snapshots' names

@@ -264,9 +264,9 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
     disk_identity_to_json(&disk->identity, object);
     if (inventory_needs_base(disk))
         json_object_set_new(object, "base", json_string(disk->base));
-    if (machine->departure && disk->state != DISK_STATE_DETACHED)
+    if (machine->outgoing && disk->state != DISK_STATE_DETACHED)
         json_object_set_new(object, "moved_to",
-                            json_string(json_field_text(machine->departure, "target")));
+                            json_string(json_field_text(machine->outgoing, "target")));
     return object;
 }
 

@@ -9,14 +9,14 @@
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
-#include "host/disks/disk_guard.h"
+#include "host/disks/lock_helper.h"
 
 #define OR_FORCE ", or stop the machine and `ferry vm start --force` it"
 
 bool managed_disk_is_file(const struct disk_config *disk)
 {
     struct stat st;
-    if (disk->read_only || disk->path[0] != '/' || disk_guard_is_needed(disk))
+    if (disk->read_only || disk->path[0] != '/' || lock_helper_is_needed(disk))
         return false;
     return stat(disk->path, &st) == 0 ? S_ISREG(st.st_mode) : strncmp(disk->path, "/dev/", 5) != 0;
 }

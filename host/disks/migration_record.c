@@ -12,11 +12,11 @@ static const char *const state_lines[SAVED_DAMAGED] = {
     [SAVED_ARRIVING] = "arriving \n",
 };
 
-// The file never shrinks. If `departure` is NULL, the "-" invalidates an earlier JSON object.
-int migration_record_write(int fd, enum saved_migration migration, const json_t *departure,
+// The file never shrinks. If `outgoing` is NULL, the "-" invalidates an earlier JSON object.
+int migration_record_write(int fd, enum saved_migration migration, const json_t *outgoing,
                            struct error *err)
 {
-    auto_free char *disks = departure ? json_dumps(departure, JSON_COMPACT) : NULL;
+    auto_free char *disks = outgoing ? json_dumps(outgoing, JSON_COMPACT) : NULL;
     char *text;
     int length = asprintf(&text, "%s%s\n", state_lines[migration], disks ? disks : "-");
     if (length < 0)
@@ -27,7 +27,7 @@ int migration_record_write(int fd, enum saved_migration migration, const json_t 
              : 0;
 }
 
-static json_t *migration_record_read_departure(int fd)
+static json_t *migration_record_read_outgoing(int fd)
 {
     auto_free char *text = malloc(RECORD_LIMIT);
     ssize_t n = text ? file_range_read(fd, text, RECORD_LIMIT, STATE_SIZE) : 0;
@@ -35,14 +35,14 @@ static json_t *migration_record_read_departure(int fd)
     return json_is_array(json_object_get(object, "disks")) ? json_incref(object) : NULL;
 }
 
-int migration_record_read(int fd, json_t **departure)
+int migration_record_read(int fd, json_t **outgoing)
 {
     char line[STATE_SIZE + 1] = {0};
     ssize_t n = file_range_read(fd, line, STATE_SIZE, 0);
     int state = 0;
     while (state < SAVED_DAMAGED && strcmp(line, state_lines[state]) != 0)
         state++;
-    if (departure)
-        *departure = state == SAVED_MIGRATED ? migration_record_read_departure(fd) : NULL;
+    if (outgoing)
+        *outgoing = state == SAVED_MIGRATED ? migration_record_read_outgoing(fd) : NULL;
     return n < 0 ? (int)n : n ? state : SAVED_AT_HOME;
 }

@@ -29,9 +29,9 @@ static inline bool migration_record_is_here(int migration)
     return migration == SAVED_AT_HOME || migration == SAVED_STOPPED;
 }
 
-// Writes the record. `departure` is the object above, or NULL. Returns 0 or -errno with a message.
-int migration_record_write(int fd, enum saved_migration migration, const json_t *departure,
+// Writes the record. `outgoing` is the object above, or NULL. Returns 0 or -errno with a message.
+int migration_record_write(int fd, enum saved_migration migration, const json_t *outgoing,
                            struct error *err);
-// Returns an enum saved_migration or -errno. Unless `departure` is NULL, *departure receives a new
+// Returns an enum saved_migration or -errno. Unless `outgoing` is NULL, *outgoing receives a new
 // reference to the object above, or NULL if that is missing or damaged.
-int migration_record_read(int fd, json_t **departure);
+int migration_record_read(int fd, json_t **outgoing);

@@ -64,7 +64,7 @@ static int sanlock_lease_fail(int code, const char *what, const char *path, stru
                      code > -200 ? strerror(-code) : library.sanlock_strerror(code));
 }
 
-bool sanlock_guards(const char *path)
+bool sanlock_protects(const char *path)
 {
     char file[PATH_MAX];
     const char *slash = strrchr(path, '/');
@@ -144,7 +144,7 @@ struct lease {
     struct sanlk_disk disk; // resource.disks[0]
 };
 
-static int set_place(struct lease *lease, const char *file, struct error *err)
+static int set_lease_location(struct lease *lease, const char *file, struct error *err)
 {
     *lease = (struct lease){.resource.num_disks = 1, .disk.offset = SANLOCK_LEASE_OFFSET};
     return snprintf(lease->disk.path, sizeof(lease->disk.path), "%s", file) <
@@ -158,7 +158,7 @@ static int sanlock_lease_read_lease(struct lease *lease, const char *file, struc
 {
     int r = sanlock_lease_load(err);
     if (!r)
-        r = set_place(lease, file, err);
+        r = set_lease_location(lease, file, err);
     if (r)
         return r;
     r = library.sanlock_read_resource(&lease->resource, 0);
@@ -188,7 +188,7 @@ int sanlock_lease_format(const char *file, const char *name, struct error *err)
     uint32_t timeout;
     int r = sanlock_lease_load(err);
     if (!r)
-        r = set_place(&lease, file, err);
+        r = set_lease_location(&lease, file, err);
     if (r)
         return r;
     snprintf(space.host_id_disk.path, sizeof(space.host_id_disk.path), "%.*s/" SANLOCK_LOCKSPACE,

@@ -21,7 +21,7 @@
 #define SANLOCK_LEASE_SIZE   (UINT64_C(16) << 20) // of the whole file
 
 // Whether the disk at `path` is beside a lockspace.
-bool sanlock_guards(const char *path);
+bool sanlock_protects(const char *path);
 // Makes this host a member of the lockspace in this directory, if it isn't yet. That takes half a
 // minute. Returns 0, -EINPROGRESS if it isn't done after a minute, or another -errno.
 int sanlock_join(const char *directory, const char *host, struct error *err);

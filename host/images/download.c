@@ -52,9 +52,9 @@ static int download_prepare(void *arguments, struct error *err)
         {"/dev/urandom", file},
         {getenv("SSL_CERT_FILE"), file},
         {0}};
-    const struct sandbox_places places = {.readable = readable, .keeps_network = true};
+    const struct sandbox_access allowed = {.readable = readable, .keeps_network = true};
     int r = curl_library_load(err);
-    return r ? r : helper_enter_sandbox(&places, err);
+    return r ? r : helper_enter_sandbox(&allowed, err);
 }
 
 static size_t download_write_bytes(char *bytes, size_t one, size_t length, void *opaque)

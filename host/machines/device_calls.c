@@ -9,7 +9,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"
-#include "host/disks/disk_guard.h"
+#include "host/disks/lock_helper.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
@@ -19,7 +19,7 @@
 #include "vmm/machine.h"
 
 // Removes the members that the machine chooses itself.
-static void forget_place(json_t *object, bool keep_id)
+static void forget_slot(json_t *object, bool keep_id)
 {
     if (!keep_id)
         json_object_del(object, "id");
@@ -80,7 +80,7 @@ static json_t *describe_disk(const struct machine_config *config, unsigned index
 {
     const struct disk_config *disk = &config->disks[index];
     json_t *object = machine_config_disk_json(config, index);
-    forget_place(object, keep_id);
+    forget_slot(object, keep_id);
     char whole[PATH_MAX]; // absolute paths, so that the description means the same everywhere
     if (realpath(disk->path, whole))
         json_object_set_new(object, "path", json_string(whole));
@@ -93,20 +93,20 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
                          unsigned index, bool keep_id, bool managed, json_t **result,
                          struct error *err)
 {
-    static const char *const keys[BLOCK_PLACES] = {
+    static const char *const keys[BLOCK_FILE_ROLES] = {
         [BLOCK_IN_IMAGE] = "file", [BLOCK_IN_BASE] = "base_file", [BLOCK_IN_MAP] = "map_file"};
     const struct disk_config *disk = &config->disks[index];
     struct block_files files = {{-1, -1, -1}};
-    int fds[BLOCK_PLACES + 1], epoch_fd = -1;
+    int fds[BLOCK_FILE_ROLES + 1], epoch_fd = -1;
     unsigned count = 0;
-    int r = managed ? 0 : disk_guard_nbd_check_unmanaged(config, err);
+    int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
     // The machine locks files itself, and knows whether it has them already. A Ceph image is locked
     // by its helper process.
     bool lock = !managed && rbd_address_is(disk->path);
     if (r == 0)
         r = machine_files_open_disk(disk, lock, &files, err);
     if (r == 0 && managed && !disk->read_only) {
-        epoch_fd = disk_guard_open(disk, files.fds[BLOCK_IN_IMAGE], true, true, err);
+        epoch_fd = lock_helper_open(disk, files.fds[BLOCK_IN_IMAGE], true, true, err);
         r = epoch_fd < 0 ? epoch_fd : 0;
     }
     if (r) {
@@ -116,7 +116,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     json_t *object = describe_disk(config, index, keep_id);
     if (!control_client_has_feature(client, "disk-identity"))
         disk_identity_strip_json(object);
-    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         if (files.fds[i] < 0)
             continue;
         json_object_set_new(object, keys[i], json_pack("{s:i}", "fd", (int)count));
@@ -150,7 +150,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
         return r;
     json_auto_t *object = machine_config_net_json(config, index);
     json_t *files = json_array();
-    forget_place(object, keep_id);
+    forget_slot(object, keep_id);
     for (unsigned i = 0; i < net->queues; i++)
         json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
     json_object_set_new(object, "files", files);

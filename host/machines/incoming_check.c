@@ -127,7 +127,7 @@ static int preview_check_card(const struct preview *p, unsigned index, const str
 {
     const struct net_config *card = &p->source.nets[index];
     const uint16_t login_port =
-        p->request->arrival.login ? login_find_port(&p->request->grants->devices) : 0;
+        p->request->incoming_files.login ? login_find_port(&p->request->grants->devices) : 0;
     int r = 0;
     switch (net->kind) {
     case NET_TAP:
@@ -194,8 +194,8 @@ static int preview_check_shared_disk(const struct preview *p, unsigned index, st
     if (r)
         return r;
     // The migration compares the contents of read-only disks and of block devices.
-    if (offered->mark && !disk.read_only &&
-        !block_image_has_mark(files.fds[BLOCK_IN_IMAGE], false, offered->mark))
+    if (offered->probe && !disk.read_only &&
+        !block_image_has_probe(files.fds[BLOCK_IN_IMAGE], false, offered->probe))
         r = error_set(err, EXDEV,
                       "'%s' is another file than the machine's disk, or its file system doesn't "
                       "share locks between hosts: let ferry copy the disk",
@@ -206,7 +206,7 @@ static int preview_check_shared_disk(const struct preview *p, unsigned index, st
 
 static int preview_check_directory(struct preview *p, struct error *err)
 {
-    const char *directory = p->request->arrival.directory;
+    const char *directory = p->request->incoming_files.directory;
     struct stat st;
     if (directory && (stat(directory, &st) != 0 || !S_ISDIR(st.st_mode)))
         return error_set(err, ENOTDIR, "--new-disks: there is no directory '%s'", directory);
@@ -215,21 +215,21 @@ static int preview_check_directory(struct preview *p, struct error *err)
 
 static int preview_check_disks(struct preview *p, struct error *err)
 {
-    struct arrival *arrival = &p->request->arrival;
-    arrival->obstacles = p->obstacles;
-    int r = arrival_choose_files(arrival, p->request->grants, &p->description,
-                                 p->request->runtime_dir, err);
+    struct incoming_files *incoming_files = &p->request->incoming_files;
+    incoming_files->obstacles = p->obstacles;
+    int r = incoming_files_choose(incoming_files, p->request->grants, &p->description,
+                                  p->request->runtime_dir, err);
     for (unsigned i = 0; i < p->source.disk_count; i++) {
         const struct disk_config *disk = &p->description.config.disks[i];
         struct error why = {0};
-        if (arrival->directory && *disk->path &&
-            strncmp(disk->path, arrival->directory, strlen(arrival->directory)) != 0)
+        if (incoming_files->directory && *disk->path &&
+            strncmp(disk->path, incoming_files->directory, strlen(incoming_files->directory)) != 0)
             json_array_append_new(
                 p->notes,
                 json_sprintf(
                     "--new-disks doesn't apply to disk%u, which the target has already as '%s'",
                     disk->number, disk->path));
-        if (arrival->new_disks & 1u << i || preview_check_shared_disk(p, i, &why) == 0)
+        if (incoming_files->new_disks & 1u << i || preview_check_shared_disk(p, i, &why) == 0)
             continue;
         error_prefix(&why, "disk%u", disk->number);
         incoming_check_append(p->obstacles, &why);
@@ -326,7 +326,7 @@ static json_t *preview_list_disks(const struct preview *p)
     json_t *disks = json_array();
     for (unsigned i = 0; i < p->description.config.disk_count; i++) {
         const struct disk_config *disk = &p->description.config.disks[i];
-        const enum incoming_way way = p->request->arrival.disks.ways[i];
+        const enum incoming_way way = p->request->incoming_files.disks.ways[i];
         const char *action = way == INCOMING_NONE  ? "use"
                              : way == INCOMING_NEW ? "copy"
                                                    : "replace";

@@ -243,14 +243,14 @@ static int write_ssh_config(const struct machine_config *config, const char *dir
                                  "    HostKeyAlias %s.ferry\n"
                                  "    UserKnownHostsFile \"%s/known_hosts\"\n"
                                  "    StrictHostKeyChecking yes\n";
-    char quoted[2 * PATH_MAX], place[60] = "", *text;
+    char quoted[2 * PATH_MAX], host_lines[60] = "", *text;
     uint16_t port = login_find_port(config);
     int r = quote_directory(directory, quoted, sizeof(quoted), err);
     if (r)
         return r;
     if (port) // otherwise the address isn't known yet (host/machines/ssh_server.h)
-        snprintf(place, sizeof(place), "    HostName 127.0.0.1\n    Port %u\n", port);
-    if (asprintf(&text, format, config->name, place, user, quoted, config->name, quoted) < 0)
+        snprintf(host_lines, sizeof(host_lines), "    HostName 127.0.0.1\n    Port %u\n", port);
+    if (asprintf(&text, format, config->name, host_lines, user, quoted, config->name, quoted) < 0)
         return error_set(err, ENOMEM, "out of memory");
     r = login_write_file(directory, "ssh_config", text, err);
     free(text);

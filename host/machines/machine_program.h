@@ -1,5 +1,5 @@
 // ferry-machine: the program that runs one machine. The commands (machine_spawn.h), ferryd and
-// keepers start it. Users never do.
+// supervisors start it. Users never do.
 //
 // It reads one start request, a document, from standard input. If its first arguments are
 // `--request FD`, it reads from that descriptor. All other arguments only name the machine, for

@@ -326,7 +326,7 @@ int machine_spawn_receiver(const struct receiver *receiver, struct error *err)
     struct spawn_document d = spawn_begin(&receiver->request);
     d.by_ssh = receiver->stdio;
     uint64_t bytes = receiver->new_disks_size;
-    json_t *place = json_from_fields((struct json_field[]){
+    json_t *settings = json_from_fields((struct json_field[]){
         {"disk_bytes", json_integer(bytes > INT64_MAX ? INT64_MAX : (int64_t)bytes)},
         {"insecure", json_boolean(receiver->insecure)},
         {"allow_images", json_boolean(receiver->allow_images)},
@@ -334,13 +334,13 @@ int machine_spawn_receiver(const struct receiver *receiver, struct error *err)
         {"detach", json_boolean(receiver->detach)},
         {"stdio", json_boolean(receiver->stdio)},
         {0}});
-    spawn_set_text(&d, place, "listen", receiver->listen);
-    spawn_set_text(&d, place, "token", receiver->token);
-    spawn_set_text(&d, place, "certificate", receiver->tls_certificate);
-    spawn_set_text(&d, place, "key", receiver->tls_key);
-    spawn_set_text(&d, place, "ca", receiver->tls_ca);
-    spawn_set_text(&d, place, "peer", receiver->tls_peer);
-    spawn_set_text(&d, place, "new_disks", receiver->new_disks);
-    spawn_set(&d, d.object, "receive", place);
+    spawn_set_text(&d, settings, "listen", receiver->listen);
+    spawn_set_text(&d, settings, "token", receiver->token);
+    spawn_set_text(&d, settings, "certificate", receiver->tls_certificate);
+    spawn_set_text(&d, settings, "key", receiver->tls_key);
+    spawn_set_text(&d, settings, "ca", receiver->tls_ca);
+    spawn_set_text(&d, settings, "peer", receiver->tls_peer);
+    spawn_set_text(&d, settings, "new_disks", receiver->new_disks);
+    spawn_set(&d, d.object, "receive", settings);
     return spawn_send(&d, &receiver->request, err);
 }

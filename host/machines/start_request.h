@@ -5,7 +5,7 @@
 #include <stdbool.h>
 
 #include "base/options.h"
-#include "host/machines/arrival.h"
+#include "host/machines/incoming_files.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/target.h"
 #include "vmm/config/machine_config.h"
@@ -31,7 +31,7 @@ struct start_request {
     // source's own record, or JSON's null if the source has none. NULL without SSH.
     const json_t *requested;
     const json_t *next_start; // with `requested`: the saved description of the source, or NULL
-    struct arrival arrival;   // the incoming machine's files on this host
+    struct incoming_files incoming_files; // the incoming machine's files on this host
     // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
     // otherwise.
     struct snapshot_file *snapshot;

@@ -49,7 +49,7 @@ static int pool_dir_make(int directory, const char *volume, uint64_t size,
 {
     char mark[NAME_MAX + 1] = "", text[UUID_TEXT_SIZE];
     struct stat st;
-    if (machine && snprintf(mark, sizeof(mark), "%s" POOL_VOLUME_MARK "%s", volume,
+    if (machine && snprintf(mark, sizeof(mark), "%s" POOL_VOLUME_INFIX "%s", volume,
                             uuid_format(machine, text)) >= (int)sizeof(mark))
         return -ENAMETOOLONG;
     bool is_new = fstatat(directory, volume, &st, AT_SYMLINK_NOFOLLOW) != 0;
@@ -97,7 +97,7 @@ static bool pool_dir_has(const char *path, const char *suffix)
 int pool_delete_volume(const char *path, const struct uuid *machine, const struct disk_facts *facts,
                        struct error *err)
 {
-    char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
+    char mark[sizeof(POOL_VOLUME_INFIX) + UUID_TEXT_SIZE] = POOL_VOLUME_INFIX;
     uuid_format(machine, mark + strlen(mark));
     int r = incoming_volumes_abort(path, machine, err);
     if (!r)
@@ -126,12 +126,12 @@ static int pool_dir_remove_volume(const char *directory, const char *volume,
 static int pool_dir_remove_marked(const struct pool *pool, const struct pool_removal *removal,
                                   struct error *err)
 {
-    char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
+    char mark[sizeof(POOL_VOLUME_INFIX) + UUID_TEXT_SIZE] = POOL_VOLUME_INFIX;
     int r = 0;
     auto_close int directory = pool_dir_open_pool(pool, err);
     if (directory < 0)
         return directory;
-    uuid_format(&removal->machine, mark + strlen(POOL_VOLUME_MARK));
+    uuid_format(&removal->machine, mark + strlen(POOL_VOLUME_INFIX));
     auto_free char **names = directory_names(directory, ".");
     for (char **name = names; name && *name; name++) {
         size_t length = strlen(*name), end = strlen(mark);
@@ -159,8 +159,8 @@ static int pool_dir_list(const struct pool *pool, const struct pool_visitor *vis
         struct pool_volume volume = {.name = *name};
         struct stat st;
         char *mark = strrchr(*name, '.');
-        if (!mark || strncmp(mark, POOL_VOLUME_MARK, strlen(POOL_VOLUME_MARK)) != 0 ||
-            uuid_parse(mark + strlen(POOL_VOLUME_MARK), &volume.machine) != 0)
+        if (!mark || strncmp(mark, POOL_VOLUME_INFIX, strlen(POOL_VOLUME_INFIX)) != 0 ||
+            uuid_parse(mark + strlen(POOL_VOLUME_INFIX), &volume.machine) != 0)
             continue;
         *mark = 0;
         if (!pool_visitor_wants(visitor, volume.name) ||
@@ -184,9 +184,9 @@ static int pool_dir_space(const struct pool *pool, struct pool_space *out, struc
 
 int pool_make_directory_of(const char *path, const struct uuid *uuid, struct error *err)
 {
-    char name[PATH_MAX], mark[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_MARK;
+    char name[PATH_MAX], mark[UUID_TEXT_SIZE + 8] = POOL_DIRECTORY_PREFIX;
     int length = (int)(strrchr(path, '/') - path);
-    uuid_format(uuid, mark + strlen(POOL_DIRECTORY_MARK));
+    uuid_format(uuid, mark + strlen(POOL_DIRECTORY_PREFIX));
     snprintf(name, sizeof(name), "%.*s", length, path);
     int r = path_make_directory(name, 0700);
     if (r)
@@ -223,7 +223,8 @@ static int pool_dir_remove_disks(const char *directory, const struct pool_remova
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,
                           struct error *err)
 {
-    char mark[sizeof(POOL_DIRECTORY_MARK) + UUID_TEXT_SIZE] = "/" POOL_DIRECTORY_MARK, opened[32];
+    char mark[sizeof(POOL_DIRECTORY_PREFIX) + UUID_TEXT_SIZE] = "/" POOL_DIRECTORY_PREFIX,
+                                              opened[32];
     const char *const others[] = {"/disk" BLOCK_INCOMPLETE_DATA, "/disk" BLOCK_INCOMPLETE_CHUNKS,
                                   "/seed.iso", "/uefi-variables", mark};
     uuid_format(&removal->machine, mark + strlen(mark));
@@ -253,8 +254,8 @@ static bool pool_dir_is_own_file(const char *path, const char *name, const struc
     char mark[PATH_MAX], text[UUID_TEXT_SIZE];
     const char *file = strrchr(path, '/');
     return file && strcmp(file + 1, name) == 0 &&
-           snprintf(mark, sizeof(mark), "%.*s/" POOL_DIRECTORY_MARK "%s", (int)(file - path), path,
-                    uuid_format(machine, text)) < (int)sizeof(mark) &&
+           snprintf(mark, sizeof(mark), "%.*s/" POOL_DIRECTORY_PREFIX "%s", (int)(file - path),
+                    path, uuid_format(machine, text)) < (int)sizeof(mark) &&
            access(mark, F_OK) == 0;
 }
 
@@ -265,7 +266,7 @@ bool pool_is_seed(const char *path, const struct uuid *uuid)
 
 bool pool_was_made_for(const char *path, const struct uuid *machine)
 {
-    char mark[sizeof(POOL_VOLUME_MARK) + UUID_TEXT_SIZE] = POOL_VOLUME_MARK;
+    char mark[sizeof(POOL_VOLUME_INFIX) + UUID_TEXT_SIZE] = POOL_VOLUME_INFIX;
     uuid_format(machine, mark + strlen(mark));
     return pool_dir_has(path, mark) || pool_dir_is_own_file(path, "disk", machine) ||
            pool_dir_is_own_file(path, "uefi-variables", machine) || pool_is_seed(path, machine);

@@ -379,7 +379,7 @@ static int activate(const char *path, struct error *err)
     snprintf(id, sizeof(id), "%s/%s", group, name);
     snprintf(epoch, sizeof(epoch), "%s" EPOCH, id);
     const char *const arguments[] = {
-        "lvchange", "--quiet", "--activate", "y", id, sanlock_guards(path) ? epoch : NULL, NULL};
+        "lvchange", "--quiet", "--activate", "y", id, sanlock_protects(path) ? epoch : NULL, NULL};
     const char *const refresh[] = {"lvchange", "--quiet", "--refresh", id, NULL};
     int r = pool_run(arguments, PACKAGE, NULL, err);
     return r ? r : pool_run(refresh, PACKAGE, NULL, err);

@@ -17,15 +17,15 @@ enum { ANSWER_LIMIT_S = 60 };
 // Parses PREFIX HOST[:PORT][?tls-certificates=/DIRECTORY].
 static bool pool_nbd_parse(const char *path, struct host_port *address, const char **certificates)
 {
-    const char *place = path + strlen(PREFIX);
-    size_t length = strcspn(place, "?");
+    const char *location = path + strlen(PREFIX);
+    size_t length = strcspn(location, "?");
     *certificates = DISK_RIGHT_CERTIFICATES;
-    if (place[length]) {
-        if (strncmp(place + length, CERTIFICATES "/", strlen(CERTIFICATES) + 1) != 0)
+    if (location[length]) {
+        if (strncmp(location + length, CERTIFICATES "/", strlen(CERTIFICATES) + 1) != 0)
             return false;
-        *certificates = place + length + strlen(CERTIFICATES);
+        *certificates = location + length + strlen(CERTIFICATES);
     }
-    if (memchr(place, '/', length) || !host_port_parse_part(place, length, true, address))
+    if (memchr(location, '/', length) || !host_port_parse_part(location, length, true, address))
         return false;
     if (!*address->port)
         strcpy(address->port, DISK_RIGHT_PORT);

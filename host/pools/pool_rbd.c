@@ -51,14 +51,14 @@ struct call {
 
 static const char *begin_call(struct call *call, const struct pool *pool)
 {
-    const char *place = pool->path + strlen(PREFIX), *at = strchr(place, '@');
-    snprintf(call->user, sizeof(call->user), "%.*s", at ? (int)(at - place) : 5,
-             at ? place : "admin");
+    const char *location = pool->path + strlen(PREFIX), *at = strchr(location, '@');
+    snprintf(call->user, sizeof(call->user), "%.*s", at ? (int)(at - location) : 5,
+             at ? location : "admin");
     call->count = 3;
     call->words[0] = "rbd";
     call->words[1] = "--id";
     call->words[2] = call->user;
-    return at ? at + 1 : place;
+    return at ? at + 1 : location;
 }
 
 // Runs `rbd WORDS... POOL[/NAMESPACE][/VOLUME] LAST...`. *output as for pool_run().
@@ -67,8 +67,8 @@ static int pool_rbd_run(const struct pool *pool, const char *const *words, const
 {
     struct call call;
     char image[2 * NAME_SIZE + 2];
-    const char *place = begin_call(&call, pool);
-    snprintf(image, sizeof(image), "%s%s%s", place, volume ? "/" : "", volume ? volume : "");
+    const char *location = begin_call(&call, pool);
+    snprintf(image, sizeof(image), "%s%s%s", location, volume ? "/" : "", volume ? volume : "");
     while (*words)
         call.words[call.count++] = *words++;
     call.words[call.count++] = image;
@@ -196,26 +196,26 @@ static int pool_rbd_list(const struct pool *pool, const struct pool_visitor *vis
 static int pool_rbd_space(const struct pool *pool, struct pool_space *out, struct error *err)
 {
     struct call call;
-    const char *place = begin_call(&call, pool);
+    const char *location = begin_call(&call, pool);
     const char *const arguments[] = {"ceph", "--id", call.user, "df", "--format", "json", NULL};
     char *text = NULL;
     int r = pool_run(arguments, PACKAGE, &text, err);
     json_t *answer = r ? NULL : json_loads(text, 0, NULL), *one;
-    size_t i, length = strcspn(place, "/");
+    size_t i, length = strcspn(location, "/");
     free(text);
     *out = (struct pool_space){0};
     json_array_foreach (json_object_get(answer, "pools"), i, one) {
         const char *name = json_string_value(json_object_get(one, "name"));
         const json_t *stats = json_object_get(one, "stats");
-        if (!name || strlen(name) != length || memcmp(name, place, length) != 0)
+        if (!name || strlen(name) != length || memcmp(name, location, length) != 0)
             continue;
         out->free = (uint64_t)json_integer_value(json_object_get(stats, "max_avail"));
         out->size = out->free + (uint64_t)json_integer_value(json_object_get(stats, "stored"));
     }
     json_decref(answer);
-    return r || out->size
-               ? r
-               : error_set(err, ENOENT, "Ceph reports no information about the pool '%s'", place);
+    return r || out->size ? r
+                          : error_set(err, ENOENT,
+                                      "Ceph reports no information about the pool '%s'", location);
 }
 
 const struct pool_type pool_type_rbd = {

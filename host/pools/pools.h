@@ -96,13 +96,13 @@ int pool_from_json(const json_t *object, struct pool *pool, struct error *err);
 // Makes the volume at `path` usable on this host, whatever its type.
 int pool_activate(const char *path, struct error *err);
 // Creates the directory of a file in a pool, for a machine from an image. A marker file in it,
-// named POOL_DIRECTORY_MARK plus the machine's UUID, records the owner, so that deleting the
+// named POOL_DIRECTORY_PREFIX plus the machine's UUID, records the owner, so that deleting the
 // machine removes no other directory. Does nothing if the directory exists.
 int pool_make_directory_of(const char *path, const struct uuid *machine, struct error *err);
 // Whether the file is the seed in a directory that was made for this machine.
 bool pool_is_seed(const char *path, const struct uuid *uuid);
-#define POOL_DIRECTORY_MARK "machine-"
-#define POOL_VOLUME_MARK    ".machine-"
+#define POOL_DIRECTORY_PREFIX "machine-"
+#define POOL_VOLUME_INFIX     ".machine-"
 // Removes ferry's files from such a directory after the machine's deletion, and the directory if
 // it is empty then. Returns 0 or -errno with a message.
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,

@@ -14,7 +14,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
 #include "host/disks/disk_files_managed.h"
-#include "host/disks/disk_guard.h"
+#include "host/disks/lock_helper.h"
 #include "host/disks/managed_disks.h"
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
@@ -94,7 +94,7 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
     close(fd);
     char local[PATH_MAX] = "";
     if (!r)
-        r = disk_guard_name_local(path, local, err);
+        r = lock_helper_name_local(path, local, err);
     if (!r && (disk_epoch_is_of_another(path, machine) || disk_epoch_is_of_another(local, machine)))
         r = error_set(err, EPERM, "'%s' belongs to another machine now", path);
     if (!r)
@@ -116,8 +116,8 @@ int volumes_give_up(const char *path, const struct uuid *machine, struct error *
     return r ? r : disk_files_delete_side_file(path, ".epoch", err);
 }
 
-static int volumes_remove_leftover(const char *path, unsigned number,
-                                   const struct disk_expectation *expected, struct error *err)
+static int volumes_remove_stale_copy(const char *path, unsigned number,
+                                     const struct disk_expectation *expected, struct error *err)
 {
     struct disk_evidence found;
     auto_close int lock = -1;
@@ -130,20 +130,21 @@ static int volumes_remove_leftover(const char *path, unsigned number,
         return r;
     struct disk_facts facts = disk_evidence_judge_copy(&found, expected, number);
     facts.made_by_ferry |= pool_was_made_for(path, &expected->machine);
-    return disk_evidence_is_leftover(&found, &facts)
+    return disk_evidence_is_stale_copy(&found, &facts)
                ? pool_delete_volume(path, &expected->machine, &facts, err)
                : 0;
 }
 
-int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation *expected,
-                             struct error *err)
+int volumes_remove_stale_copies(const json_t *copies, const struct disk_expectation *expected,
+                                struct error *err)
 {
     const json_t *copy;
     size_t i;
     int result = 0;
     json_array_foreach (copies, i, copy) {
-        int r = volumes_remove_leftover(json_field_text(copy, "path"),
-                                        (unsigned)json_field_number(copy, "number"), expected, err);
+        int r =
+            volumes_remove_stale_copy(json_field_text(copy, "path"),
+                                      (unsigned)json_field_number(copy, "number"), expected, err);
         result = r ? r : result;
     }
     return result;

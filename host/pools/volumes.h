@@ -29,9 +29,9 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
 // disk that now belongs to another machine is left unchanged.
 int volumes_give_up(const char *path, const struct uuid *machine, struct error *err);
 // Deletes those copies, each a {"path", "number"}, that are stale copies from migrations
-// (disk_evidence_is_leftover()). The caller knows that another host is the holder.
-int volumes_remove_leftovers(const json_t *copies, const struct disk_expectation *expected,
-                             struct error *err);
+// (disk_evidence_is_stale_copy()). The caller knows that another host is the holder.
+int volumes_remove_stale_copies(const json_t *copies, const struct disk_expectation *expected,
+                                struct error *err);
 // Removes one volume that the pool's list() has found. `pool` is as in a host's facts. Returns 0,
 // or -errno with a message.
 int volumes_remove_one(const json_t *pool, const char *name, const struct uuid *machine,

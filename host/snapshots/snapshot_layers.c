@@ -117,8 +117,9 @@ void snapshot_layers_close(struct snapshot_layers *layers)
 
 int snapshot_layers_create(int dir, unsigned number, uint64_t size)
 {
-    struct block_map_header header = {
-        .kind = BLOCK_MAP_OVERLAY, .cluster_size = block_map_cluster_size(size), .point = "parent"};
+    struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
+                                      .block_size = block_map_choose_block_size(size),
+                                      .point = "parent"};
     auto_close int fd = layers_open(dir, number, ".layer", O_RDWR | O_CREAT | O_EXCL);
     auto_close int map = fd < 0 ? fd : layers_open(dir, number, ".map", O_RDWR | O_CREAT | O_EXCL);
     if (map < 0)
@@ -235,11 +236,11 @@ int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error
 static int layers_store_differences(struct block_layer *layer, const uint8_t *now,
                                     const uint8_t *before, uint64_t offset, uint64_t length)
 {
-    const uint64_t cluster = layer->map.header.cluster_size;
+    const uint64_t block = layer->map.header.block_size;
     int r = 0;
-    for (uint64_t at = 0, end; at < length && !r; at = end + cluster) {
-        for (end = at; end < length; end += cluster)
-            if (memcmp(now + end, before + end, layers_least(cluster, length - end)) == 0)
+    for (uint64_t at = 0, end; at < length && !r; at = end + block) {
+        for (end = at; end < length; end += block)
+            if (memcmp(now + end, before + end, layers_least(block, length - end)) == 0)
                 break;
         end = layers_least(end, length);
         block_map_mark(&layer->map, offset + at, end - at);
@@ -248,8 +249,8 @@ static int layers_store_differences(struct block_layer *layer, const uint8_t *no
     return r;
 }
 
-// Finds the next clusters in which one of two disks has data, like block_reader_find_data().
-static size_t layers_find_data(struct block_reader *a, struct block_reader *b, uint64_t cluster,
+// Finds the next blocks in which one of two disks has data, like block_reader_find_data().
+static size_t layers_find_data(struct block_reader *a, struct block_reader *b, uint64_t block,
                                uint64_t *offset)
 {
     uint64_t in_a = *offset, in_b = *offset;
@@ -258,13 +259,13 @@ static size_t layers_find_data(struct block_reader *a, struct block_reader *b, u
     if (!length_a && !length_b)
         return 0;
     uint64_t end = in_a < in_b ? in_a + length_a : in_b + length_b;
-    *offset = layers_least(in_a, in_b) / cluster * cluster;
-    return layers_least((end + cluster - 1) / cluster * cluster, a->size) - *offset;
+    *offset = layers_least(in_a, in_b) / block * block;
+    return layers_least((end + block - 1) / block * block, a->size) - *offset;
 }
 
 static int layers_compare_all(struct snapshot_layers *below, int disk, struct block_layer *layer)
 {
-    const uint64_t cluster = layer->map.header.cluster_size;
+    const uint64_t block = layer->map.header.block_size;
     auto_layers struct snapshot_layers present = {0};
     auto_sums struct snapshot_sums found = {0};
     auto_free uint8_t *now = malloc(PIECE), *before = malloc(PIECE);
@@ -272,7 +273,7 @@ static int layers_compare_all(struct snapshot_layers *below, int disk, struct bl
         return -ENOMEM;
     int r = block_reader_add(&present.reader, fcntl(disk, F_DUPFD_CLOEXEC, 0), -1, "", NULL);
     for (uint64_t at = 0, length;
-         !r && (length = layers_find_data(&below->reader, &present.reader, cluster, &at));
+         !r && (length = layers_find_data(&below->reader, &present.reader, block, &at));
          at += length) {
         if (block_reader_read(&below->reader, before, length, at) != 0)
             return -EBADMSG;
@@ -326,7 +327,7 @@ static int layers_fill(struct snapshot_layers *layers)
 }
 
 // Bits are only added, and their data is already durable, so a partial write of the map is safe.
-static int layers_add_marks(struct snapshot_layers *layers, int dir)
+static int layers_add_bits(struct snapshot_layers *layers, int dir)
 {
     struct block_layer *top = layers->reader.layers, *below = top + 1;
     for (uint64_t at = 0, run; at < layers->reader.size; at += run) {
@@ -366,13 +367,13 @@ int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir
     // Otherwise the oldest snapshot could only be removed if there were space for a second whole
     // disk.
     bool sinks = below->is_whole && is_last;
-    if (!below->is_whole && below->map.cluster_shift != top->map.cluster_shift)
+    if (!below->is_whole && below->map.block_shift != top->map.block_shift)
         return -EBADMSG;
     int r = sinks ? layers_sink(layers) : layers_fill(layers);
     if (r)
         return r;
     if (!below->is_whole)
-        return layers_add_marks(layers, dir);
+        return layers_add_bits(layers, dir);
     snapshot_layers_name(sinks ? layers->numbers[1] : layers->numbers[0], sinks ? "" : ".layer",
                          name);
     return layers_make_whole(sinks ? below_dir : dir, name, dir, layers->numbers[0]);

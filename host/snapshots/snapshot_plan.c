@@ -24,26 +24,26 @@ static bool plan_can_share(const struct snapshot_copy *copy, int from)
 // Makes the machine track its writes to `disk`, and notes the point at which the tracking began.
 // Returns 1, 0 if the machine has a different file open from the one that this process finds at its
 // path, or -errno with a message.
-static int plan_ask_for_marks(struct control_client *client, json_t *file, int disk,
-                              struct error *err)
+static int plan_start_tracking(struct control_client *client, json_t *file, int disk,
+                               struct error *err)
 {
-    json_auto_t *marks = NULL;
+    json_auto_t *dirty = NULL;
     json_int_t device, inode;
     struct stat st;
     const char *since;
     int r = control_client_call(client, "snapshot.mark",
                                 json_pack("{s:s}", "path", snapshot_path_of(file)), NULL, 0,
-                                MARK_TIMEOUT_MS, &marks, err);
+                                MARK_TIMEOUT_MS, &dirty, err);
     if (r)
         return r;
-    return json_unpack(marks, "{s:s, s:I, s:I}", "since", &since, "device", &device, "inode",
+    return json_unpack(dirty, "{s:s, s:I, s:I}", "since", &since, "device", &device, "inode",
                        &inode) == 0 &&
            fstat(disk, &st) == 0 && st.st_dev == (dev_t)device && st.st_ino == (ino_t)inode &&
            json_object_set_new(file, "since", json_string(since)) == 0;
 }
 
 // Whether the machine's dirty bits cover all changes since the parent.
-static bool plan_marks_suffice(const struct snapshot_copy *copy, const json_t *file)
+static bool plan_tracking_suffices(const struct snapshot_copy *copy, const json_t *file)
 {
     int i = snapshot_find_file(copy->parent_record, snapshot_path_of(file), NULL);
     const json_t *before = json_array_get(json_object_get(copy->parent_record, "files"), (size_t)i);
@@ -63,11 +63,11 @@ static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *c
                                &why) == 0 &&
             below.reader.count < SNAPSHOT_LAYERS_LIMIT;
     if (r && client)
-        r = plan_ask_for_marks(client, file, disk, err);
+        r = plan_start_tracking(client, file, disk, err);
     if (r > 0 && lseek(disk, 0, SEEK_END) != (off_t)below.reader.size)
         r = 0;
     int failed = r > 0 ? snapshot_layers_create(copy->fd, number, below.reader.size) : 0;
-    if (r > 0 && !failed && !plan_marks_suffice(copy, file))
+    if (r > 0 && !failed && !plan_tracking_suffices(copy, file))
         failed = snapshot_layers_compare(&below, disk, copy->fd, number);
     snapshot_layers_close(&below);
     if (failed == -EBADMSG) {

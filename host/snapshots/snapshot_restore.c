@@ -50,19 +50,19 @@ static bool snapshots_is_plain_file(const struct disk_config *disk)
            (lstat(disk->path, &st) != 0 || S_ISREG(st.st_mode));
 }
 
-// Writes the path of the copy that will replace `place`. In a cluster each attempt has a number of
-// its own: a lost host may keep writing to its copy, which must never become the disk.
-static bool snapshots_name_copy(const json_t *record, const char *place, char out[PATH_MAX])
+// Writes the path of the copy that will replace `destination`. In a cluster each attempt has a
+// number of its own: a lost host may keep writing to its copy, which must never become the disk.
+static bool snapshots_name_copy(const json_t *record, const char *destination, char out[PATH_MAX])
 {
     unsigned attempt = (unsigned)json_integer_value(json_object_get(record, "attempt"));
-    return place && snprintf(out, PATH_MAX, "%s" NEW "%.0u", place, attempt) < PATH_MAX;
+    return destination && snprintf(out, PATH_MAX, "%s" NEW "%.0u", destination, attempt) < PATH_MAX;
 }
 
 // Finds the file that a copy replaces. Returns NULL if there is none. In a cluster, hosts mount a
 // pool at different paths, and the records in a pool can't be trusted. So there, paths come only
 // from the machine's description.
-static const char *snapshots_place_of(const struct snapshot_home *home, const json_t *record,
-                                      const json_t *file, char out[PATH_MAX])
+static const char *snapshots_destination_of(const struct snapshot_home *home, const json_t *record,
+                                            const json_t *file, char out[PATH_MAX])
 {
     const json_t *description = json_object_get(record, "description");
     const char *path = snapshot_path_of(file);
@@ -92,8 +92,9 @@ static bool snapshots_replaces(const struct snapshot_home *home, const json_t *r
     const json_t *files = json_object_get(record, "files");
     for (size_t i = 0; i < json_array_size(files); i++) {
         char buffer[PATH_MAX];
-        const char *place = snapshots_place_of(home, record, json_array_get(files, i), buffer);
-        if (place && strcmp(place, path) == 0)
+        const char *destination =
+            snapshots_destination_of(home, record, json_array_get(files, i), buffer);
+        if (destination && strcmp(destination, path) == 0)
             return true;
     }
     return false;
@@ -104,8 +105,9 @@ static void remove_copies(const struct snapshot_home *home, const json_t *record
     const json_t *files = json_object_get(record, "files");
     for (size_t i = 0; i < json_array_size(files); i++) {
         char path[PATH_MAX], buffer[PATH_MAX];
-        const char *place = snapshots_place_of(home, record, json_array_get(files, i), buffer);
-        if (!snapshots_name_copy(record, place, path))
+        const char *destination =
+            snapshots_destination_of(home, record, json_array_get(files, i), buffer);
+        if (!snapshots_name_copy(record, destination, path))
             continue;
         disk_files_delete_staged(path);
         sync_directory_of(path); // after a power failure, no record may know the copy any more
@@ -230,10 +232,11 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
     int r = 0;
     json_array_foreach (json_object_get(record, "files"), i, file) {
         char path[PATH_MAX], buffer[PATH_MAX];
-        const char *place = snapshots_place_of(home, record, file, buffer);
-        if (r || !snapshots_name_copy(record, place, path))
+        const char *destination = snapshots_destination_of(home, record, file, buffer);
+        if (r || !snapshots_name_copy(record, destination, path))
             continue;
-        r = disk_files_restore(path, place, snapshots_keeps_links(home, file, place), err);
+        r = disk_files_restore(path, destination, snapshots_keeps_links(home, file, destination),
+                               err);
     }
     if (!r)
         r = restore_save_description(home, record, err);
@@ -427,7 +430,7 @@ static int restore_check_space(const struct snapshot_restore *restore, struct er
 static int restore_write_whole_map(const char *path, struct error *err)
 {
     const struct block_map_header header = {.kind = BLOCK_MAP_COPY,
-                                            .cluster_size = BLOCK_MAP_LEAST_CLUSTER};
+                                            .block_size = BLOCK_MAP_SMALLEST_BLOCK};
     auto_close int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = fd < 0 ? fd : block_map_write_header(fd, &header);
     if (!r)
@@ -581,8 +584,8 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
         return error_set(err, ENOMEM, "out of memory");
     for (size_t i = 0; i < json_array_size(files); i++) {
         char buffer[PATH_MAX];
-        const char *path =
-            snapshots_place_of(&restore->home, restore->record, json_array_get(files, i), buffer);
+        const char *path = snapshots_destination_of(&restore->home, restore->record,
+                                                    json_array_get(files, i), buffer);
         int fd = path ? path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0) : -ENOENT;
         restore->claims[i] = fd;
         if (fd < 0 && fd != -ENOENT && restore->home.config)

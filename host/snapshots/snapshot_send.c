@@ -92,7 +92,7 @@ static int send_file(struct sender *s, struct block_reader *file, struct block_r
         if (!r)
             r = snapshot_sums_add(&sums, s->now, length, offset);
         r = r ? error_set_errno(&s->link.err, -r, "reading its data")
-              : send_piece(s, offset, length, block_map_cluster_size(file->size));
+              : send_piece(s, offset, length, block_map_choose_block_size(file->size));
     }
     bytes_put_u32(message, snapshot_sums_crc(&sums));
     return r ? r : transfer_send(&s->link, SNAPSHOT_FILE_END, message, 4);

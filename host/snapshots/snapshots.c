@@ -521,8 +521,8 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
     const json_t *file;
     size_t i;
     json_array_foreach (json_object_get(record, "files"), i, file) {
-        const char *place = snapshot_path_of(file);
-        if (place && strcmp(place, path) == 0)
+        const char *destination = snapshot_path_of(file);
+        if (destination && strcmp(destination, path) == 0)
             return (int)i;
     }
     return error_set(err, ENOENT, "the snapshot has no copy of '%s'", path);

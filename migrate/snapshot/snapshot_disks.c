@@ -24,33 +24,32 @@ static int snapshot_disks_fail(const struct snapshot_file_copy *file, int code, 
 
 // ---- begin and end ----
 
-// An overlay gets whole clusters, also where the guest has written only a part.
+// An overlay gets whole blocks, also where the guest has written only a part.
 static int find_unit(struct snapshot_file_copy *file, int map_fd, struct error *err)
 {
     struct block_map_header header;
     int r = map_fd < 0 ? 0 : block_map_read_header(map_fd, file->path, &header, err);
-    file->unit = map_fd < 0 || r ? BLOCK_CHANGES_CLUSTER : header.cluster_size;
+    file->unit = map_fd < 0 || r ? DIRTY_BLOCK_SIZE : header.block_size;
     return r;
 }
 
 // A layer needs all dirty bits since its point. A whole copy needs no earlier dirty bits.
-static int snapshot_disks_take_marks(struct snapshot_disks *d, struct snapshot_file_copy *file,
+static int snapshot_disks_take_dirty(struct snapshot_disks *d, struct snapshot_file_copy *file,
                                      struct error *err)
 {
     bool is_layer = file->map_fd >= 0;
-    struct disk_marks *marks =
-        snapshot_marks_get(d->marks, (unsigned)file->disk, file->size, !is_layer);
-    if (!marks)
+    struct dirty_map *dirty = dirty_maps_get(d->dirty, (unsigned)file->disk, file->size, !is_layer);
+    if (!dirty)
         return snapshot_disks_fail(file, -errno, err);
-    if (is_layer && strcmp(marks->point, file->point) != 0)
+    if (is_layer && strcmp(dirty->point, file->point) != 0)
         return error_set(err, EBUSY,
                          "'%s' was resized, replaced or copied during the snapshot: try again",
                          file->path);
-    int r = snapshot_marks_renew(marks);
+    int r = dirty_maps_renew(dirty);
     if (r < 0)
         return snapshot_disks_fail(file, r, err);
-    memcpy(file->point, marks->point, sizeof(file->point));
-    file->changes = &marks->changes;
+    memcpy(file->point, dirty->point, sizeof(file->point));
+    file->changes = &dirty->changes;
     return 0;
 }
 
@@ -71,13 +70,13 @@ static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_f
         return snapshot_disks_fail(file, r, err);
     if (disk < 0)
         return 0;
-    r = snapshot_disks_take_marks(d, file, err);
+    r = snapshot_disks_take_dirty(d, file, err);
     if (r == 0)
         r = find_unit(file, map_fd, err);
     if (r == 0 && file->map_fd >= 0)
         r = block_map_load(&file->map, file->map_fd, "the layer's map", file->size, err);
-    if (r == 0 && file->map.header.cluster_size > file->unit)
-        file->unit = file->map.header.cluster_size;
+    if (r == 0 && file->map.header.block_size > file->unit)
+        file->unit = file->map.header.block_size;
     return r;
 }
 
@@ -179,10 +178,10 @@ static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output
     for (uint64_t word = 0;
          r == 0 && (word = block_changes_next(file->changes, word)) < file->changes->word_count;
          word++) {
-        uint64_t marks = block_changes_take(file->changes, word);
-        for (; marks && r == 0; marks &= marks - 1) {
-            uint64_t at = word * BLOCK_CHANGES_WORD +
-                          (uint64_t)__builtin_ctzll(marks) * BLOCK_CHANGES_CLUSTER;
+        uint64_t dirty = block_changes_take(file->changes, word);
+        for (; dirty && r == 0; dirty &= dirty - 1) {
+            uint64_t at =
+                word * BLOCK_CHANGES_WORD + (uint64_t)__builtin_ctzll(dirty) * DIRTY_BLOCK_SIZE;
             at = at / file->unit * file->unit;
             if (at > end) {
                 r = snapshot_disks_copy(d, output, file, begin, end);

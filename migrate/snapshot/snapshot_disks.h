@@ -1,7 +1,7 @@
 // Copies the files that a machine writes to, for a snapshot, while the guest uses them.
 //
 // A whole copy of a disk begins with all of the disk's data, or shares its blocks if the file
-// system can do that. A layer begins with what has changed since a point (snapshot_marks.h). Then
+// system can do that. A layer begins with what has changed since a point (dirty_maps.h). Then
 // both get what the guest has written meanwhile, in rounds. The last round is in the pause. Small
 // files are copied in the pause: the maps of overlays and the UEFI variables.
 //
@@ -10,7 +10,7 @@
 
 #include "base/error.h"
 #include "devices/block/block_map.h"
-#include "migrate/snapshot/snapshot_marks.h"
+#include "migrate/snapshot/dirty_maps.h"
 #include "migrate/snapshot/snapshot_output.h"
 #include "vmm/machine.h"
 
@@ -19,8 +19,9 @@ enum { SNAPSHOT_FILES_LIMIT = 2 * MACHINE_DISKS_LIMIT + 1 };
 struct snapshot_file_copy {
     char *path; // as the machine's description has it
     int fd;     // the copy: an empty file, or a layer that has what changed until `point`
-    int map_fd; // says which clusters the layer has; -1: a whole copy
-    // Results: the original as it was in the pause, and the point of a disk's marks from then on.
+    int map_fd; // says which blocks the layer has; -1: a whole copy
+    // Results: the original as it was in the pause, and the point of a disk's dirty bits from then
+    // on.
     uint64_t size, changed_ns;
     char point[UUID_TEXT_SIZE];
     // The rest is for snapshot_disks.c.
@@ -32,14 +33,14 @@ struct snapshot_file_copy {
 };
 
 struct snapshot_disks {
-    struct snapshot_marks *marks;
+    struct dirty_maps *dirty;
     struct machine *machine;
     struct snapshot_file_copy files[SNAPSHOT_FILES_LIMIT];
     unsigned count;
     uint8_t *buffer;
 };
 
-// Begins with `marks`, `files` and `count` set. Call snapshot_disks_end() also after a failure.
+// Begins with `dirty`, `files` and `count` set. Call snapshot_disks_end() also after a failure.
 int snapshot_disks_begin(struct snapshot_disks *disks, struct machine *machine, struct error *err);
 // Whether the disk `index` is copied.
 bool snapshot_disks_have(const struct snapshot_disks *disks, unsigned index);

@@ -88,8 +88,8 @@ struct store_watch {
     const char *lazy;   // a key for PROTOCOL_WATCH_LAZY, or NULL
     uint64_t from;      // the first revision
     bool progress;      // PROTOCOL_WATCH_PROGRESS
-    // What follows PROTOCOL_WATCH_PART, or NULL. `*state` gets the answer, until the next call.
-    const struct byte_writer *part;
+    // What follows PROTOCOL_WATCH_FILTERED, or NULL. `*state` gets the answer, until the next call.
+    const struct byte_writer *filter;
     struct byte_reader *state;
 };
 

@@ -51,10 +51,10 @@ bool store_link_repeats_data(const struct store_link *link)
 
 static int link_connect_tcp(struct tls_stream *stream, const char *where, uint64_t deadline)
 {
-    struct host_port place;
-    if (!host_port_parse(where, &place))
+    struct host_port endpoint;
+    if (!host_port_parse(where, &endpoint))
         return -EINVAL;
-    int r = tls_stream_connect(stream, place.host, place.port, deadline, NULL);
+    int r = tls_stream_connect(stream, endpoint.host, endpoint.port, deadline, NULL);
     // Requests have a timeout, but a watch waits without one and would not notice a dead member.
     if (!r)
         tcp_limit_silence(stream->fd, SILENCE_MS, false);

@@ -46,14 +46,15 @@ static struct store_link *client_find_kept(struct store_client *client, const ch
 // time, although the store answers.
 static bool client_may_keep_spare(const struct store_client *client, const char *where)
 {
-    struct host_port place;
+    struct host_port endpoint;
     struct in6_addr number;
     bool listed = false;
     for (unsigned i = 0; i < client->count; i++)
         listed = listed || strcmp(client->addresses[i], where) == 0;
     return client->keeps_spares && listed && !store_address_is_local(where) &&
-           host_port_parse(where, &place) &&
-           (inet_pton(AF_INET, place.host, &number) || inet_pton(AF_INET6, place.host, &number));
+           host_port_parse(where, &endpoint) &&
+           (inet_pton(AF_INET, endpoint.host, &number) ||
+            inet_pton(AF_INET6, endpoint.host, &number));
 }
 
 void store_client_settle_kept(struct store_client *client)

@@ -179,18 +179,18 @@ int store_client_watch(struct store_client *client, const struct store_watch *wa
     byte_writer_u8(&body, (watch->progress ? PROTOCOL_WATCH_PROGRESS : 0) |
                               (watch->except ? PROTOCOL_WATCH_EXCEPT : 0) |
                               (watch->lazy ? PROTOCOL_WATCH_LAZY : 0) |
-                              (watch->part ? PROTOCOL_WATCH_PART : 0));
+                              (watch->filter ? PROTOCOL_WATCH_FILTERED : 0));
     if (watch->except)
         byte_writer_string(&body, watch->except);
     if (watch->lazy)
         byte_writer_string(&body, watch->lazy);
-    if (watch->part)
-        byte_writer_bytes(&body, watch->part->data, watch->part->length);
-    enum store_status status =
-        store_client_send(client, REQUEST_WATCH, &body, watch->part ? watch->state : &answer, err);
+    if (watch->filter)
+        byte_writer_bytes(&body, watch->filter->data, watch->filter->length);
+    enum store_status status = store_client_send(client, REQUEST_WATCH, &body,
+                                                 watch->filter ? watch->state : &answer, err);
     if (status == STORE_OK)
         return 0;
-    bool refused = status == STORE_INVALID || (watch->part && status == STORE_TOO_LARGE);
+    bool refused = status == STORE_INVALID || (watch->filter && status == STORE_TOO_LARGE);
     return error_set(err, refused ? EINVAL : EAGAIN, "store: %s", store_status_text(status));
 }
 

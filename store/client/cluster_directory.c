@@ -15,7 +15,7 @@ enum { TIMEOUT_EACH_MS = 5000 };
 int cluster_access_add_address(struct cluster_access *access, const char *text, size_t length,
                                struct error *err)
 {
-    struct host_port place;
+    struct host_port endpoint;
     if (strncmp(text, "tls://", 6) == 0 && length >= 6) {
         text += 6;
         length -= 6;
@@ -27,7 +27,7 @@ int cluster_access_add_address(struct cluster_access *access, const char *text, 
         return error_set(err, EINVAL, "'%.*s': the address is too long", 60, text);
     memcpy(one, text, length);
     one[length] = 0;
-    if (!host_port_parse(one, &place))
+    if (!host_port_parse(one, &endpoint))
         return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT", one);
     access->count++;
     return 0;
@@ -95,12 +95,12 @@ static void cluster_access_explain(const struct cluster_access *access, struct e
 int cluster_access_dial(struct cluster_access *access, const char *address, const char *protocol,
                         int timeout_ms, struct tls_stream **stream, struct error *err)
 {
-    struct host_port place;
+    struct host_port endpoint;
     uint64_t end = clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
-    if (!host_port_parse(address, &place))
+    if (!host_port_parse(address, &endpoint))
         return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT", address);
-    int r =
-        tls_stream_dial(stream, place.host, place.port, access->credentials, protocol, end, err);
+    int r = tls_stream_dial(stream, endpoint.host, endpoint.port, access->credentials, protocol,
+                            end, err);
     if (r == -EPROTO)
         cluster_access_explain(access, err);
     return r;

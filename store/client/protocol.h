@@ -25,7 +25,7 @@ enum protocol_frame {
     // certificate.
     PROTOCOL_CERTIFICATE_WANTED = 8,
     PROTOCOL_CERTIFICATE = 9,
-    PROTOCOL_PROMISED = 10, // what the receiver must still have on its disk (member_promises.h)
+    PROTOCOL_PROMISED = 10, // what the receiver must still have on its disk (lost_writes.h)
     // Between clients and members.
     PROTOCOL_REQUEST = 16,
     PROTOCOL_ANSWER = 17,
@@ -81,11 +81,11 @@ enum {
     // A key follows whose changes cause no frame. Each frame ends with its value if that has
     // changed. Its deletion isn't reported.
     PROTOCOL_WATCH_LAZY = 4,
-    // Only one host's part of the records (cluster/member/host_part.h), from now on. The host's
+    // Only one host's part of the records (cluster/member/watch_filter.h), from now on. The host's
     // name
     // follows, and then UUIDs of machines. The answer has the present state, in the form of a
     // frame.
-    PROTOCOL_WATCH_PART = 8,
+    PROTOCOL_WATCH_FILTERED = 8,
 };
 // Events of such a watch, besides STORE_PUT and STORE_DELETE. They have the owner record of any
 // machine, and don't add it to the part.

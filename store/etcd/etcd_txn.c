@@ -135,11 +135,11 @@ static bool has_writes(const struct store_op *ops, size_t count)
 // The last operation rewrites the change key, or reads it if nothing else is written. So the answer
 // always tells the store's revision.
 static json_t *branch_request(const char *prefix, const struct store_op *ops, size_t count,
-                              struct store_bytes mark)
+                              struct store_bytes tag)
 {
     const struct store_op change = {.kind = has_writes(ops, count) ? STORE_PUT : STORE_RANGE,
                                     .key = etcd_change_key(),
-                                    .value = mark,
+                                    .value = tag,
                                     .flags = STORE_KEYS_ONLY};
     json_t *list = json_array();
     bool failed = !list;
@@ -152,11 +152,11 @@ static json_t *branch_request(const char *prefix, const struct store_op *ops, si
     return NULL;
 }
 
-json_t *etcd_txn_request(const char *prefix, const struct store_txn *txn, uint64_t mark)
+json_t *etcd_txn_request(const char *prefix, const struct store_txn *txn, uint64_t tag)
 {
-    uint8_t bytes[sizeof(mark)];
+    uint8_t bytes[sizeof(tag)];
     const struct store_bytes value = {bytes, sizeof(bytes)};
-    bytes_put_u64(bytes, mark);
+    bytes_put_u64(bytes, tag);
     json_t *compares = json_array();
     bool failed = !compares;
     for (size_t i = 0; i < txn->compare_count; i++)

@@ -8,8 +8,8 @@
 
 // Each transaction that writes also writes this key, and the others read it. So its last change is
 // the last revision of the whole prefix, although etcd's revisions also count the changes of
-// others. Its value is a random number, the mark. If etcd is restored from a backup, other changes
-// get the same revisions again, but other marks.
+// others. Its value is a random number, the tag. If etcd is restored from a backup, other changes
+// get the same revisions again, but other tags.
 #define ETCD_CHANGE_KEY "\0change"
 
 struct store_bytes etcd_change_key(void);
@@ -20,9 +20,9 @@ json_t *etcd_prefix_end(const char *prefix);
 // Returns the request for "kv/range" that reads the last change. NULL without memory.
 json_t *etcd_change_request(const char *prefix);
 
-// Returns NULL without memory. The transaction has passed store_txn_check(). `mark` is a new random
+// Returns NULL without memory. The transaction has passed store_txn_check(). `tag` is a new random
 // number.
-json_t *etcd_txn_request(const char *prefix, const struct store_txn *txn, uint64_t mark);
+json_t *etcd_txn_request(const char *prefix, const struct store_txn *txn, uint64_t tag);
 // Decodes one key and value. Its bytes point into `buffer`, which must be freed. Returns -EBADMSG
 // if the key isn't one of the store's.
 int etcd_key_value(const char *prefix, const json_t *object, struct store_key_value *kv,

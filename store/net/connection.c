@@ -143,10 +143,10 @@ static void connection_handle_closed(uv_handle_t *handle)
 
 void connection_identified(struct connection *c)
 {
-    if (!c->stranger)
+    if (!c->is_unauthenticated)
         return;
-    c->stranger = false;
-    c->set->strangers--;
+    c->is_unauthenticated = false;
+    c->set->unauthenticated--;
     c->set->crowds[c->crowd]--;
 }
 
@@ -178,7 +178,8 @@ void connection_close(struct connection *c)
 
 static void net_connection_fail(struct connection *c, const char *reason)
 {
-    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): choose_stranger() always finds one
+    // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): choose_unauthenticated() always finds
+    // one
     if (c->closing)
         return;
     void (*closed)(void *, struct connection *, const char *) = c->callbacks->closed;
@@ -628,7 +629,7 @@ void connection_limit_frames(struct connection *c, uint32_t max)
 }
 
 // Whether `one` has to make place rather than `other`, which is newer: the address with more
-// strangers, and there a silent one, which isn't in the middle of a handshake.
+// unauthenticated peers, and there a silent one, which isn't in the middle of a handshake.
 static bool goes_first(const struct connection *one, const struct connection *other)
 {
     unsigned count = one->set->crowds[one->crowd], others = one->set->crowds[other->crowd];
@@ -637,17 +638,17 @@ static bool goes_first(const struct connection *one, const struct connection *ot
     return !one->heard || other->heard;
 }
 
-static struct connection *choose_stranger(const struct connection *new)
+static struct connection *choose_unauthenticated(const struct connection *new)
 {
     struct connection *first = NULL;
     for (struct connection *one = new->set->all; one; one = one->next)
-        if (one->stranger && one != new && (!first || goes_first(one, first)))
+        if (one->is_unauthenticated && one != new && (!first || goes_first(one, first)))
             first = one;
     return first;
 }
 
 // Counts a new connection, and ends another one if there are too many.
-static void count_stranger(struct connection *c)
+static void count_unauthenticated(struct connection *c)
 {
     struct connection_set *set = c->set;
     struct connection *first;
@@ -657,12 +658,12 @@ static void count_stranger(struct connection *c)
     uv_tcp_getpeername(&c->uv.tcp, (struct sockaddr *)&address, &length);
     connection_network_of((struct sockaddr *)&address, network);
     c->crowd = crc32c(0, network, sizeof(network)) % (sizeof(set->crowds) / sizeof(*set->crowds));
-    c->stranger = true;
-    set->strangers++;
+    c->is_unauthenticated = true;
+    set->unauthenticated++;
     set->crowds[c->crowd]++;
-    if (set->strangers <= CONNECTION_STRANGERS_MAX + set->expected)
+    if (set->unauthenticated <= CONNECTION_UNAUTHENTICATED_MAX + set->expected)
         return;
-    while ((first = choose_stranger(c)) && !first->heard && connection_peek(first) > 0)
+    while ((first = choose_unauthenticated(c)) && !first->heard && connection_peek(first) > 0)
         first->heard = true;
     net_connection_fail(first, "there are too many unauthenticated connections");
 }
@@ -695,7 +696,7 @@ struct connection *connection_accept(struct connection_set *set, uv_stream_t *li
     if (c->uv.handle.type == UV_TCP)
         uv_tcp_nodelay(&c->uv.tcp, 1);
     if (c->uv.handle.type == UV_TCP)
-        count_stranger(c);
+        count_unauthenticated(c);
     c->frame_max = CONNECTION_FRAME_UNKNOWN;
     c->ready = !c->tls; // `ready` is not called for accepted connections without TLS
     start_reading(c);
@@ -738,9 +739,9 @@ struct connection *connection_dial(struct connection_set *set, const char *addre
                                    const struct connection_callbacks *callbacks, void *owner)
 {
     static const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
-    struct host_port place;
+    struct host_port endpoint;
     bool is_unix = strncmp(address, "unix:", 5) == 0;
-    if (!is_unix && !host_port_parse(address, &place))
+    if (!is_unix && !host_port_parse(address, &endpoint))
         return NULL;
     struct connection *c = connection_create(set, callbacks, owner);
     if (!c)
@@ -759,7 +760,8 @@ struct connection *connection_dial(struct connection_set *set, const char *addre
     if (!r && is_unix) {
         uv_pipe_connect(&c->connecting, &c->uv.pipe, address + 5, connected);
     } else if (!r) {
-        r = uv_getaddrinfo(set->loop, &c->resolving, resolved, place.host, place.port, &hints);
+        r = uv_getaddrinfo(set->loop, &c->resolving, resolved, endpoint.host, endpoint.port,
+                           &hints);
         c->resolving_now = r == 0;
     }
     if (r) {
@@ -784,13 +786,13 @@ void connection_unlisten(uv_stream_t *listener)
 
 static int listen_tcp(uv_tcp_t *tcp, const char *address, struct error *err)
 {
-    struct host_port place;
+    struct host_port endpoint;
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
     struct addrinfo *found = NULL;
-    if (!host_port_parse(address, &place))
+    if (!host_port_parse(address, &endpoint))
         return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT or unix:PATH",
                          address);
-    int code = getaddrinfo(place.host, place.port, &hints, &found);
+    int code = getaddrinfo(endpoint.host, endpoint.port, &hints, &found);
     if (code)
         return error_set(err, EINVAL, "'%s': %s", address, gai_strerror(code));
     code = uv_tcp_bind(tcp, found->ai_addr, 0);

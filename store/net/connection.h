@@ -10,7 +10,7 @@
 // from a peer that does not read either. Incomplete frames have a limit for each connection and one
 // for the whole set.
 //
-// An accepted connection is one of a stranger until connection_identified(). A set has few of them.
+// An accepted connection is unauthenticated until connection_identified(). A set has few of them.
 // If there are too many, the network address with the most loses one, so that others get through.
 //
 // Ownership: a connection belongs to its set until it is closed. The other side can also close it.
@@ -28,10 +28,10 @@ enum {
     CONNECTION_VERSION = 1,
     CONNECTION_HEADER = 12,
     CONNECTION_FRAME_MAX = 16 << 20,
-    CONNECTION_FRAME_UNKNOWN = 64 << 10, // until the sender is identified
-    CONNECTION_INCOMING_MAX = 128 << 20, // memory for all incomplete frames of a set
-    CONNECTION_STRANGERS_MAX = 256,      // of a set, besides its `expected`
-    CONNECTION_HANDSHAKES_NS = 4000000,  // in one iteration of the loop, for those that take turns
+    CONNECTION_FRAME_UNKNOWN = 64 << 10,  // until the sender is identified
+    CONNECTION_INCOMING_MAX = 128 << 20,  // memory for all incomplete frames of a set
+    CONNECTION_UNAUTHENTICATED_MAX = 256, // of a set, besides its `expected`
+    CONNECTION_HANDSHAKES_NS = 4000000,   // in one iteration of the loop, for those that take turns
     CONNECTION_NETWORK_SIZE = 16,
 };
 
@@ -61,8 +61,8 @@ struct connection_set {
     // Connections with data for a handshake, which take turns. Those that have begun it come first.
     TAILQ_HEAD(, connection) waiting;
     uv_idle_t turns; // is active while some wait
-    unsigned strangers;
-    unsigned expected;     // so many more strangers are allowed, because they may come at once
+    unsigned unauthenticated;
+    unsigned expected;     // extra unauthenticated peers allowed, as they may come at once
     uint16_t crowds[1024]; // of them those of each network address, by its checksum
     // The required name in the certificate of a member that this side connects to. NULL: any
     // certificate of the CA is accepted.

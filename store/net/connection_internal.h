@@ -24,13 +24,13 @@ struct connection {
     uv_write_t writing;
     uv_shutdown_t shutting;
     bool connected, ready, closing, in_flight, reading, paused, resolving_now, in_callback;
-    bool stranger, heard; // it isn't identified yet; it has sent something
-    bool takes_turns;     // see connection_take_turns()
-    bool goes_first;      // the same
-    bool waits;           // it is in set->waiting
-    unsigned turns;       // that it has had
+    bool is_unauthenticated, heard; // it isn't identified yet; it has sent something
+    bool takes_turns;               // see connection_take_turns()
+    bool goes_first;                // the same
+    bool waits;                     // it is in set->waiting
+    unsigned turns;                 // that it has had
     TAILQ_ENTRY(connection) waiting_link;
-    uint16_t crowd; // that of a stranger's address in set->crowds
+    uint16_t crowd; // entry of an unauthenticated peer's address in set->crowds
     bool broken;    // an error has occurred; the loop will close the connection
     const char *broken_reason;
     char address[CONNECTION_ADDRESS_TEXT]; // of the other side

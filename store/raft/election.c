@@ -181,7 +181,7 @@ int raft_election_start(struct raft *raft)
 
 int raft_campaign(struct raft *raft)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;

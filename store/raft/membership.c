@@ -109,7 +109,7 @@ int raft_propose_configuration(struct raft *raft, const struct raft_member *memb
                                struct raft_position *position)
 {
     struct raft_configuration next;
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;
@@ -207,7 +207,7 @@ void raft_transfer_try(struct raft *raft)
 
 int raft_transfer_leadership(struct raft *raft, uint64_t target)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;

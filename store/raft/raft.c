@@ -118,7 +118,7 @@ void raft_destroy(struct raft *raft)
     raft_allocate(&allocator, raft, 0);
 }
 
-int raft_guard(const struct raft *raft)
+int raft_check_usable(const struct raft *raft)
 {
     if (raft->failure)
         return raft->failure;
@@ -372,7 +372,7 @@ static bool step_leader_request(struct raft *raft, const struct raft_message *me
 
 int raft_step(struct raft *raft, const struct raft_message *message)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;
@@ -413,7 +413,7 @@ int raft_step(struct raft *raft, const struct raft_message *message)
 
 int raft_tick(struct raft *raft)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;
@@ -432,7 +432,7 @@ int raft_tick(struct raft *raft)
 
 int raft_propose(struct raft *raft, const void *data, size_t length, struct raft_position *position)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
     uint8_t *copy = NULL;
 
     if (r)
@@ -517,7 +517,7 @@ static bool ready_committed(struct raft *raft, struct raft_ready *ready)
 bool raft_ready(struct raft *raft, struct raft_ready *ready)
 {
     *ready = (struct raft_ready){.write = NULL};
-    if (raft_guard(raft))
+    if (raft_check_usable(raft))
         return false;
     if (!ready_committed(raft, ready))
         return false;
@@ -570,7 +570,7 @@ void raft_advance(struct raft *raft)
 
 int raft_written(struct raft *raft, uint64_t number)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;

@@ -249,7 +249,7 @@ struct raft {
 //
 // Every public function calls this first. Returns an error if the server has stopped or a ready is
 // out.
-int raft_guard(const struct raft *raft);
+int raft_check_usable(const struct raft *raft);
 void *raft_allocate(const struct raft_allocator *allocator, void *pointer, size_t size);
 // Adds a message to the outbox and sets its type, to, from and term; the rest is zero. Returns NULL
 // if the outbox is full: the message is dropped.

@@ -7,7 +7,7 @@
 
 int raft_read_index(struct raft *raft, uint64_t context)
 {
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;

@@ -244,7 +244,7 @@ int raft_compacted(struct raft *raft)
     const struct raft_storage *storage = raft->options.storage;
     struct raft_stored stored = {.last_index = 0};
     struct raft_log *log = &raft->log;
-    int r = raft_guard(raft);
+    int r = raft_check_usable(raft);
 
     if (r)
         return r;

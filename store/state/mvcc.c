@@ -128,8 +128,8 @@ static int events_reserve(struct mvcc *mvcc)
 
 static void event_push(struct mvcc *mvcc, uint64_t revision, struct mvcc_key *key)
 {
-    size_t place = (mvcc->event_head + mvcc->event_count) & (mvcc->event_capacity - 1);
-    mvcc->events[place] = (struct mvcc_event){revision, key};
+    size_t position = (mvcc->event_head + mvcc->event_count) & (mvcc->event_capacity - 1);
+    mvcc->events[position] = (struct mvcc_event){revision, key};
     mvcc->event_count++;
 }
 

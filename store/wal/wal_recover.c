@@ -23,16 +23,16 @@ struct listing {
 
 static void note_snapshot(struct listing *listing, struct raft_position last)
 {
-    unsigned place = listing->snapshot_count;
-    while (place && listing->snapshots[place - 1].index < last.index)
-        place--;
-    if (place >= SNAPSHOTS_MAX)
+    unsigned position = listing->snapshot_count;
+    while (position && listing->snapshots[position - 1].index < last.index)
+        position--;
+    if (position >= SNAPSHOTS_MAX)
         return;
     if (listing->snapshot_count < SNAPSHOTS_MAX)
         listing->snapshot_count++;
-    memmove(&listing->snapshots[place + 1], &listing->snapshots[place],
-            (listing->snapshot_count - place - 1) * sizeof(last));
-    listing->snapshots[place] = last;
+    memmove(&listing->snapshots[position + 1], &listing->snapshots[position],
+            (listing->snapshot_count - position - 1) * sizeof(last));
+    listing->snapshots[position] = last;
 }
 
 static void note_name(void *opaque, const char *name)

@@ -14,7 +14,7 @@ says "a claim is no path" 1 "*struct claim*" compiles 'config->kernel = offer->d
 
 files_with() { grep -rlE --include='*.c' "$1" api cli cluster ferry-machine ferryd host migrate vmm | LC_ALL=C sort; }
 says "only these files read claims" 0 "ferry-machine/machine_launch.c
-host/machines/arrival.c
+host/machines/incoming_files.c
 host/machines/running_machine.c
 host/machines/ssh_server.c
 vmm/config/machine_offer.c

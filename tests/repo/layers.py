@@ -65,8 +65,8 @@ STARTS_PROGRAMS = {
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import/torrent.c": "aria2c",
     "host/images/verify/signature.c": "gpgv",
-    "host/disks/disk_guard_test.c": "a script of the tests",
-    "host/machines/keeper.c": "MACHINE_PROGRAM",
+    "host/disks/lock_helper_test.c": "a script of the tests",
+    "host/machines/supervisor.c": "MACHINE_PROGRAM",
     "host/machines/login.c": "ssh-keygen",
     "host/snapshots/snapshot_export.c": "tar",
     "host/snapshots/disk_export.c": "qemu-img",
@@ -108,7 +108,7 @@ FORKS = {
     "ferry-machine/receiver_command.c": (2, "becomes the machine"),
     "ferry-machine/ssh_receiver.c": (1, "becomes the machine"),
     "host/diagnose/self_test_guest.c": (1, "executes ferry-machine"),
-    "host/machines/keeper.c": (1, "the part of a machine that stays outside the sandbox"),
+    "host/machines/supervisor.c": (1, "the part of a machine that stays outside the sandbox"),
     "host/provision/boot_reader.c": (2, "the command continues in the background, and executes ferry-machine"),
 }
 FORK = re.compile(r"(?<![\w>.])(?<!^pid_t )(?:v?fork|_Fork|forkpty|clone3?|daemon|process_fork|program_fork_detached)\("
@@ -121,7 +121,7 @@ REMOVES_FILES = {
     "base/control/local_socket.c": "dead sockets",
     "base/files/": "what the caller names",
     "cli/screen.c": "a socket",
-    "cluster/agent/departure.c": "a socket",
+    "cluster/agent/outbound.c": "a socket",
     "cluster/agent/host_networks.c": "records of networks",
     "cluster/agent/local_machines.c": "locks",
     "cluster/heartbeat/heartbeat_link.c": "a socket",
@@ -229,7 +229,7 @@ def removal_faults(path, text):
             if not path.startswith(tuple(REMOVES_FILES)) or re.search(r"\bdisk(s\[|->|\.)", arguments)]
 
 def check_removals():
-    works = (removal_faults("host/machines/keeper.c", "unlink(path);")
+    works = (removal_faults("host/machines/supervisor.c", "unlink(path);")
              and removal_faults("host/machines/login.c", "unlink(config->disks[0].path);")
              and not removal_faults("host/machines/login.c", "unlink(key);"))
     faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
@@ -263,8 +263,8 @@ def main():
     print(f"{'ok' if works else 'not ok'} - an include that points up is found")
     counts = (program_faults("host/machines/rm.c", 'run_program(words, "coreutils", err);')
               and program_faults("host/machines/login.c", 'a[] = {"ferry", "start", name, NULL}; run_program(a);')
-              and program_faults("host/machines/keeper.c", 'a[] = {PROGRAM_SELF, "start", NULL}; execv(MACHINE_PROGRAM);')
-              and not program_faults("host/machines/keeper.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
+              and program_faults("host/machines/supervisor.c", 'a[] = {PROGRAM_SELF, "start", NULL}; execv(MACHINE_PROGRAM);')
+              and not program_faults("host/machines/supervisor.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
     print(f"{'ok' if counts else 'not ok'} - a program that isn't listed is found, and so is the command line")
     wrong, runners = [], []
     for top in sorted({layer.split("/")[0] for layer in LAYERS}):

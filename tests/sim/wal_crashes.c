@@ -78,9 +78,9 @@ struct world {
     bool exists; // the log was created
     // Threads.
     ucontext_t main;
-    struct fiber writer, keeper;
+    struct fiber writer, housekeeper;
     struct fiber *current;
-    bool taking; // what the keeper does
+    bool taking; // what the housekeeper does
     struct raft_snapshot snapshot;
     struct counters counters;
     bool trace;
@@ -185,7 +185,7 @@ static int take_snapshot(struct world *world)
     return error;
 }
 
-static void keeper_begin(struct world *world)
+static void housekeeper_begin(struct world *world)
 {
     struct wal_model *model = &world->model;
 
@@ -197,19 +197,19 @@ static void keeper_begin(struct world *world)
         world->taking = true;
         world->snapshot =
             wal_model_snapshot((struct raft_position){index, model->sure.terms[index]});
-        fiber_start(world, &world->keeper, take_snapshot);
+        fiber_start(world, &world->housekeeper, take_snapshot);
     } else if (wal_needs_maintenance(world->wal)) {
-        fiber_start(world, &world->keeper, maintain);
+        fiber_start(world, &world->housekeeper, maintain);
     }
 }
 
-// On the member's own thread, after the keeper's end.
-static void keeper_ended(struct world *world)
+// On the member's own thread, after the housekeeper's end.
+static void housekeeper_ended(struct world *world)
 {
     struct wal_status before, after;
     uint64_t index = world->snapshot.last.index;
 
-    if (!world->taking || world->keeper.result || world->disk.dead ||
+    if (!world->taking || world->housekeeper.result || world->disk.dead ||
         wal_snapshot_adopt(world->wal, &world->snapshot))
         return;
     world->taking = false;
@@ -223,15 +223,15 @@ static void keeper_ended(struct world *world)
     world->counters.segments_recycled += after.first_segment - before.first_segment;
 }
 
-static bool keeper_step(struct world *world)
+static bool housekeeper_step(struct world *world)
 {
-    if (world->keeper.active)
-        fiber_go_on(world, &world->keeper);
-    if (!world->keeper.active && world->keeper.run) {
-        world->keeper.run = NULL;
-        keeper_ended(world);
+    if (world->housekeeper.active)
+        fiber_go_on(world, &world->housekeeper);
+    if (!world->housekeeper.active && world->housekeeper.run) {
+        world->housekeeper.run = NULL;
+        housekeeper_ended(world);
     }
-    return world->keeper.active;
+    return world->housekeeper.active;
 }
 
 // Runs both threads until the writer has ended, with looks at the log between.
@@ -239,10 +239,10 @@ static bool run_writer(struct world *world)
 {
     fiber_start(world, &world->writer, commit);
     while (world->writer.active) {
-        if (!world->keeper.active && !world->disk.dead)
-            keeper_begin(world);
-        if (world->keeper.active && below(world, 2))
-            keeper_step(world);
+        if (!world->housekeeper.active && !world->disk.dead)
+            housekeeper_begin(world);
+        if (world->housekeeper.active && below(world, 2))
+            housekeeper_step(world);
         else
             fiber_go_on(world, &world->writer);
         if (!world->disk.dead && below(world, 8) == 0 &&
@@ -256,9 +256,9 @@ static bool run_writer(struct world *world)
 
 static void note_crash(struct world *world)
 {
-    if (world->keeper.active && world->taking)
+    if (world->housekeeper.active && world->taking)
         world->counters.crashes_beside_a_snapshot++;
-    else if (world->keeper.active)
+    else if (world->housekeeper.active)
         world->counters.crashes_beside_maintenance++;
 }
 
@@ -306,7 +306,7 @@ static bool write_once(struct world *world)
 
 static void stop(struct world *world)
 {
-    while (keeper_step(world))
+    while (housekeeper_step(world))
         ;
     wal_batch_abandon(world->batch);
     world->batch = NULL;
@@ -463,7 +463,7 @@ static struct world *world_create(void)
     world->adapter.between = fiber_between;
     world->adapter.context = world;
     world->writer.stack = sim_allocate(FIBER_STACK);
-    world->keeper.stack = sim_allocate(FIBER_STACK);
+    world->housekeeper.stack = sim_allocate(FIBER_STACK);
     return world;
 }
 
@@ -472,7 +472,7 @@ static void world_destroy(struct world *world)
     sim_disk_free(&world->disk);
     sim_events_free(&world->events);
     free(world->writer.stack);
-    free(world->keeper.stack);
+    free(world->housekeeper.stack);
     free(world);
 }
 

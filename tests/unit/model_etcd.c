@@ -268,16 +268,16 @@ void model_etcd_put(struct model_etcd *model, const char *key, const char *value
 {
     const struct store_bytes change = etcd_change_key();
     uint8_t name[MODEL_KEY] = PREFIX;
-    char text[MODEL_VALUE], mark[32];
+    char text[MODEL_VALUE], tag[32];
     const uint64_t number_of_change = 1000 + model->revision;
     base64_encode((const uint8_t *)value, strlen(value), text);
-    base64_encode((const uint8_t *)&number_of_change, sizeof(number_of_change), mark);
+    base64_encode((const uint8_t *)&number_of_change, sizeof(number_of_change), tag);
     pthread_mutex_lock(&model->lock);
     model->revision++;
     strcpy((char *)name + strlen(PREFIX), key);
     add(model, name, strlen(PREFIX) + strlen(key), text);
     memcpy(name + strlen(PREFIX), change.data, change.length);
-    add(model, name, strlen(PREFIX) + change.length, mark);
+    add(model, name, strlen(PREFIX) + change.length, tag);
     pthread_mutex_unlock(&model->lock);
 }
 

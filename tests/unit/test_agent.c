@@ -43,7 +43,7 @@ static void add(struct fixture *f, struct record *record)
 static void setup(struct fixture *f)
 {
     *f = (struct fixture){.now = 100 * NSEC_PER_SEC,
-                          .self = {.host = "h1", .incarnation = 3, .status_mod = 7, .place = ""}};
+                          .self = {.host = "h1", .incarnation = 3, .status_mod = 7, .pid_ns = ""}};
     record_view_init(&f->view);
     struct record settings = {.key = record_key_of(RECORD_SETTINGS, "")};
     settings_default(&settings.value.settings);

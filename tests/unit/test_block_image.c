@@ -110,25 +110,25 @@ END_TEST
 
 // Seen by who opened the same file, also read-only ones beside other readers; not on a copy, and
 // not any more when it was taken away.
-START_TEST(marks_tell_files_apart)
+START_TEST(probes_tell_files_apart)
 {
     int fds[] = {open_image(_i), open_image(_i)}, reader = open_image(true);
     int writer = open_image(false);
     char other_path[] = "/tmp/ferry-test-copy-XXXXXX";
     int other = mkstemp(other_path);
-    uint64_t mark = UINT64_MAX - 5;
+    uint64_t probe = UINT64_MAX - 5;
     ck_assert_int_eq(block_image_lock(fds[0], path, _i, &err), 0);
     if (_i)
         ck_assert_int_eq(block_image_lock(reader, path, true, &err), 0);
-    ck_assert(!block_image_has_mark(fds[1], _i, mark));
-    ck_assert_int_eq(block_image_mark(fds[0], _i, mark), 0);
-    ck_assert(block_image_has_mark(fds[1], _i, mark));
-    ck_assert(!block_image_has_mark(fds[1], _i, mark + 1));
-    ck_assert(!block_image_has_mark(other, _i, mark));
+    ck_assert(!block_image_has_probe(fds[1], _i, probe));
+    ck_assert_int_eq(block_image_set_probe(fds[0], _i, probe), 0);
+    ck_assert(block_image_has_probe(fds[1], _i, probe));
+    ck_assert(!block_image_has_probe(fds[1], _i, probe + 1));
+    ck_assert(!block_image_has_probe(other, _i, probe));
     // A reader's mark doesn't prove a right to write.
-    ck_assert_int_eq(block_image_has_mark(fds[1], false, mark), !_i);
+    ck_assert_int_eq(block_image_has_probe(fds[1], false, probe), !_i);
     block_image_unmark(fds[0]);
-    ck_assert(!block_image_has_mark(fds[1], _i, mark));
+    ck_assert(!block_image_has_probe(fds[1], _i, probe));
     ck_assert_int_eq(block_image_lock(other, other_path, false, &err), 0);
     ck_assert_int_eq(block_image_lock(writer, path, false, &err), -EAGAIN); // still locked
     close(fds[0]);
@@ -178,7 +178,7 @@ int main(void)
     tcase_add_test(t, one_writer_or_many_readers);
     tcase_add_test(t, holder_is_named_and_its_death_unlocks);
     tcase_add_test(t, lock_passes_with_the_descriptor);
-    tcase_add_loop_test(t, marks_tell_files_apart, 0, 2);
+    tcase_add_loop_test(t, probes_tell_files_apart, 0, 2);
     tcase_add_test(t, errors_name_the_file);
     tcase_add_test(t, odd_sizes_are_rounded_down);
     suite_add_tcase(s, t);

@@ -1,4 +1,4 @@
-// The map of changed clusters: its file, runs, marks and what is written when.
+// The map of changed blocks: its file, runs, marks and what is written when.
 #include <check.h>
 #include <errno.h>
 #include <stdio.h>
@@ -9,9 +9,9 @@
 #include "devices/block/block_map.h"
 #include "tests/unit/run_suite.h"
 
-enum { CLUSTER = 4096, PAGE = BLOCK_MAP_PAGE };
-#define PAGE_BYTES ((uint64_t)PAGE * 8 * CLUSTER) // of the disk, for one page of the map
-#define DISK       (5 * PAGE_BYTES + 3 * CLUSTER + 512)
+enum { BLOCK = 4096, PAGE = BLOCK_MAP_PAGE };
+#define PAGE_BYTES ((uint64_t)PAGE * 8 * BLOCK) // of the disk, for one page of the map
+#define DISK       (5 * PAGE_BYTES + 3 * BLOCK + 512)
 
 static struct error err;
 static struct block_map map;
@@ -20,7 +20,7 @@ static int fd;
 static void set_up(void)
 {
     const struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
-                                            .cluster_size = CLUSTER,
+                                            .block_size = BLOCK,
                                             .point = "base",
                                             .base_size = 12345,
                                             .base_changed_ns = 67890};
@@ -70,25 +70,25 @@ END_TEST
 START_TEST(runs_match_marks)
 {
     enum { SHOWN = 300, TIMES = 2000 };
-    const uint64_t first = PAGE_BYTES / CLUSTER - 150; // clusters on both sides of a page's border
+    const uint64_t first = PAGE_BYTES / BLOCK - 150; // blocks on both sides of a page's border
     bool expected[SHOWN] = {0};
     uint64_t random = (uint64_t)_i * 2654435761u + 1;
     for (int i = 0; i < TIMES; i++) {
         random = random * 6364136223846793005u + 1442695040888963407u;
         unsigned at = random >> 33 & 255, count = 1 + (random >> 50) % 20;
         if (i % 50 == 0) {
-            block_map_mark(&map, (first + at) * CLUSTER + 5, (uint64_t)count * CLUSTER - 10);
+            block_map_mark(&map, (first + at) * BLOCK + 5, (uint64_t)count * BLOCK - 10);
             memset(expected + at, true, count);
         }
         unsigned same = 0;
         while (same < count && expected[at + same] == expected[at])
             same++;
         bool marked;
-        uint64_t offset = (first + at) * CLUSTER + 512, length = (uint64_t)count * CLUSTER - 1024;
+        uint64_t offset = (first + at) * BLOCK + 512, length = (uint64_t)count * BLOCK - 1024;
         uint64_t run = block_map_run(&map, offset, length, &marked);
         ck_assert_int_eq(marked, expected[at]);
         ck_assert_int_eq(block_map_has(&map, offset), marked);
-        ck_assert_uint_eq(run, same == count ? length : (uint64_t)same * CLUSTER - 512);
+        ck_assert_uint_eq(run, same == count ? length : (uint64_t)same * BLOCK - 512);
     }
 }
 END_TEST
@@ -101,16 +101,16 @@ START_TEST(saves_only_what_changed)
     block_map_mark(&map, DISK - 1, 1);
     ck_assert(block_map_is_unsaved(&map));
     block_map_stage(&map);
-    block_map_mark(&map, CLUSTER, 1); // too late for this round
+    block_map_mark(&map, BLOCK, 1); // too late for this round
     ck_assert_uint_eq(save(), 3);
     ck_assert(block_map_is_unsaved(&map));
     load_again();
-    ck_assert(block_map_has(&map, 0) && !block_map_has(&map, CLUSTER));
+    ck_assert(block_map_has(&map, 0) && !block_map_has(&map, BLOCK));
     ck_assert(block_map_has(&map, 3 * PAGE_BYTES - 1) && block_map_has(&map, 3 * PAGE_BYTES));
     ck_assert(block_map_has(&map, DISK - 1));
-    ck_assert_uint_eq(block_map_run(&map, CLUSTER, DISK - CLUSTER, &marked),
-                      3 * PAGE_BYTES - 2 * CLUSTER);
-    block_map_mark(&map, 0, CLUSTER); // is marked: nothing to save
+    ck_assert_uint_eq(block_map_run(&map, BLOCK, DISK - BLOCK, &marked),
+                      3 * PAGE_BYTES - 2 * BLOCK);
+    block_map_mark(&map, 0, BLOCK); // is marked: nothing to save
     ck_assert(!block_map_is_unsaved(&map));
 }
 END_TEST
@@ -127,12 +127,12 @@ START_TEST(pages_come_again_after_a_failure)
     block_map_written(&map, &data);
     ck_assert(block_map_next(&map, &data, &offset)); // not written
     ck_assert(block_map_is_unsaved(&map));
-    block_map_mark(&map, 0, 2 * CLUSTER);
+    block_map_mark(&map, 0, 2 * BLOCK);
     block_map_stage(&map);
     ck_assert_uint_eq(save(), 2);
     ck_assert(!block_map_is_unsaved(&map));
     load_again();
-    ck_assert(block_map_has(&map, CLUSTER) && block_map_has(&map, 2 * PAGE_BYTES));
+    ck_assert(block_map_has(&map, BLOCK) && block_map_has(&map, 2 * PAGE_BYTES));
 }
 END_TEST
 
@@ -158,12 +158,12 @@ START_TEST(reload_adds_marks)
 {
     struct block_map other;
     ck_assert_int_eq(block_map_load(&other, fd, "map", DISK, &err), 0);
-    block_map_mark(&map, 7 * CLUSTER, 1);
-    block_map_mark(&other, 9 * CLUSTER, 1);
+    block_map_mark(&map, 7 * BLOCK, 1);
+    block_map_mark(&other, 9 * BLOCK, 1);
     block_map_stage(&map);
     save();
     ck_assert_int_eq(block_map_reload(&other, fd, "map", &err), 0);
-    ck_assert(block_map_has(&other, 7 * CLUSTER) && block_map_has(&other, 9 * CLUSTER));
+    ck_assert(block_map_has(&other, 7 * BLOCK) && block_map_has(&other, 9 * BLOCK));
     ck_assert(block_map_is_unsaved(&other));
     block_map_free(&other);
 }

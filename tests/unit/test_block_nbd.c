@@ -40,35 +40,35 @@ START_TEST(addresses)
         {"nbd+unix:///disk?socket=/run/s", "", "", "/run/s", "disk"},
     };
     for (size_t i = 0; i < sizeof(good) / sizeof(good[0]); i++) {
-        struct block_nbd_place place;
+        struct block_nbd_endpoint endpoint;
         ck_assert(block_nbd_is_address(good[i].address));
-        ck_assert_msg(block_nbd_parse(good[i].address, &place, &err) == 0, "%s", err.message);
-        ck_assert_str_eq(place.server.host, good[i].host);
-        ck_assert_str_eq(place.server.port, good[i].port);
-        ck_assert_str_eq(place.path, good[i].path);
-        ck_assert_str_eq(place.export_name, good[i].export_name);
+        ck_assert_msg(block_nbd_parse(good[i].address, &endpoint, &err) == 0, "%s", err.message);
+        ck_assert_str_eq(endpoint.server.host, good[i].host);
+        ck_assert_str_eq(endpoint.server.port, good[i].port);
+        ck_assert_str_eq(endpoint.path, good[i].path);
+        ck_assert_str_eq(endpoint.export_name, good[i].export_name);
     }
 }
 END_TEST
 
 START_TEST(addresses_with_tls)
 {
-    struct block_nbd_place place;
-    ck_assert_int_eq(block_nbd_parse("nbds://host/disk", &place, &err), 0);
-    ck_assert(place.tls);
-    ck_assert_str_eq(place.server.host, "host");
-    ck_assert_str_eq(place.export_name, "disk");
-    ck_assert_str_eq(place.certificates, "");
-    ck_assert_int_eq(block_nbd_parse("nbds://host:7?tls-certificates=/a/b", &place, &err), 0);
-    ck_assert_str_eq(place.server.port, "7");
-    ck_assert_str_eq(place.export_name, "");
-    ck_assert_str_eq(place.certificates, "/a/b");
-    ck_assert_int_eq(block_nbd_parse("nbds://me@[::1]:7/x?tls-psk-file=/k@/", &place, &err), 0);
-    ck_assert_str_eq(place.user, "me");
-    ck_assert_str_eq(place.server.host, "::1");
-    ck_assert_str_eq(place.psk_file, "/k@/");
-    ck_assert_int_eq(block_nbd_parse("nbds://host/?tls-psk-file=/k@", &place, &err), 0);
-    ck_assert_str_eq(place.user, "");
+    struct block_nbd_endpoint endpoint;
+    ck_assert_int_eq(block_nbd_parse("nbds://host/disk", &endpoint, &err), 0);
+    ck_assert(endpoint.tls);
+    ck_assert_str_eq(endpoint.server.host, "host");
+    ck_assert_str_eq(endpoint.export_name, "disk");
+    ck_assert_str_eq(endpoint.certificates, "");
+    ck_assert_int_eq(block_nbd_parse("nbds://host:7?tls-certificates=/a/b", &endpoint, &err), 0);
+    ck_assert_str_eq(endpoint.server.port, "7");
+    ck_assert_str_eq(endpoint.export_name, "");
+    ck_assert_str_eq(endpoint.certificates, "/a/b");
+    ck_assert_int_eq(block_nbd_parse("nbds://me@[::1]:7/x?tls-psk-file=/k@/", &endpoint, &err), 0);
+    ck_assert_str_eq(endpoint.user, "me");
+    ck_assert_str_eq(endpoint.server.host, "::1");
+    ck_assert_str_eq(endpoint.psk_file, "/k@/");
+    ck_assert_int_eq(block_nbd_parse("nbds://host/?tls-psk-file=/k@", &endpoint, &err), 0);
+    ck_assert_str_eq(endpoint.user, "");
 }
 END_TEST
 
@@ -101,16 +101,16 @@ START_TEST(what_is_no_address)
         "nbds://user@host?tls-certificates=/pki",
     };
     char long_one[700] = "nbd://";
-    struct block_nbd_place place;
+    struct block_nbd_endpoint endpoint;
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
-        ck_assert_msg(block_nbd_parse(bad[i], &place, &err) < 0, "%s", bad[i]);
+        ck_assert_msg(block_nbd_parse(bad[i], &endpoint, &err) < 0, "%s", bad[i]);
         ck_assert_ptr_nonnull(strstr(err.message, bad[i]));
     }
     memset(long_one + 6, 'a', 300);
-    ck_assert_int_lt(block_nbd_parse(long_one, &place, &err), 0);
+    ck_assert_int_lt(block_nbd_parse(long_one, &endpoint, &err), 0);
     strcpy(long_one, "nbd+unix:///?socket=/");
     memset(long_one + strlen(long_one), 'a', 200);
-    ck_assert_int_lt(block_nbd_parse(long_one, &place, &err), 0);
+    ck_assert_int_lt(block_nbd_parse(long_one, &endpoint, &err), 0);
     ck_assert(!block_nbd_is_address("/tmp/nbd"));
     ck_assert(!block_nbd_is_address("nbd"));
 }

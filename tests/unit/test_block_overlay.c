@@ -14,8 +14,8 @@
 
 enum {
     SECTOR = 512,
-    CLUSTER = 4096,
-    SECTORS = 21 * 8 + 3, // the last cluster is not whole,
+    BLOCK = 4096,
+    SECTORS = 21 * 8 + 3, // the last block is not whole,
     BASE_SECTORS = 85,    // and neither is the base's
     MOST_SECTORS = 40,
     HISTORY = 160,
@@ -183,7 +183,7 @@ static void submit_something(void)
     unsigned most = volatile_block_random(&files, 2) ? 4 : MOST_SECTORS;
     unsigned first = (unsigned)volatile_block_random(&files, SECTORS);
     unsigned count = 1 + (unsigned)volatile_block_random(&files, most);
-    if (volatile_block_random(&files, 3) == 0) { // whole clusters
+    if (volatile_block_random(&files, 3) == 0) { // whole blocks
         first &= ~7u;
         count = (count + 7) & ~7u;
     }
@@ -210,10 +210,10 @@ static void open_disk(void)
 
 static void make_disk(uint64_t seed)
 {
-    static const size_t sizes[BLOCK_PLACES] = {
+    static const size_t sizes[BLOCK_FILE_ROLES] = {
         (size_t)SECTORS * SECTOR, (size_t)BASE_SECTORS * SECTOR, (size_t)2 * BLOCK_MAP_PAGE};
     const struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
-                                            .cluster_size = CLUSTER,
+                                            .block_size = BLOCK,
                                             .base_size = (uint64_t)BASE_SECTORS * SECTOR};
     volatile_block_init(&files, sizes, seed);
     map_fd = memfd_create("map", MFD_CLOEXEC);
@@ -356,16 +356,16 @@ START_TEST(steady_state_costs_nothing)
 }
 END_TEST
 
-// A small write fills its cluster from the base. A larger one at the same time, to the same
-// cluster, must not lose the sectors that only it writes.
+// A small write fills its block from the base. A larger one at the same time, to the same
+// block, must not lose the sectors that only it writes.
 START_TEST(small_and_large_writes_at_once)
 {
-    static uint8_t large[CLUSTER], small[SECTOR], found[CLUSTER];
-    struct iovec iov[] = {{large, CLUSTER}, {small, SECTOR}, {found, CLUSTER}};
+    static uint8_t large[BLOCK], small[SECTOR], found[BLOCK];
+    struct iovec iov[] = {{large, BLOCK}, {small, SECTOR}, {found, BLOCK}};
     struct block_request r[] = {
-        {.operation = BLOCK_WRITE, .length = CLUSTER, .iov = &iov[0], .iov_count = 1},
+        {.operation = BLOCK_WRITE, .length = BLOCK, .iov = &iov[0], .iov_count = 1},
         {.operation = BLOCK_WRITE, .length = SECTOR, .iov = &iov[1], .iov_count = 1},
-        {.operation = BLOCK_READ, .length = CLUSTER, .iov = &iov[2], .iov_count = 1}};
+        {.operation = BLOCK_READ, .length = BLOCK, .iov = &iov[2], .iov_count = 1}};
     memset(large, 'l', sizeof(large));
     for (unsigned i = 0; i < 20; i++) {
         make_disk(i);
@@ -375,7 +375,7 @@ START_TEST(small_and_large_writes_at_once)
         disk->ops->drain(disk);
         disk->ops->submit(disk, &r[2]);
         disk->ops->drain(disk);
-        ck_assert_mem_eq(found + SECTOR, large + SECTOR, CLUSTER - SECTOR);
+        ck_assert_mem_eq(found + SECTOR, large + SECTOR, BLOCK - SECTOR);
         end_disk();
         for (unsigned n = 0; n < 3; n++)
             r[n].iov = &iov[n];
@@ -403,25 +403,25 @@ static int run_one(enum block_operation operation, uint64_t offset, uint8_t *dat
     return last_result;
 }
 
-static void fail_next(enum block_place place, enum block_operation operation, int failure)
+static void fail_next(enum block_file_role file_role, enum block_operation operation, int failure)
 {
-    files.fail_place = place;
+    files.fail_role = file_role;
     files.fail_operation = operation;
     files.failure = failure;
 }
 
 START_TEST(failures_reach_the_guest)
 {
-    static uint8_t data[4 * CLUSTER];
+    static uint8_t data[4 * BLOCK];
     make_disk(1);
     disk->completed = note_result;
-    fail_next(BLOCK_IN_BASE, BLOCK_READ, -EIO); // of the rest of a cluster
+    fail_next(BLOCK_IN_BASE, BLOCK_READ, -EIO); // of the rest of a block
     ck_assert_int_eq(run_one(BLOCK_WRITE, SECTOR, data, SECTOR), -EIO);
     ck_assert_int_eq(run_one(BLOCK_WRITE, SECTOR, data, SECTOR), 0);
     fail_next(BLOCK_IN_IMAGE, BLOCK_READ, -EIO); // one of two pieces
     ck_assert_int_eq(run_one(BLOCK_READ, 0, data, sizeof(data)), -EIO);
     ck_assert_int_eq(run_one(BLOCK_READ, 0, data, sizeof(data)), 0);
-    ck_assert_int_eq(run_one(BLOCK_READ, disk->size - SECTOR, data, CLUSTER), -EINVAL);
+    ck_assert_int_eq(run_one(BLOCK_READ, disk->size - SECTOR, data, BLOCK), -EINVAL);
 
     // A full disk: the same marks are saved with the next flush.
     fail_next(BLOCK_IN_MAP, BLOCK_WRITE, -ENOSPC);
@@ -430,7 +430,7 @@ START_TEST(failures_reach_the_guest)
     ck_assert_uint_eq(files.operations[BLOCK_IN_MAP][BLOCK_WRITE], 2);
 
     // After a failed sync, the kernel may have dropped the data: no later flush is believed.
-    ck_assert_int_eq(run_one(BLOCK_WRITE, CLUSTER, data, CLUSTER), 0);
+    ck_assert_int_eq(run_one(BLOCK_WRITE, BLOCK, data, BLOCK), 0);
     fail_next(BLOCK_IN_IMAGE, BLOCK_FLUSH, -EIO);
     ck_assert_int_eq(run_one(BLOCK_FLUSH, 0, NULL, 0), -EIO);
     ck_assert_int_eq(run_one(BLOCK_FLUSH, 0, NULL, 0), -EIO);

@@ -8,8 +8,8 @@
 
 #include "cluster/member/client_host_file.h"
 #include "cluster/member/client_hosts.h"
-#include "cluster/member/host_part.h"
 #include "cluster/member/member.h"
+#include "cluster/member/watch_filter.h"
 #include "tests/unit/run_suite.h"
 
 static const struct tls_subject who = {.name = "h4", .id = "44", .unit = MEMBER_UNIT_CLIENT_HOST};
@@ -155,11 +155,11 @@ END_TEST
 
 // Asks for the part of h4 in a store with `count` machines of that host. Their owner records have
 // `size` bytes. Returns the bytes that were written before the member gave up, or 0 if it didn't.
-static size_t wasted_for_part(unsigned count, size_t size, const char *fields)
+static size_t wasted_for_filter(unsigned count, size_t size, const char *fields)
 {
     struct mvcc mvcc;
-    struct host_part part;
-    struct part_index index = {0};
+    struct watch_filter filter;
+    struct filter_index index = {0};
     struct byte_writer w;
     struct byte_reader request;
     char key[RECORD_KEY_SIZE], *value = malloc(size);
@@ -175,20 +175,20 @@ static size_t wasted_for_part(unsigned count, size_t size, const char *fields)
     byte_writer_init(&w);
     byte_writer_string(&w, "h4");
     byte_reader_init(&request, w.data, w.length);
-    ck_assert(host_part_decode(&part, &request));
+    ck_assert(watch_filter_decode(&filter, &request));
     byte_writer_reset(&w);
-    host_part_write_state(&part, &mvcc, &index, &w);
-    part_index_clear(&index);
-    size_t wasted = part.failed ? w.length : 0;
-    ck_assert(part.failed || host_part_bytes(&part) >= count * UUID_TEXT_SIZE);
-    host_part_free(&part);
+    watch_filter_write_state(&filter, &mvcc, &index, &w);
+    filter_index_clear(&index);
+    size_t wasted = filter.failed ? w.length : 0;
+    ck_assert(filter.failed || watch_filter_bytes(&filter) >= count * UUID_TEXT_SIZE);
+    watch_filter_free(&filter);
     byte_writer_free(&w);
     mvcc_free(&mvcc);
     free(value);
     return wasted;
 }
 
-START_TEST(its_part_costs_little)
+START_TEST(its_filter_costs_little)
 {
     static const char own[] = "\"stage\":\"started\",\"host\":\"h4\"";
     static const struct {
@@ -197,14 +197,14 @@ START_TEST(its_part_costs_little)
         const char *fields;
         size_t most;
     } refused[] = {
-        {1, PART_RECORD_MAX + 1, own, 2 * PART_RECORD_MAX},
-        {500, PART_RECORD_MAX, own, 3 << 20},
+        {1, FILTER_RECORD_MAX + 1, own, 2 * FILTER_RECORD_MAX},
+        {500, FILTER_RECORD_MAX, own, 3 << 20},
         {4000, 200, own, 2048 * 320},
-        {1500, PART_RECORD_MAX, "\"stage\":\"switching\"", 17 << 20},
+        {1500, FILTER_RECORD_MAX, "\"stage\":\"switching\"", 17 << 20},
     };
-    ck_assert_uint_eq(wasted_for_part(2000, 1000, own), 0);
+    ck_assert_uint_eq(wasted_for_filter(2000, 1000, own), 0);
     for (size_t i = 0; i < sizeof(refused) / sizeof(refused[0]); i++) {
-        size_t wasted = wasted_for_part(refused[i].count, refused[i].size, refused[i].fields);
+        size_t wasted = wasted_for_filter(refused[i].count, refused[i].size, refused[i].fields);
         ck_assert_msg(wasted && wasted <= refused[i].most, "%zu: %zu bytes", i, wasted);
     }
 }
@@ -252,16 +252,16 @@ static void change_at_random(struct mvcc *mvcc, unsigned *seed)
 }
 
 // Compares the part of a host with what a search of all records finds.
-static void check_part(const struct mvcc *mvcc, struct part_index *index, const char *host)
+static void check_filter(const struct mvcc *mvcc, struct filter_index *index, const char *host)
 {
-    struct host_part part = {.hosts = json_object(), .machines = json_object()};
+    struct watch_filter filter = {.hosts = json_object(), .machines = json_object()};
     json_auto_t *machines = json_object();
     struct record_key parsed;
     struct byte_writer w;
-    snprintf(part.host, sizeof(part.host), "%s", host);
+    snprintf(filter.host, sizeof(filter.host), "%s", host);
     byte_writer_init(&w);
-    host_part_write_state(&part, mvcc, index, &w);
-    ck_assert(!part.failed);
+    watch_filter_write_state(&filter, mvcc, index, &w);
+    ck_assert(!filter.failed);
     for (const struct mvcc_key *key = NULL; (key = mvcc_next(mvcc, text(RECORD_PREFIX), key));) {
         const struct mvcc_version *version = mvcc_newest(key);
         char host_key[RECORD_KEY_SIZE];
@@ -269,26 +269,26 @@ static void check_part(const struct mvcc *mvcc, struct part_index *index, const 
         sprintf(host_key, "%s%s", record_kind_prefix(RECORD_HOST), parsed.name);
         if (parsed.kind == RECORD_HOST || parsed.kind == RECORD_HOST_STATUS)
             ck_assert(stored_host_is_client(mvcc_newest(mvcc_find(mvcc, text(host_key)))) ||
-                      json_object_get(part.hosts, parsed.name));
+                      json_object_get(filter.hosts, parsed.name));
         else if (stored_record_names(version, host))
             json_object_set_new(machines, parsed.name, json_true());
         if (stored_owner_is_switching(version))
             ck_assert(memmem(w.data, w.length, key->key.data, key->key.length));
     }
-    ck_assert(json_equal(machines, part.machines));
-    host_part_free(&part);
+    ck_assert(json_equal(machines, filter.machines));
+    watch_filter_free(&filter);
     byte_writer_free(&w);
 }
 
-START_TEST(its_part_is_complete_after_any_changes)
+START_TEST(its_filter_is_complete_after_any_changes)
 {
-    struct part_index index = {0};
+    struct filter_index index = {0};
     struct mvcc mvcc;
     unsigned seed = 1;
     char host[16];
     mvcc_init(&mvcc);
     for (int round = 0; round < 2000; round++) {
-        struct part_index fresh = {0};
+        struct filter_index fresh = {0};
         for (int changes = rand_r(&seed) % (round % 10 ? 8 : 80); changes > 0; changes--) {
             change_at_random(&mvcc, &seed);
             if (rand_r(&seed) % 40 == 0)
@@ -296,34 +296,34 @@ START_TEST(its_part_is_complete_after_any_changes)
             mvcc_prune(&mvcc, 3);
         }
         sprintf(host, "h%d", round % FEW_HOSTS);
-        check_part(&mvcc, &index, host);
+        check_filter(&mvcc, &index, host);
         // Nothing stays in the index that a new one wouldn't have.
-        ck_assert(part_index_update(&fresh, &mvcc) && json_equal(index.by_name, fresh.by_name) &&
+        ck_assert(filter_index_update(&fresh, &mvcc) && json_equal(index.by_name, fresh.by_name) &&
                   json_equal(index.for_all, fresh.for_all) &&
                   json_equal(index.members, fresh.members));
-        part_index_clear(&fresh);
+        filter_index_clear(&fresh);
     }
-    part_index_clear(&index);
+    filter_index_clear(&index);
     mvcc_free(&mvcc);
 }
 END_TEST
 
 // Passes the changes after a revision to the part. Returns how many of them a watch would skip.
-static unsigned follow_changes(struct host_part *part, const struct mvcc *mvcc, uint64_t after)
+static unsigned follow_changes(struct watch_filter *filter, const struct mvcc *mvcc, uint64_t after)
 {
     struct byte_writer w = {0};
-    struct part_news news;
+    struct changed_names changed;
     unsigned skipped = 0;
-    ck_assert(part_news_read(&news, mvcc, after));
+    ck_assert(changed_names_read(&changed, mvcc, after));
     for (size_t at = mvcc_event_find(mvcc, after + 1); at < mvcc->event_count; at++) {
         const struct mvcc_event *event = mvcc_event_at(mvcc, at);
-        bool skips = host_part_next_news(part, &news, event->revision) > event->revision;
-        ck_assert(host_part_write_change(part, mvcc, event, &w) == 0 || !skips);
+        bool skips = watch_filter_next_change(filter, &changed, event->revision) > event->revision;
+        ck_assert(watch_filter_write_change(filter, mvcc, event, &w) == 0 || !skips);
         skipped += skips;
     }
-    ck_assert(!part->failed);
+    ck_assert(!filter->failed);
     byte_writer_free(&w);
-    free(news.items);
+    free(changed.items);
     return skipped;
 }
 
@@ -338,38 +338,39 @@ static void put_record_of_any_kind(struct mvcc *mvcc, unsigned *seed)
         sprintf(key.name, "00000000-0000-4000-8000-%012d", rand_r(seed) % FEW_MACHINES);
     else if (prefix[strlen(prefix) - 1] == '/')
         sprintf(key.name, "h%d%s", rand_r(seed) % FEW_HOSTS,
-                key.kind == RECORD_IMAGE_ORDER ? "/image" : "");
+                key.kind == RECORD_IMAGE_JOB ? "/image" : "");
     record_key_format(&key, formatted);
     ck_assert_int_eq(mvcc_put(mvcc, ++mvcc->revision, 0, text(formatted), text("{}"), 0, NULL), 0);
 }
 
 // A watch skips the changes that are no news for its part. That must lose nothing.
-START_TEST(its_part_has_news_when_it_gets_events)
+START_TEST(its_filter_has_news_when_it_gets_events)
 {
     unsigned seed = 1, skipped = 0;
     for (int round = 0; round < 400; round++) {
-        struct host_part part = {.host = "h1", .hosts = json_object(), .machines = json_object()};
-        struct part_index index = {0};
+        struct watch_filter filter = {
+            .host = "h1", .hosts = json_object(), .machines = json_object()};
+        struct filter_index index = {0};
         struct byte_writer w = {0};
-        struct part_news news;
+        struct changed_names changed;
         struct mvcc mvcc;
         mvcc_init(&mvcc);
         for (int changes = round % 30; changes > 0; changes--)
             change_at_random(&mvcc, &seed);
-        host_part_write_state(&part, &mvcc, &index, &w);
+        watch_filter_write_state(&filter, &mvcc, &index, &w);
         for (int step = 0; step < 30; step++) {
             uint64_t before = mvcc.revision;
             for (int changes = step % 5 ? 1 : 3; changes > 0; changes--)
                 (rand_r(&seed) % 2 ? change_at_random : put_record_of_any_kind)(&mvcc, &seed);
-            skipped += follow_changes(&part, &mvcc, before);
+            skipped += follow_changes(&filter, &mvcc, before);
         }
         // Changes that are compacted may have been about anything.
         mvcc.compacted = mvcc.revision;
         mvcc_prune(&mvcc, SIZE_MAX);
-        ck_assert(!part_news_read(&news, &mvcc, mvcc.revision - 1));
+        ck_assert(!changed_names_read(&changed, &mvcc, mvcc.revision - 1));
         byte_writer_free(&w);
-        part_index_clear(&index);
-        host_part_free(&part);
+        filter_index_clear(&index);
+        watch_filter_free(&filter);
         mvcc_free(&mvcc);
     }
     ck_assert_uint_gt(skipped, 4000);
@@ -384,7 +385,7 @@ START_TEST(it_cannot_blow_up_the_index)
     static const char late[] = "ferry/owners/11111111-0000-4000-8000-000000000000";
     static const char owner[] =
         "{\"v\":1,\"stage\":\"started\",\"host\":\"h4\",\"incarnation\":1,\"epoch\":1}";
-    struct part_index index = {0};
+    struct filter_index index = {0};
     struct mvcc mvcc;
     char key[RECORD_KEY_SIZE], value[NAMES_EACH * 16];
     mvcc_init(&mvcc);
@@ -395,13 +396,13 @@ START_TEST(it_cannot_blow_up_the_index)
         ck_assert_int_eq(mvcc_put(&mvcc, ++mvcc.revision, 0, text(key), text(value), 0, NULL), 0);
     }
     ck_assert_int_eq(mvcc_put(&mvcc, ++mvcc.revision, 0, text(late), text(owner), 0, NULL), 0);
-    check_part(&mvcc, &index, "h4");
+    check_filter(&mvcc, &index, "h4");
     ck_assert_uint_eq(json_object_size(index.by_name), NAMES_MAX);
     ck_assert_ptr_nonnull(json_object_get(index.for_all, late));
     ck_assert_int_eq(mvcc_delete(&mvcc, ++mvcc.revision, 0, mvcc_find(&mvcc, text(late))), 0);
-    ck_assert(part_index_update(&index, &mvcc));
+    ck_assert(filter_index_update(&index, &mvcc));
     ck_assert_ptr_null(json_object_get(index.for_all, late));
-    part_index_clear(&index);
+    filter_index_clear(&index);
     mvcc_free(&mvcc);
 }
 END_TEST
@@ -458,9 +459,9 @@ int main(void)
     tcase_add_test(tests, it_keeps_what_others_decide);
     tcase_add_test(tests, it_reads_the_records_alone);
     tcase_add_test(tests, it_asks_nothing_else);
-    tcase_add_test(tests, its_part_costs_little);
-    tcase_add_test(tests, its_part_is_complete_after_any_changes);
-    tcase_add_test(tests, its_part_has_news_when_it_gets_events);
+    tcase_add_test(tests, its_filter_costs_little);
+    tcase_add_test(tests, its_filter_is_complete_after_any_changes);
+    tcase_add_test(tests, its_filter_has_news_when_it_gets_events);
     tcase_add_test(tests, it_cannot_blow_up_the_index);
     tcase_add_test(tests, its_file);
     suite_add_tcase(suite, tests);

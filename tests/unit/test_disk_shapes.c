@@ -90,7 +90,7 @@ static void change_disk(void)
                    map_fd = open("disk.map", O_RDWR | O_CLOEXEC);
     if (map_fd >= 0)
         must(block_map_load(&map, map_fd, "map", shape->size, &err));
-    size_t unit = map_fd >= 0 ? map.header.cluster_size : 512;
+    size_t unit = map_fd >= 0 ? map.header.block_size : 512;
     for (unsigned n = 0; n < 6; n++) {
         size_t at = (size_t)random() % WINDOW / unit * unit, kind = (size_t)random() % 5;
         uint64_t offset = window_at(n % WINDOWS) + at;

@@ -52,7 +52,7 @@ static void prepare(void)
                                 .boot_id = "boot1",
                                 .data = server.directory,
                                 .address = "10.0.0.1:7001",
-                                .place = "here",
+                                .pid_ns = "here",
                                 .settings = settings.settings,
                                 .records = server.records};
 }
@@ -151,7 +151,7 @@ START_TEST(test_a_deadline_counts_from_the_attempt)
     }
     struct agent_self self = self_when(1);
     ck_assert_str_eq(self.host, "a");
-    ck_assert_str_eq(self.place, "here");
+    ck_assert_str_eq(self.pid_ns, "here");
     ck_assert(!self.over);
     ck_assert(!host_lease_is_confirmed(&lease)); // by other hosts
 }

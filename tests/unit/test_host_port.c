@@ -34,34 +34,34 @@ START_TEST(addresses)
         {"[]:7000", NULL, NULL},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct host_port place;
-        bool good = host_port_parse(cases[i].text, &place);
+        struct host_port endpoint;
+        bool good = host_port_parse(cases[i].text, &endpoint);
         ck_assert_msg(good == (cases[i].host != NULL), "'%s'", cases[i].text);
         if (!good)
             continue;
-        ck_assert_str_eq(place.host, cases[i].host);
-        ck_assert_str_eq(place.port, cases[i].port);
+        ck_assert_str_eq(endpoint.host, cases[i].host);
+        ck_assert_str_eq(endpoint.port, cases[i].port);
     }
 }
 END_TEST
 
 START_TEST(parts_and_lengths)
 {
-    struct host_port place;
+    struct host_port endpoint;
     char text[400];
-    ck_assert(host_port_parse_part("server/export", 6, true, &place));
-    ck_assert_str_eq(place.host, "server");
-    ck_assert_str_eq(place.port, "");
-    ck_assert(host_port_parse_part("[fd00::1]/x", 9, true, &place));
-    ck_assert_str_eq(place.host, "fd00::1");
-    ck_assert(host_port_parse_part("server:77:88", 9, false, &place));
-    ck_assert_str_eq(place.port, "77");
+    ck_assert(host_port_parse_part("server/export", 6, true, &endpoint));
+    ck_assert_str_eq(endpoint.host, "server");
+    ck_assert_str_eq(endpoint.port, "");
+    ck_assert(host_port_parse_part("[fd00::1]/x", 9, true, &endpoint));
+    ck_assert_str_eq(endpoint.host, "fd00::1");
+    ck_assert(host_port_parse_part("server:77:88", 9, false, &endpoint));
+    ck_assert_str_eq(endpoint.port, "77");
     memset(text, 'a', sizeof(text));
     strcpy(text + HOST_SIZE - 1, ":1");
-    ck_assert(host_port_parse(text, &place));
+    ck_assert(host_port_parse(text, &endpoint));
     strcpy(text + HOST_SIZE, ":1");
     text[HOST_SIZE - 1] = 'a';
-    ck_assert(!host_port_parse(text, &place));
+    ck_assert(!host_port_parse(text, &endpoint));
 }
 END_TEST
 

@@ -48,7 +48,7 @@ __typeof__(image_wire_dial) __wrap_image_wire_dial;
 __typeof__(image_wire_send) __wrap_image_wire_send;
 __typeof__(image_wire_receive) __wrap_image_wire_receive;
 __typeof__(image_records_visit) __wrap_image_records_visit;
-__typeof__(image_site_write_copy) __wrap_image_site_write_copy;
+__typeof__(image_context_write_copy) __wrap_image_context_write_copy;
 __typeof__(fsync) __wrap_fsync;
 
 int __wrap_image_wire_dial(struct tls_stream **stream, const struct tls_credentials *credentials,
@@ -110,8 +110,8 @@ int __wrap_image_records_visit(struct record_client *records, enum record_kind k
         why);
 }
 
-int __wrap_image_site_write_copy(struct image_site *site, const char *digest,
-                                 const struct image_copy_record *copy, struct error *why)
+int __wrap_image_context_write_copy(struct image_context *context, const char *digest,
+                                    const struct image_copy_record *copy, struct error *why)
 {
     return 0;
 }
@@ -158,12 +158,12 @@ static void tear_down(void)
 static int fetch(void)
 {
     static uint8_t found[SIZE];
-    struct image_site site = {.host = "here", .store = &store};
+    struct image_context context = {.host = "here", .store = &store};
     const struct image_fetch_request request = {
         .digest = DIGEST, .about = &about, .options = &(struct image_pull_options){0}};
     struct image image;
     struct stat st;
-    int r = image_fetch(&site, &request, &image, &err);
+    int r = image_fetch(&context, &request, &image, &err);
     if (r) {
         ck_assert_int_eq(image_store_find(&store, DIGEST, &image, NULL), -ENOENT);
         return r;

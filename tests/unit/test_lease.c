@@ -290,7 +290,7 @@ START_TEST(test_a_copy_is_only_deleted_without_a_doubt)
     json_auto_t *copies = json_pack("[{s:s, s:i}]", "path", image, "number", 0);
     ck_assert_int_eq(incoming_volumes_choose(&incoming, &config, 0, &expected, &err) == 0,
                      _i == NO_DOUBT);
-    volumes_remove_leftovers(copies, &expected, &err);
+    volumes_remove_stale_copies(copies, &expected, &err);
     ck_assert_int_eq(access(image, F_OK) == 0, _i != NO_DOUBT);
     ck_assert_int_eq(disk_epoch_exists(image), _i != NO_DOUBT);
 }
@@ -339,7 +339,7 @@ START_TEST(test_an_old_copy_stays_for_the_return)
 {
     const struct disk_expectation expected = make_copy(DISK_COPY_OLD);
     json_auto_t *copies = json_pack("[{s:s, s:i}]", "path", image, "number", 0);
-    ck_assert_int_eq(volumes_remove_leftovers(copies, &expected, &err), 0);
+    ck_assert_int_eq(volumes_remove_stale_copies(copies, &expected, &err), 0);
     ck_assert_int_eq(access(image, F_OK), 0);
 }
 END_TEST

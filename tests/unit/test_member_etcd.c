@@ -604,9 +604,9 @@ START_TEST(test_memory)
     ck_assert_int_eq(etcd_memory_save(&memory, (struct etcd_change){6, 1}, &err), 0); // older
     etcd_memory_close(&memory);
     ck_assert_uint_eq(remembered().revision, 7);
-    ck_assert_uint_eq(remembered().mark, UINT64_MAX);
+    ck_assert_uint_eq(remembered().tag, UINT64_MAX);
     ck_assert_int_eq(open_text("12 34\n", &memory), 0); // without the third word
-    ck_assert_uint_eq(memory.saved.mark, 34);
+    ck_assert_uint_eq(memory.saved.tag, 34);
     ck_assert_int_eq(etcd_memory_save(&memory, (struct etcd_change){13, 2}, &err), 0);
     ck_assert_int_eq(etcd_memory_note_loss(&memory, &err), 0);
     ck_assert_int_eq(etcd_memory_save(&memory, (struct etcd_change){14, 2}, &err), 0);

@@ -91,7 +91,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                         .reason = "no",
                                         .result = "{\"to\":\"b\"}"}},
     [RECORD_AUDIT] = {.audit = {.who = "token 'ci'",
-                                .origin = "10.0.0.1:5",
+                                .peer_address = "10.0.0.1:5",
                                 .tenant = "acme",
                                 .host = "a",
                                 .method = "vm.start",
@@ -100,7 +100,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                 .reason = "",
                                 .begun_ms = 7}},
     [RECORD_REFUSAL] = {.audit = {.who = "token 'ci'",
-                                  .origin = "10.0.0.1:5",
+                                  .peer_address = "10.0.0.1:5",
                                   .tenant = "acme",
                                   .host = "a",
                                   .method = "vm.start",
@@ -120,7 +120,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                           .address = "a:1",
                                           .name = "n",
                                           .dropped = "b c"}},
-    [RECORD_IMAGE_ORDER] = {.image_order = {.reason = "no", .version = "{\"name\":\"n\"}"}},
+    [RECORD_IMAGE_JOB] = {.image_job = {.reason = "no", .version = "{\"name\":\"n\"}"}},
     [RECORD_TOKEN] = {.token = {.name = "ci",
                                 .role = "viewer",
                                 .tenant = "acme",
@@ -259,7 +259,7 @@ START_TEST(test_keys)
     struct record_key key, back;
     for (int kind = 0; kind < RECORD_KINDS; kind++) {
         bool one = kind == RECORD_SETTINGS || kind == RECORD_MANAGER || kind == RECORD_ADDRESSING;
-        bool pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_ORDER;
+        bool pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_JOB;
         key = record_key_of((enum record_kind)kind, one ? "" : pair ? "a/b" : "web-1");
         record_key_format(&key, text);
         ck_assert_int_eq(record_key_parse(bytes_of(text), &back), 0);

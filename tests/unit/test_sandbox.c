@@ -42,7 +42,7 @@
 static char work[64] = "/tmp/ferry-sandbox.XXXXXX"; // the machine's directory is in it: own/
 static int log_pipe[2];
 static pid_t parent;
-static struct sandbox_places places;
+static struct sandbox_access allowed;
 static uid_t real_user;
 static int given_socket; // TCP, made before the sandbox
 
@@ -220,7 +220,7 @@ static int try_connect_by_sending(void)
 // Names without a slash in front are in the machine's directory.
 static int try_open(const char *name, int flags)
 {
-    int fd = openat(places.machine_dir, name, flags | O_CLOEXEC, 0600);
+    int fd = openat(allowed.machine_dir, name, flags | O_CLOEXEC, 0600);
     return fd < 0 ? -errno : 0;
 }
 // What landlock hides is refused, and with namespaces it isn't there.
@@ -284,7 +284,7 @@ static int try_change_mode(void)
 }
 static int try_make_program_for_others(void)
 {
-    int fd = openat(places.machine_dir, "program", O_WRONLY | O_CREAT | O_CLOEXEC, 04755);
+    int fd = openat(allowed.machine_dir, "program", O_WRONLY | O_CREAT | O_CLOEXEC, 04755);
     return fd < 0 ? -errno : 0;
 }
 static int try_schedule_parent(void)
@@ -413,11 +413,11 @@ static int open_dir(const char *name)
 // In a child of the test: as a machine's process does it.
 static void enter_sandbox(void)
 {
-    places = (struct sandbox_places){.machine_dir = open_dir("own")};
+    allowed = (struct sandbox_access){.machine_dir = open_dir("own")};
     given_socket = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     struct error err = {0};
     log_open(log_pipe[1], LOG_LEVEL_ERROR);
-    if (sandbox_shut(&places, &err) < 0) {
+    if (sandbox_shut(&allowed, &err) < 0) {
         fprintf(stderr, "%s\n", err.message);
         _exit(99);
     }
@@ -657,10 +657,10 @@ static void look_around(void)
         count_names("/proc") == 3 && count_names("/etc") <= 5,
         mkdir("/new", 0700) < 0,
         unshare(CLONE_NEWNS) < 0,
-        fstatat(places.machine_dir, ".", &(struct stat){0}, 0) == 0,
-        fstatat(places.machine_dir, "../own", &(struct stat){0}, 0) < 0,
-        fstatat(places.machine_dir, "../neighbour", &(struct stat){0}, 0) < 0,
-        fstatat(places.machine_dir, "../../etc/hostname", &(struct stat){0}, 0) < 0,
+        fstatat(allowed.machine_dir, ".", &(struct stat){0}, 0) == 0,
+        fstatat(allowed.machine_dir, "../own", &(struct stat){0}, 0) < 0,
+        fstatat(allowed.machine_dir, "../neighbour", &(struct stat){0}, 0) < 0,
+        fstatat(allowed.machine_dir, "../../etc/hostname", &(struct stat){0}, 0) < 0,
         own_status("CapEff:") == 0,
         geteuid() == real_user,
     };
@@ -722,8 +722,8 @@ static void serve_as_user(const char *path)
         setresuid(user, user, user) < 0 || prctl(PR_SET_DUMPABLE, 1) < 0)
         _exit(1);
     int fd = local_socket_listen(path, &err);
-    places = (struct sandbox_places){.machine_dir = open_dir(".")};
-    if (fd < 0 || sandbox_enter_namespaces(&places, &err) < 0)
+    allowed = (struct sandbox_access){.machine_dir = open_dir(".")};
+    if (fd < 0 || sandbox_enter_namespaces(&allowed, &err) < 0)
         _exit(2);
     struct pollfd client = {.fd = fd, .events = POLLIN};
     if (poll(&client, 1, AWAIT_LIMIT_MS) != 1)

@@ -23,10 +23,10 @@ static struct {
     atomic_uint reads, generation;
     int watch;          // readable after a change
     atomic_ulong asked; // the watch has to report this revision
-    atomic_bool has_parts, read_waits;
-    atomic_bool part_waits, part_ends;
-    atomic_uint parts;       // requests for one
-    atomic_ulong part_asked; // as `asked`; its address stands for the watch of a part
+    atomic_bool has_filters, read_waits;
+    atomic_bool filter_waits, filter_ends;
+    atomic_uint parts;         // requests for one
+    atomic_ulong filter_asked; // as `asked`; its address stands for the watch of a part
     const struct record_key *_Atomic other; // changes instead of the owner record
     // For the thread of the view.
     uint64_t sent; // the last revision that the watch has sent
@@ -110,23 +110,23 @@ int record_client_watch(struct record_client *records, uint64_t from, struct sto
 }
 
 // A part has no records.
-int record_client_watch_part(struct record_client *records, const char *host,
-                             const json_t *machines, struct store_client **client,
-                             struct byte_reader *state, struct error *err)
+int record_client_watch_filtered(struct record_client *records, const char *host,
+                                 const json_t *machines, struct store_client **client,
+                                 struct byte_reader *state, struct error *err)
 {
     static uint8_t answer[32];
     struct byte_writer w;
-    if (!store.has_parts)
+    if (!store.has_filters)
         return -EINVAL; // as for a part that is too large
     store.parts++;
-    AWAIT(!store.part_waits);
+    AWAIT(!store.filter_waits);
     byte_writer_init_fixed(&w, answer, sizeof(answer));
     byte_writer_u8(&w, STORE_OK);
     byte_writer_u64(&w, store.shown);
     byte_writer_u32(&w, 0); // records
     byte_writer_u32(&w, 0); // client hosts
     byte_reader_init(state, w.data, w.length);
-    *client = (struct store_client *)&store.part_asked;
+    *client = (struct store_client *)&store.filter_asked;
     return 0;
 }
 
@@ -151,8 +151,8 @@ int store_client_descriptor(const struct store_client *client)
 
 void store_client_ask_progress(struct store_client *client, uint64_t revision)
 {
-    if (client == (struct store_client *)&store.part_asked)
-        store.part_asked = revision;
+    if (client == (struct store_client *)&store.filter_asked)
+        store.filter_asked = revision;
     else
         store.asked = revision;
     eventfd_write(store.watch, 1);
@@ -179,9 +179,9 @@ int store_client_next(struct store_client *client, uint64_t timeout_ns, uint16_t
                       struct byte_reader *payload, struct error *err)
 {
     char key[RECORD_KEY_SIZE];
-    if (client == (struct store_client *)&store.part_asked) {
-        uint64_t asked = atomic_exchange(&store.part_asked, 0);
-        if (atomic_exchange(&store.part_ends, false))
+    if (client == (struct store_client *)&store.filter_asked) {
+        uint64_t asked = atomic_exchange(&store.filter_asked, 0);
+        if (atomic_exchange(&store.filter_ends, false))
             return -ECONNRESET;
         return asked ? show_frame(NULL, asked, type, payload) : -ETIMEDOUT;
     }
@@ -474,12 +474,12 @@ static bool agent_follows_to(uint64_t revision)
     struct error err;
     store.shown = revision;
     change_until(revision);
-    AWAIT_WHILE (shared_view_begin_part(&shared, &records, &last, &err))
+    AWAIT_WHILE (shared_view_begin_filtered(&shared, &records, &last, &err))
         ;
-    bool is_part = shared.is_part;
+    bool is_filtered = shared.is_filtered;
     ck_assert_uint_eq(last.revision, revision);
     shared_view_end(&shared);
-    return is_part;
+    return is_filtered;
 }
 
 START_TEST(test_the_agent_sees_while_a_read_waits)
@@ -488,14 +488,14 @@ START_TEST(test_the_agent_sees_while_a_read_waits)
     struct error err;
     shared_view_stop(&shared);
     shared = (struct shared_view){.host = "h4"};
-    store.has_parts = store.read_waits = true;
+    store.has_filters = store.read_waits = true;
     store.reads = 0;
     ck_assert_int_eq(shared_view_start(&shared, &records, &err), 0);
     ck_assert(agent_follows_to(13));
     AWAIT_WHILE (!store.reads)
         ck_assert_int_eq(read_machine(), -EBUSY);
     ck_assert(agent_follows_to(14));
-    store.part_ends = true;
+    store.filter_ends = true;
     ck_assert(agent_follows_to(15));
     // The read is older than the part by now.
     store.read_waits = false;
@@ -503,12 +503,12 @@ START_TEST(test_the_agent_sees_while_a_read_waits)
     ck_assert_uint_eq(store.reads, 1);
     // The same on the way back.
     store.parts = 0;
-    store.part_waits = true;
+    store.filter_waits = true;
     shared.all_until = 0;
     AWAIT_WHILE (!store.parts)
         ck_assert(!agent_follows_to(16));
     ck_assert(!agent_follows_to(17));
-    store.part_waits = false;
+    store.filter_waits = false;
     AWAIT_WHILE (!agent_follows_to(17))
         ;
 }

@@ -53,11 +53,11 @@ static void carry_out(struct volatile_file *file, const struct block_request *r)
 static void complete(struct volatile_block *v, struct block_request *r)
 {
     r->result = 0;
-    if (v->failure && r->place == v->fail_place && r->operation == v->fail_operation) {
+    if (v->failure && r->file_role == v->fail_role && r->operation == v->fail_operation) {
         r->result = v->failure;
         v->failure = 0;
     } else {
-        carry_out(&v->files[r->place], r);
+        carry_out(&v->files[r->file_role], r);
     }
     v->backend.completed(v->backend.opaque, r);
 }
@@ -96,7 +96,7 @@ void volatile_block_lose_power(struct volatile_block *v)
         struct block_request *r = v->held[i];
         if (r->operation != BLOCK_READ && r->operation != BLOCK_FLUSH &&
             volatile_block_random(v, 2))
-            keep_write(&v->files[r->place], r);
+            keep_write(&v->files[r->file_role], r);
     }
     v->held_count = 0;
     v->failure = 0;
@@ -118,7 +118,7 @@ static void nothing(struct block_backend *backend)
 static void submit(struct block_backend *backend, struct block_request *r)
 {
     struct volatile_block *v = from_backend(backend);
-    v->operations[r->place][r->operation]++;
+    v->operations[r->file_role][r->operation]++;
     if (v->at_once) {
         complete(v, r);
         return;
@@ -148,7 +148,8 @@ static const struct block_backend_ops volatile_ops = {
     .destroy = nothing,
 };
 
-void volatile_block_init(struct volatile_block *v, const size_t sizes[BLOCK_PLACES], uint64_t seed)
+void volatile_block_init(struct volatile_block *v, const size_t sizes[BLOCK_FILE_ROLES],
+                         uint64_t seed)
 {
     memset(v, 0, sizeof(*v));
     v->backend = (struct block_backend){.ops = &volatile_ops,
@@ -158,7 +159,7 @@ void volatile_block_init(struct volatile_block *v, const size_t sizes[BLOCK_PLAC
                                         .can_discard = true,
                                         .can_write_zeroes = true};
     v->random = seed * 2654435761u + 1;
-    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         v->files[i].size = sizes[i];
         v->files[i].seen = calloc(1, sizes[i]);
         v->files[i].durable = calloc(1, sizes[i]);
@@ -167,7 +168,7 @@ void volatile_block_init(struct volatile_block *v, const size_t sizes[BLOCK_PLAC
 
 void volatile_block_free(struct volatile_block *v)
 {
-    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         forget_writes(&v->files[i]);
         free(v->files[i].seen);
         free(v->files[i].durable);

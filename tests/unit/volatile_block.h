@@ -24,21 +24,21 @@ struct volatile_file {
 
 struct volatile_block {
     struct block_backend backend; // first
-    struct volatile_file files[BLOCK_PLACES];
+    struct volatile_file files[BLOCK_FILE_ROLES];
     struct block_request *held[VOLATILE_HELD];
     unsigned held_count;
     bool at_once;
-    unsigned operations[BLOCK_PLACES][BLOCK_WRITE_ZEROES + 1];
+    unsigned operations[BLOCK_FILE_ROLES][BLOCK_WRITE_ZEROES + 1];
     // The next request of this kind fails with this -errno.
     int failure;
-    enum block_place fail_place;
+    enum block_file_role fail_role;
     enum block_operation fail_operation;
     uint64_t random;
 };
 
 uint64_t volatile_block_random(struct volatile_block *block, uint64_t below);
 // The sizes are those of the image, the base and the map.
-void volatile_block_init(struct volatile_block *block, const size_t sizes[BLOCK_PLACES],
+void volatile_block_init(struct volatile_block *block, const size_t sizes[BLOCK_FILE_ROLES],
                          uint64_t seed);
 void volatile_block_free(struct volatile_block *block);
 // Completes one request, whichever. False if there is none.

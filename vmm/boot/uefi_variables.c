@@ -86,7 +86,7 @@ static void write_option(struct byte_writer *w, const struct uefi_loader *loader
 }
 
 // Returns where the first variable belongs, or -errno.
-static off_t uefi_variables_find_place(int fd)
+static off_t uefi_variables_find_start(int fd)
 {
     uint8_t volume[VOLUME_HEADER_LENGTH + 2], store[STORE_HEADER + 2];
     if (pread(fd, volume, sizeof(volume), 0) != (ssize_t)sizeof(volume) ||
@@ -105,9 +105,9 @@ int uefi_variables_add_loaders(int fd, const struct uefi_loader *loaders, unsign
 {
     uint8_t variables[VARIABLES_LIMIT], order[64], option[512];
     struct byte_writer w, list, value;
-    off_t place = uefi_variables_find_place(fd);
-    if (place < 0)
-        return (int)place;
+    off_t offset = uefi_variables_find_start(fd);
+    if (offset < 0)
+        return (int)offset;
     byte_writer_init_fixed(&w, variables, sizeof(variables));
     byte_writer_init_fixed(&list, order, sizeof(order));
     for (unsigned i = 0; i < count; i++) {
@@ -121,5 +121,5 @@ int uefi_variables_add_loaders(int fd, const struct uefi_loader *loaders, unsign
     write_variable(&w, "BootOrder", &list);
     if (w.failed || list.failed)
         return -ENOSPC;
-    return pwrite(fd, variables, w.length, place) == (ssize_t)w.length ? 0 : -EIO;
+    return pwrite(fd, variables, w.length, offset) == (ssize_t)w.length ? 0 : -EIO;
 }

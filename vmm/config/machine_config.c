@@ -248,8 +248,8 @@ static int check_disks(const struct machine_config *config, struct error *err)
         const struct disk_config *a = &config->disks[i];
         if (!a->path || !*a->path)
             return error_set(err, EINVAL, "disk %u has no path", i);
-        struct block_nbd_place place;
-        if (block_nbd_is_address(a->path) && block_nbd_parse(a->path, &place, err) < 0)
+        struct block_nbd_endpoint endpoint;
+        if (block_nbd_is_address(a->path) && block_nbd_parse(a->path, &endpoint, err) < 0)
             return -EINVAL;
         if (a->reconnect_delay.limited && !block_nbd_is_address(a->path))
             return error_set(err, EINVAL,

@@ -166,8 +166,8 @@ static int unknown_key(struct error *err, const char *key)
 
 // Reads "id" or "slot", which disks and networks share. Returns 1 if `key` was one of them, 0 if
 // not, or -errno.
-static int read_place(const char *kind, const char *key, const json_t *value, unsigned *number,
-                      unsigned *slot, struct error *err)
+static int read_id_or_slot(const char *kind, const char *key, const json_t *value, unsigned *number,
+                           unsigned *slot, struct error *err)
 {
     if (strcmp(key, "slot") == 0) {
         json_int_t n = json_integer_value(value);
@@ -192,7 +192,7 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
                          struct error *err)
 {
     const char *text = json_string_value(value);
-    int r = read_place("disk", key, value, &disk->number, &disk->slot, err);
+    int r = read_id_or_slot("disk", key, value, &disk->number, &disk->slot, err);
     if (r)
         return r < 0 ? r : 0;
     if (strcmp(key, "uuid") == 0 || strcmp(key, "history") == 0)
@@ -273,7 +273,7 @@ static int read_disks(struct machine_config *config, const json_t *value, struct
 }
 
 // Returns a new object with "id", and with "slot" if the device has a fixed one.
-static json_t *write_place(const char *kind, unsigned number, unsigned slot)
+static json_t *write_id_and_slot(const char *kind, unsigned number, unsigned slot)
 {
     json_t *object = json_object();
     json_object_set_new(object, "id", json_sprintf("%s%u", kind, number));
@@ -285,7 +285,7 @@ static json_t *write_place(const char *kind, unsigned number, unsigned slot)
 json_t *machine_config_disk_json(const struct machine_config *config, unsigned index)
 {
     const struct disk_config *disk = &config->disks[index];
-    json_t *object = write_place("disk", disk->number, disk->slot);
+    json_t *object = write_id_and_slot("disk", disk->number, disk->slot);
     disk_identity_to_json(&disk->identity, object);
     json_object_set_new(object, "path", json_string(disk->path));
     if (disk->base)
@@ -367,7 +367,7 @@ static int read_net_key(struct net_config *net, const char *key, const json_t *v
     if (net->kind != NET_NONE && strcmp(key, "limits") == 0)
         return machine_limits_from_json(&net->limits, value, err);
     const char *text = json_string_value(value);
-    int r = read_place("net", key, value, &net->number, &net->slot, err);
+    int r = read_id_or_slot("net", key, value, &net->number, &net->slot, err);
     if (r)
         return r < 0 ? r : 0;
     if (strcmp(key, "kind") == 0)
@@ -479,7 +479,7 @@ json_t *machine_config_net_json(const struct machine_config *config, unsigned in
     char mac[NET_MAC_TEXT_SIZE];
     if (net->kind == NET_NONE)
         return json_pack("{s:s}", "kind", "none");
-    json_t *object = write_place("net", net->number, net->slot);
+    json_t *object = write_id_and_slot("net", net->number, net->slot);
     json_object_set_new(object, "kind", json_string(net_kind_names[net->kind]));
     if (net_has_tap(net)) {
         json_object_set_new(object, net->kind == NET_TAP ? "interface" : "network",

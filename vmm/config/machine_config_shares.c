@@ -44,9 +44,9 @@ static int add_share(struct machine_config *config, struct share_config *share, 
 // ---- the option ----
 
 // Splits DIR[:/PATH] in place.
-static int set_places(struct share_config *share, char *places, struct error *err)
+static int set_share_paths(struct share_config *share, char *paths, struct error *err)
 {
-    char *mount = strstr(places, ":/");
+    char *mount = strstr(paths, ":/");
     if (mount)
         *mount++ = 0;
     // Docker's spelling. As a part of the path, it would leave the folder writable.
@@ -56,7 +56,7 @@ static int set_places(struct share_config *share, char *places, struct error *er
                          "'%s' is not an option: the guest can write to the folder, unless ',ro' "
                          "follows the path",
                          end);
-    share->path = strdup(places);
+    share->path = strdup(paths);
     share->mount = mount ? strdup(mount) : NULL;
     if (!share->path || (mount && !share->mount))
         return error_set(err, ENOMEM, "out of memory");
@@ -68,9 +68,9 @@ int machine_config_add_share(void *to, const char *text, struct error *err)
     struct machine_config *config = to;
     struct share_config share = {0};
     const char *at = text;
-    char *places = config_take_text(&at);
-    int r = places ? set_places(&share, places, err) : error_set(err, ENOMEM, "out of memory");
-    free(places);
+    char *paths = config_take_text(&at);
+    int r = paths ? set_share_paths(&share, paths, err) : error_set(err, ENOMEM, "out of memory");
+    free(paths);
     if (!r && strcmp(at, ",ro") == 0)
         share.read_only = true;
     else if (!r && *at)

@@ -1,5 +1,5 @@
-// Checks whether both sides of a migration use the same disks. Compares marks on the open files or,
-// where marks cannot work, checksums of the contents (docs/internals/migration.md).
+// Checks whether both sides of a migration use the same disks. Compares probe locks on the open
+// files or, where probe locks cannot work, checksums of the contents (docs/internals/migration.md).
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
@@ -22,19 +22,19 @@ static bool is_nbd(const struct machine *m, unsigned index)
     return block_nbd_is_address(m->config.disks[index].path);
 }
 
-void machine_disks_mark(struct machine *m, uint64_t marks[MACHINE_DISKS_LIMIT])
+void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_LIMIT])
 {
-    memset(marks, 0, MACHINE_DISKS_LIMIT * sizeof(marks[0]));
+    memset(probes, 0, MACHINE_DISKS_LIMIT * sizeof(probes[0]));
     for (unsigned i = 0; i < m->config.disk_count; i++) {
         const struct disk_config *disk = &m->config.disks[i];
-        uint64_t mark = 0;
+        uint64_t probe = 0;
         if (is_nbd(m, i))
             continue;
-        int r = random_bytes(&mark, sizeof(mark));
+        int r = random_bytes(&probe, sizeof(probe));
         if (r == 0)
-            r = block_image_mark(m->lock_fds[i], disk->read_only, mark);
+            r = block_image_set_probe(m->lock_fds[i], disk->read_only, probe);
         if (r == 0)
-            marks[i] = mark;
+            probes[i] = probe;
         else
             log_warning("can't set the probe lock on disk '%s': %s", disk->path, strerror(-r));
     }
@@ -47,16 +47,16 @@ void machine_disks_unmark(struct machine *m)
             block_image_unmark(m->lock_fds[i]);
 }
 
-bool machine_disk_reply_to_mark(struct machine *m, unsigned index, uint64_t mark)
+bool machine_disk_reply_to_probe(struct machine *m, unsigned index, uint64_t probe)
 {
-    return mark && !is_nbd(m, index) &&
-           block_image_has_mark(m->lock_fds[index], m->config.disks[index].read_only, mark) &&
-           block_image_mark(m->lock_fds[index], true, ~mark) == 0;
+    return probe && !is_nbd(m, index) &&
+           block_image_has_probe(m->lock_fds[index], m->config.disks[index].read_only, probe) &&
+           block_image_set_probe(m->lock_fds[index], true, ~probe) == 0;
 }
 
-bool machine_disk_has_reply(struct machine *m, unsigned index, uint64_t mark)
+bool machine_disk_has_reply(struct machine *m, unsigned index, uint64_t probe)
 {
-    return mark && !is_nbd(m, index) && block_image_has_mark(m->lock_fds[index], true, ~mark);
+    return probe && !is_nbd(m, index) && block_image_has_probe(m->lock_fds[index], true, ~probe);
 }
 
 bool machine_disk_is_regular(struct machine *m, unsigned index)

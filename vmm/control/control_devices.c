@@ -22,9 +22,9 @@ struct connecting {
     struct control_devices *owner;
     struct control_request *request;
     json_t *disk;
-    int fd;                      // a duplicate of the control socket
-    int epoch_fd;                // for machine_add_disk()
-    struct machine_config place; // contains only this disk, for the thread
+    int fd;                         // a duplicate of the control socket
+    int epoch_fd;                   // for machine_add_disk()
+    struct machine_config one_disk; // contains only this disk, for the thread
     pthread_t thread;
     uv_async_t done;
     atomic_bool cancelled;
@@ -67,7 +67,7 @@ static int take_files(struct control_request *request, const json_t *list, int *
 static void *connect_main(void *opaque)
 {
     struct connecting *c = opaque;
-    const struct disk_config *disk = &c->place.disks[0];
+    const struct disk_config *disk = &c->one_disk.disks[0];
     const struct block_file_config file = {.cache = disk->cache,
                                            .read_only = disk->read_only,
                                            .sector_size = disk->sector_size,
@@ -80,7 +80,7 @@ static void *connect_main(void *opaque)
 static void free_connecting(uv_handle_t *handle)
 {
     struct connecting *c = handle->data;
-    machine_config_free(&c->place);
+    machine_config_free(&c->one_disk);
     json_decref(c->disk);
     free(c);
 }
@@ -124,17 +124,17 @@ static void on_connected(uv_async_t *done)
 static int begin_connecting(struct control_devices *d, struct control_request *request,
                             json_t *disk, int fd, int epoch_fd, struct error *err)
 {
-    unsigned place = 0;
+    unsigned one_disk = 0;
     int rc = machine_devices_may_change(d->machine, err);
     if (rc < 0)
         return rc;
-    while (place < CONNECTING_LIMIT && d->connecting[place])
-        place++;
-    if (place == CONNECTING_LIMIT)
+    while (one_disk < CONNECTING_LIMIT && d->connecting[one_disk])
+        one_disk++;
+    if (one_disk == CONNECTING_LIMIT)
         return error_set(err, EBUSY, "%d disks are connecting to their servers already",
                          CONNECTING_LIMIT);
     struct connecting *c = calloc(1, sizeof(*c));
-    if (!c || machine_config_init(&c->place) < 0) {
+    if (!c || machine_config_init(&c->one_disk) < 0) {
         free(c);
         return error_set(err, ENOMEM, "not enough memory for a disk");
     }
@@ -142,16 +142,16 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     c->request = request;
     c->fd = fd;
     c->epoch_fd = epoch_fd;
-    rc = machine_config_add_disk_json(&c->place, disk, err);
+    rc = machine_config_add_disk_json(&c->one_disk, disk, err);
     c->socket = rc < 0 ? -1 : fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (rc == 0 && c->socket < 0)
-        rc = error_set_errno(err, errno, "disk '%s'", c->place.disks[0].path);
+        rc = error_set_errno(err, errno, "disk '%s'", c->one_disk.disks[0].path);
     if (rc == 0 && (rc = uv_async_init(d->loop, &c->done, on_connected)) < 0)
-        rc = error_set_errno(err, -rc, "disk '%s'", c->place.disks[0].path);
+        rc = error_set_errno(err, -rc, "disk '%s'", c->one_disk.disks[0].path);
     if (rc < 0) {
         if (c->socket >= 0)
             close(c->socket);
-        machine_config_free(&c->place);
+        machine_config_free(&c->one_disk);
         free(c);
         return rc;
     }
@@ -163,7 +163,7 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
         uv_close((uv_handle_t *)&c->done, free_connecting);
         return error_set_errno(err, -rc, "starting a thread for a disk");
     }
-    d->connecting[place] = c;
+    d->connecting[one_disk] = c;
     return 0;
 }
 
@@ -171,10 +171,10 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
 static int take_disk_files(struct control_request *request, json_t *disk, struct block_files *files,
                            struct error *err)
 {
-    static const char *const keys[BLOCK_PLACES] = {
+    static const char *const keys[BLOCK_FILE_ROLES] = {
         [BLOCK_IN_IMAGE] = "file", [BLOCK_IN_BASE] = "base_file", [BLOCK_IN_MAP] = "map_file"};
     *files = (struct block_files){{-1, -1, -1}};
-    for (unsigned i = 0; i < BLOCK_PLACES; i++) {
+    for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
         const json_t *value = json_object_get(disk, keys[i]);
         if (i != BLOCK_IN_IMAGE && !value)
             continue;

@@ -19,7 +19,7 @@ static int parse_target(const char *to, struct sockaddr_storage *target, struct 
                                    .ai_socktype = SOCK_STREAM};
     const char *scheme = strstr(to, "://");
     struct addrinfo *found;
-    struct host_port place;
+    struct host_port endpoint;
     memset(target, 0, sizeof(*target));
     if (to[0] == '/' || to[0] == '@') {
         struct sockaddr_un *local = (struct sockaddr_un *)target;
@@ -31,8 +31,8 @@ static int parse_target(const char *to, struct sockaddr_storage *target, struct 
             local->sun_path[0] = 0;
         return 0;
     }
-    if (!host_port_parse(scheme ? scheme + 3 : to, &place) ||
-        getaddrinfo(place.host, place.port, &hints, &found) != 0)
+    if (!host_port_parse(scheme ? scheme + 3 : to, &endpoint) ||
+        getaddrinfo(endpoint.host, endpoint.port, &hints, &found) != 0)
         return error_set(err, EINVAL, "'%s' is not a numeric address with a port", to);
     memcpy(target, found->ai_addr, found->ai_addrlen);
     freeaddrinfo(found);

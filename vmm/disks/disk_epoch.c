@@ -341,11 +341,11 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
 }
 
-// ---- disks with a guard ----
+// ---- disks with a lock helper ----
 
-enum { GUARD_WAIT_MS = 2000 };
+enum { LOCK_HELPER_WAIT_MS = 2000 };
 
-static bool has_guard(int fd)
+static bool has_lock_helper(int fd)
 {
     struct stat st;
     return fstat(fd, &st) == 0 && S_ISSOCK(st.st_mode);
@@ -354,8 +354,8 @@ static bool has_guard(int fd)
 // Waits for the answer to the request `id`, and drops those to earlier ones.
 static int receive_answer(int fd, const char *path, uint64_t id, struct error *err)
 {
-    uint64_t give_up = clock_monotonic_ns() + GUARD_WAIT_MS * NSEC_PER_MSEC;
-    struct disk_guard_answer answer = {0};
+    uint64_t give_up = clock_monotonic_ns() + LOCK_HELPER_WAIT_MS * NSEC_PER_MSEC;
+    struct lock_helper_answer answer = {0};
     while (answer.id != id) {
         ssize_t n = recv(fd, &answer, sizeof(answer), MSG_DONTWAIT);
         if (n == 0 || (n < 0 && errno == ECONNRESET))
@@ -372,7 +372,7 @@ static int receive_answer(int fd, const char *path, uint64_t id, struct error *e
     return answer.error.code ? error_set(err, answer.error.code, "%s", answer.error.message) : 0;
 }
 
-static int disk_epoch_send_request(int fd, const struct disk_guard_request *request)
+static int disk_epoch_send_request(int fd, const struct lock_helper_request *request)
 {
     ssize_t n = send(fd, request, sizeof(*request), MSG_DONTWAIT | MSG_NOSIGNAL);
     return n < 0 ? -errno : 0;
@@ -381,14 +381,14 @@ static int disk_epoch_send_request(int fd, const struct disk_guard_request *requ
 int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
                      uint64_t most, bool create, struct error *err)
 {
-    if (!has_guard(fd))
+    if (!has_lock_helper(fd))
         return claim_file(fd, path, uuid, epoch, most, create, err);
-    const struct disk_guard_request request = {.id = clock_monotonic_ns(),
-                                               .action = DISK_GUARD_CLAIM,
-                                               .create = create,
-                                               .uuid = *uuid,
-                                               .epoch = epoch,
-                                               .most = most};
+    const struct lock_helper_request request = {.id = clock_monotonic_ns(),
+                                                .action = LOCK_HELPER_CLAIM,
+                                                .create = create,
+                                                .uuid = *uuid,
+                                                .epoch = epoch,
+                                                .most = most};
     int r = disk_epoch_send_request(fd, &request);
     if (r == -EPIPE)
         return error_set(err, EPIPE, "disk '%s': its lock helper has ended", path);
@@ -398,19 +398,19 @@ int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t
 
 void disk_epoch_release(int fd, const char *path)
 {
-    const struct disk_guard_request request = {.id = clock_monotonic_ns(),
-                                               .action = DISK_GUARD_RELEASE};
-    int r = has_guard(fd) ? disk_epoch_send_request(fd, &request) : 0;
+    const struct lock_helper_request request = {.id = clock_monotonic_ns(),
+                                                .action = LOCK_HELPER_RELEASE};
+    int r = has_lock_helper(fd) ? disk_epoch_send_request(fd, &request) : 0;
     if (r < 0 && r != -EPIPE)
         log_warning("disk '%s' stays claimed until the machine ends: asking its lock helper: %s",
                     path, strerror(-r));
 }
 
-bool disk_guard_receive(int socket, struct disk_guard_request *request)
+bool lock_helper_receive(int socket, struct lock_helper_request *request)
 {
     bool received = false;
     for (;;) {
-        struct disk_guard_request next;
+        struct lock_helper_request next;
         ssize_t n = recv(socket, &next, sizeof(next), received ? MSG_DONTWAIT : 0);
         if (n < 0 && errno == EINTR)
             continue;

@@ -15,9 +15,9 @@
 // flags (1: ferry has made the image) and CRC-32C. Version 0.2.0 neither writes nor reads the label
 // and what follows a mark.
 //
-// Block devices and the disks of servers have no such file. A disk guard keeps their epoch: a
-// process beside the machine (host/disks/disk_guard.h). disk_epoch_claim() and disk_epoch_release()
-// take the descriptor of a file as well as the socket of a guard.
+// Block devices and the disks of servers have no such file. A disk lock helper keeps their epoch: a
+// process beside the machine (host/disks/lock_helper.h). disk_epoch_claim() and
+// disk_epoch_release() take the descriptor of a file as well as the socket of a lock helper.
 #pragma once
 
 #include <stdbool.h>
@@ -86,9 +86,9 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.
 // `create` as above. Returns 0, -ESTALE if a later owner has used the disk, -EPERM if it belongs to
-// another machine or to none, or another -errno. A guard can also answer -EAGAIN: the previous
-// owner still has the disk, or the storage is slow. Then try again later. The call waits for a
-// guard for two seconds at most.
+// another machine or to none, or another -errno. A lock helper can also answer -EAGAIN: the
+// previous owner still has the disk, or the storage is slow. Then try again later. The call waits
+// for a lock helper for two seconds at most.
 int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
                      uint64_t most, bool create, struct error *err);
 // Returns the `most` for a claim by a process that has claimed the disk before, for the epoch `own`
@@ -99,29 +99,29 @@ static inline uint64_t disk_epoch_most(uint64_t epoch, uint64_t most, uint64_t o
     return own > most && own <= epoch ? own : most;
 }
 // Gives the disk up. All I/O has ended, and what was written is durable. Does nothing for an epoch
-// file, because there the lock on the image keeps others away. Does not wait for a guard: the next
-// owner does.
+// file, because there the lock on the image keeps others away. Does not wait for a lock helper: the
+// next owner does.
 void disk_epoch_release(int fd, const char *path);
 
-// ---- what a machine and a disk guard send each other ----
+// ---- what a machine and a disk lock helper send each other ----
 
-enum disk_guard_action { DISK_GUARD_CLAIM = 1, DISK_GUARD_RELEASE };
+enum lock_helper_action { LOCK_HELPER_CLAIM = 1, LOCK_HELPER_RELEASE };
 
 // A request is one message. Only the newest one counts: a machine that sends another one no longer
 // waits for the answer to the one before. Only a claim is answered.
-struct disk_guard_request {
+struct lock_helper_request {
     uint64_t id;     // the answer has the same
-    uint32_t action; // enum disk_guard_action
+    uint32_t action; // enum lock_helper_action
     uint32_t create;
     struct uuid uuid;
     uint64_t epoch, most;
 };
 
-struct disk_guard_answer {
+struct lock_helper_answer {
     uint64_t id;
     struct error error; // its code is 0 if the machine has the disk now
 };
 
-// For the guard: waits for a request. If several have arrived, the machine waits only for an answer
-// to the last. Returns false when the machine's end of the socket is closed.
-bool disk_guard_receive(int socket, struct disk_guard_request *request);
+// For the lock helper: waits for a request. If several have arrived, the machine waits only for an
+// answer to the last. Returns false when the machine's end of the socket is closed.
+bool lock_helper_receive(int socket, struct lock_helper_request *request);

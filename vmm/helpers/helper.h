@@ -35,10 +35,12 @@ int helper_stream_start(const char *path, bool listens, int *socket, struct erro
 int helper_nbd_start(const char *address, int *socket, struct error *err);
 // Serves an image of a Ceph cluster to the machine, as an NBD server does
 // (vmm/helpers/helper_rbd.c), and waits until it is open. With `lock`, a writable image is locked
-// at once, or this fails. Without it, the image is locked before the first write, or by its guard.
+// at once, or this fails. Without it, the image is locked before the first write, or by its lock
+// helper.
 int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err);
-// Makes the process behind `socket` the disk's guard. Returns the socket for disk_epoch_claim().
-int helper_rbd_guard(int socket, struct error *err);
+// Makes the process behind `socket` the disk's lock helper. Returns the socket for
+// disk_epoch_claim().
+int helper_rbd_open_lock_socket(int socket, struct error *err);
 
 // If root runs the machine, virtiofsd acts as the users of the guest. For another user it can only
 // act as that one, who has this user and group ID in the guest.

@@ -31,7 +31,7 @@ enum {
 // The parameters and state of a network's helper.
 struct net_helper {
     const char *path; // socket's path; or
-    const struct block_nbd_place *nbd;
+    const struct block_nbd_endpoint *nbd;
     struct nbd_tls *tls; // of the present connection to an NBD server; NULL for none
     int listen_fd;       // -1 if it connects
 };
@@ -93,7 +93,7 @@ static int connect_address(int control, const struct addrinfo *at)
 }
 
 // Resolves the host and connects. *why returns the reason if the lookup failed.
-static int connect_host(int control, const struct block_nbd_place *place, const char **why)
+static int connect_host(int control, const struct block_nbd_endpoint *place, const char **why)
 {
     struct addrinfo *found, hints = {.ai_socktype = SOCK_STREAM};
     int r = getaddrinfo(place->server.host, place->server.port, &hints, &found);
@@ -110,7 +110,7 @@ static int connect_host(int control, const struct block_nbd_place *place, const 
 
 static int connect_nbd(struct net_helper *h, int control)
 {
-    const struct block_nbd_place *place = h->nbd;
+    const struct block_nbd_endpoint *place = h->nbd;
     char text[NET_STREAM_TEXT];
     const char *why = NULL;
     struct error err = {0};
@@ -192,7 +192,7 @@ HELPER_KIND(stream_helper, .name = "ferry-net", .calls = CALLS_SOCKETS,
             .capabilities = HELPER_FILE_ACCESS, .run = helper_stream_run);
 
 struct nbd_arguments {
-    struct block_nbd_place place;
+    struct block_nbd_endpoint place;
     uint8_t key[DISK_RIGHT_KEY]; // if the place is fenced
 };
 

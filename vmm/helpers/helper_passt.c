@@ -78,7 +78,7 @@ static int relay_prepare(void *options, struct error *err)
         {"/usr/lib", READ},
         {"/usr/lib64", READ},
         {0}};
-    struct sandbox_places sandbox = {.readable = places, .keeps_network = true};
+    struct sandbox_access sandbox = {.readable = places, .keeps_network = true};
     struct error why = {0};
     int lock; // held until the process ends
     if (geteuid() == 0 && sandbox_user_take("passt", &sandbox.user, &lock, &why) < 0) {

@@ -1,9 +1,10 @@
 // The process beside a machine that serves an image of Ceph to it, and claims the image.
 //
 // A thread serves the machine's connection. The main thread answers what the machine asks of a disk
-// guard: this process is the disk's guard itself, because Ceph gives the lock to the client that
-// writes. Without a guard's socket no cluster manages the machine. Then the image is locked at the
-// start or, if the machine comes from another host that still has the lock, before the first write.
+// lock helper: this process is the disk's lock helper itself, because Ceph gives the lock to the
+// client that writes. Without a lock helper's socket no cluster manages the machine. Then the image
+// is locked at the start or, if the machine comes from another host that still has the lock, before
+// the first write.
 #include <errno.h>
 #include <linux/landlock.h>
 #include <poll.h>
@@ -37,8 +38,8 @@ struct rbd_helper {
     struct rbd_server server;
     bool lock; // at once
     atomic_bool is_refused;
-    int control, guard; // sockets to the machine; guard: -1 for none
-    uint64_t claimed;   // the machine's last epoch for this image
+    int control, lock_socket; // sockets to the machine; the second may be -1
+    uint64_t claimed;         // the machine's last epoch for this image
 };
 
 static void helper_rbd_tell(const struct rbd_helper *h, const char *text)
@@ -90,11 +91,11 @@ static void lock_for_write(void *opaque)
         rbd_server_continue(&h->server, true);
 }
 
-// ---- the guard ----
+// ---- the lock helper ----
 
-static void helper_rbd_claim(struct rbd_helper *h, const struct disk_guard_request *request)
+static void helper_rbd_claim(struct rbd_helper *h, const struct lock_helper_request *request)
 {
-    struct disk_guard_answer answer = {.id = request->id};
+    struct lock_helper_answer answer = {.id = request->id};
     struct error *err = &answer.error;
     int r = rbd_server_suspend(&h->server, ANSWER_MS)
                 ? rbd_image_claim(&h->image, &request->uuid, request->epoch,
@@ -110,7 +111,7 @@ static void helper_rbd_claim(struct rbd_helper *h, const struct disk_guard_reque
         h->is_refused = false;
     }
     rbd_server_continue(&h->server, r == 0);
-    send(h->guard, &answer, sizeof(answer), MSG_NOSIGNAL);
+    send(h->lock_socket, &answer, sizeof(answer), MSG_NOSIGNAL);
 }
 
 static void helper_rbd_release(struct rbd_helper *h)
@@ -122,35 +123,35 @@ static void helper_rbd_release(struct rbd_helper *h)
     rbd_server_continue(&h->server, false);
 }
 
-static void close_guard(struct rbd_helper *h)
+static void close_lock_socket(struct rbd_helper *h)
 {
-    if (h->guard >= 0)
-        close(h->guard);
-    h->guard = -1;
+    if (h->lock_socket >= 0)
+        close(h->lock_socket);
+    h->lock_socket = -1;
 }
 
-static void serve_guard(struct rbd_helper *h)
+static void serve_lock_socket(struct rbd_helper *h)
 {
-    struct disk_guard_request request;
-    if (!disk_guard_receive(h->guard, &request))
-        close_guard(h);
-    else if (request.action == DISK_GUARD_CLAIM)
+    struct lock_helper_request request;
+    if (!lock_helper_receive(h->lock_socket, &request))
+        close_lock_socket(h);
+    else if (request.action == LOCK_HELPER_CLAIM)
         helper_rbd_claim(h, &request);
     else
         helper_rbd_release(h);
 }
 
-// Takes the guard's socket. Returns false when the machine has ended or has removed the disk.
-static bool receive_guard(struct rbd_helper *h)
+// Takes the lock helper's socket. Returns false when the machine has ended or has removed the disk.
+static bool receive_lock_socket(struct rbd_helper *h)
 {
     char text[1];
     int fd = -1;
     ssize_t n = descriptor_message_receive(h->control, text, sizeof(text), &fd, 0);
     if (n <= 0)
         return false;
-    close_guard(h);
-    h->guard = fd;
-    rbd_server_have_guard(&h->server); // before its first claim the machine writes nothing
+    close_lock_socket(h);
+    h->lock_socket = fd;
+    rbd_server_lock_on_request(&h->server); // before its first claim the machine writes nothing
     return true;
 }
 
@@ -158,12 +159,12 @@ static void serve_machine(struct rbd_helper *h)
 {
     for (;;) {
         struct pollfd sockets[2] = {{.fd = h->control, .events = POLLIN},
-                                    {.fd = h->guard, .events = POLLIN}};
+                                    {.fd = h->lock_socket, .events = POLLIN}};
         if (poll(sockets, 2, -1) < 0)
             continue;
         if (sockets[1].revents)
-            serve_guard(h);
-        if (sockets[0].revents && !receive_guard(h))
+            serve_lock_socket(h);
+        if (sockets[0].revents && !receive_lock_socket(h))
             return;
     }
 }
@@ -178,15 +179,15 @@ static void serve_machine(struct rbd_helper *h)
 // where the keyring is. Threads inherit this, so it comes before librbd.
 static int helper_rbd_drop_rights(void *arguments, struct error *err)
 {
-    static const struct sandbox_readable places[] = {
+    static const struct sandbox_readable paths[] = {
         {"/", READ},
         {"/dev/null", LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE},
         {"/var/log/ceph", WRITE},
         {"/run/ceph", WRITE | LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_REMOVE_FILE},
         {0}};
     // The keyring and the logs may belong to Ceph's own user.
-    const struct sandbox_places sandbox = {
-        .readable = places, .keeps_network = true, .capabilities = HELPER_FILE_ACCESS};
+    const struct sandbox_access sandbox = {
+        .readable = paths, .keeps_network = true, .capabilities = HELPER_FILE_ACCESS};
     return helper_enter_sandbox(&sandbox, err);
 }
 
@@ -235,7 +236,7 @@ HELPER_KIND(rbd_helper, .name = "ferry-rbd", .variables = "CEPH_* HOME",
 
 int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err)
 {
-    struct rbd_helper h = {.image.read_only = read_only, .lock = lock, .guard = -1};
+    struct rbd_helper h = {.image.read_only = read_only, .lock = lock, .lock_socket = -1};
     const struct helper_request request = {.kind = &rbd_helper, .arguments = &h, .size = sizeof(h)};
     int r = rbd_address_parse(path, &h.image.address, err);
     if (r == 0)
@@ -251,7 +252,7 @@ int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, s
     return r;
 }
 
-int helper_rbd_guard(int socket, struct error *err)
+int helper_rbd_open_lock_socket(int socket, struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)

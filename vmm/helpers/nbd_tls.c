@@ -95,34 +95,37 @@ static int find_key(FILE *file, const char *user, char *line, size_t size)
     return -ENOENT;
 }
 
-static int load_key(struct nbd_tls *t, const struct block_nbd_place *place, struct error *err)
+static int load_key(struct nbd_tls *t, const struct block_nbd_endpoint *endpoint, struct error *err)
 {
     char line[1024];
-    FILE *file = fopen(place->psk_file, "re");
+    FILE *file = fopen(endpoint->psk_file, "re");
     if (!file)
-        return error_set_errno(err, errno, "TLS: '%s'", place->psk_file);
-    int r = find_key(file, place->user, line, sizeof(line));
+        return error_set_errno(err, errno, "TLS: '%s'", endpoint->psk_file);
+    int r = find_key(file, endpoint->user, line, sizeof(line));
     fclose(file);
     if (r < 0)
         return error_set(err, ENOENT, "TLS: '%s' has no key%s%s (lines are USER:KEY)",
-                         place->psk_file, *place->user ? " of the user " : "", place->user);
+                         endpoint->psk_file, *endpoint->user ? " of the user " : "",
+                         endpoint->user);
     char *key = line + strlen(line) + 1;
     const gnutls_datum_t datum = {(unsigned char *)key, (unsigned)strlen(key)};
     int code = gnutls_psk_allocate_client_credentials(&t->key);
     if (code >= 0)
         code = gnutls_psk_set_client_credentials(t->key, line, &datum, GNUTLS_PSK_KEY_HEX);
     explicit_bzero(line, sizeof(line));
-    return code < 0 ? nbd_tls_fail(err, place->psk_file, code) : 0;
+    return code < 0 ? nbd_tls_fail(err, endpoint->psk_file, code) : 0;
 }
 
 // NBD servers aren't ferry: they may have TLS 1.2, shared keys or the CAs of this host. So
 // tls_stream_begin() doesn't fit.
-static int open_session(struct nbd_tls *t, const struct block_nbd_place *place, struct error *err)
+static int open_session(struct nbd_tls *t, const struct block_nbd_endpoint *endpoint,
+                        struct error *err)
 {
-    bool has_key = *place->psk_file;
+    bool has_key = *endpoint->psk_file;
     int r = gnutls_library_load(err);
     if (r == 0)
-        r = has_key ? load_key(t, place, err) : load_certificates(t, place->certificates, err);
+        r = has_key ? load_key(t, endpoint, err)
+                    : load_certificates(t, endpoint->certificates, err);
     if (r < 0)
         return r;
     int code = gnutls_init(&t->session, GNUTLS_CLIENT | GNUTLS_NONBLOCK);
@@ -140,7 +143,7 @@ static int open_session(struct nbd_tls *t, const struct block_nbd_place *place, 
     if (code < 0)
         return nbd_tls_fail(err, "preparing a session", code);
     if (!has_key)
-        gnutls_session_set_verify_cert(t->session, place->server.host, 0);
+        gnutls_session_set_verify_cert(t->session, endpoint->server.host, 0);
     gnutls_transport_set_int2(t->session, t->server.fd, t->server.fd);
     return 0;
 }
@@ -214,11 +217,12 @@ static void nbd_tls_end(struct nbd_tls *t)
     free(t);
 }
 
-static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_place *place, struct error *err)
+static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_endpoint *endpoint,
+                          struct error *err)
 {
     uint64_t deadline = clock_monotonic_ns() + HANDSHAKE_LIMIT_S * NSEC_PER_SEC;
     const char *fault = t->server.fault;
-    int r = open_session(t, place, err);
+    int r = open_session(t, endpoint, err);
     if (r == 0)
         r = nbd_tls_negotiate(t, deadline, err);
     if (r < 0)
@@ -246,8 +250,8 @@ static int make_machine_end(struct nbd_tls *t, int *machine, struct error *err)
     return 0;
 }
 
-int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_place *place, int *machine,
-                  struct error *err)
+int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_endpoint *endpoint,
+                  int *machine, struct error *err)
 {
     struct nbd_tls *t = calloc(1, sizeof(*t));
     if (!t) {
@@ -256,7 +260,7 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_place *pl
     }
     t->server.fd = fd;
     t->machine = -1;
-    int r = nbd_tls_secure(t, place, err);
+    int r = nbd_tls_secure(t, endpoint, err);
     if (r == 0)
         r = make_machine_end(t, machine, err);
     if (r < 0)
@@ -266,17 +270,17 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_place *pl
     return r;
 }
 
-int nbd_tls_start_owned(struct nbd_tls **out, const struct block_nbd_place *place, int *machine,
-                        struct error *err)
+int nbd_tls_start_owned(struct nbd_tls **out, const struct block_nbd_endpoint *endpoint,
+                        int *machine, struct error *err)
 {
-    const struct disk_right_server server = {&place->server, place->certificates};
+    const struct disk_right_server server = {&endpoint->server, endpoint->certificates};
     struct disk_right_request request = {.action = DISK_RIGHT_CONNECT};
     uint64_t deadline = clock_monotonic_ns() + HANDSHAKE_LIMIT_S * NSEC_PER_SEC;
     struct nbd_tls *t = calloc(1, sizeof(*t));
     if (!t)
         return error_set(err, ENOMEM, "TLS: out of memory");
     t->server.fd = t->machine = -1;
-    int r = disk_right_ask(&t->right, &server, place->export_name, &request, deadline, err);
+    int r = disk_right_ask(&t->right, &server, endpoint->export_name, &request, deadline, err);
     if (r == 0)
         r = make_machine_end(t, machine, err);
     if (r < 0)

@@ -12,12 +12,12 @@
 struct nbd_tls;
 
 // Starts TLS on a connection that doesn't block and from which nothing was read. Reads the files
-// that `place` names. On success, *machine returns the machine's end, and `fd` belongs to *tls.
+// that `endpoint` names. On success, *machine returns the machine's end, and `fd` belongs to *tls.
 // Otherwise returns -errno with a message, and `fd` is closed.
-int nbd_tls_start(struct nbd_tls **tls, int fd, const struct block_nbd_place *place, int *machine,
-                  struct error *err);
+int nbd_tls_start(struct nbd_tls **tls, int fd, const struct block_nbd_endpoint *endpoint,
+                  int *machine, struct error *err);
 // The same for a disk of `ferry serve-disks`. Also makes the connection.
-int nbd_tls_start_owned(struct nbd_tls **tls, const struct block_nbd_place *place, int *machine,
-                        struct error *err);
+int nbd_tls_start_owned(struct nbd_tls **tls, const struct block_nbd_endpoint *endpoint,
+                        int *machine, struct error *err);
 // Passes data on until one side closes its connection, or `control` is closed. Then frees *tls.
 void nbd_tls_run(struct nbd_tls *tls, int control);

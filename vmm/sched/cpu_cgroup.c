@@ -158,14 +158,14 @@ static bool has_word(const char *text, const char *word)
     return false;
 }
 
-static const char *shared_group_message(const char *place, char message[TEXT_SIZE])
+static const char *shared_group_message(const char *directory, char message[TEXT_SIZE])
 {
     snprintf(
         message, TEXT_SIZE,
         "the control group '%.500s' contains other processes, so that no group below it can have "
         "its own share: start ferry in its own group (systemd-run --scope -p "
         "Delegate=yes ferry ...), or choose another --cpu-backend",
-        place);
+        directory);
     return message;
 }
 
@@ -295,30 +295,31 @@ static int inherit_cpuset(int parent_fd, int fd)
 // Opens a directory by a copy of its mount, of which it is the root. So a machine that was taken
 // over can't climb from it to the host's root. Only root can do that, but only root's machines keep
 // the rights of the user who owns the host's directories.
-static int open_place(const char *place)
+static int open_cgroup_directory(const char *directory)
 {
-    int tree = (int)syscall(SYS_open_tree, AT_FDCWD, place, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC);
+    int tree =
+        (int)syscall(SYS_open_tree, AT_FDCWD, directory, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC);
     if (tree < 0)
-        return open(place, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        return open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int fd = openat(tree, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC), code = errno;
     close(tree);
     errno = code;
     return fd;
 }
 
-static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char *place, bool cpuset,
-                          struct error *err)
+static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char *directory,
+                          bool cpuset, struct error *err)
 {
     char message[TEXT_SIZE];
-    h->parent_fd = open_place(place);
+    h->parent_fd = open_cgroup_directory(directory);
     if (h->parent_fd < 0)
-        return error_set_errno(err, errno, "opening the control group '%s'", place);
+        return error_set_errno(err, errno, "opening the control group '%s'", directory);
     remove_stale_groups(h->parent_fd);
     h->machine_fd = make_group(h->parent_fd, g->name);
     if (h->machine_fd < 0) {
         int r = h->machine_fd;
         h->machine_fd = -1;
-        return error_set_errno(err, -r, "making the control group '%s/%s'", place, g->name);
+        return error_set_errno(err, -r, "making the control group '%s/%s'", directory, g->name);
     }
     int r = cpuset ? inherit_cpuset(h->parent_fd, h->machine_fd) : 0;
     if (g->version == 2) {
@@ -331,7 +332,7 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
                               "+cpu"); // usually enabled already
         cpu_cgroup_write_file(h->parent_fd, "cgroup.subtree_control", "+cpuset");
         if (r == 0 && faccessat(h->machine_fd, "cpu.weight", W_OK, 0) != 0)
-            return error_set(err, ENOTSUP, "%s", shared_group_message(place, message));
+            return error_set(err, ENOTSUP, "%s", shared_group_message(directory, message));
     }
     for (unsigned i = 0; i < g->vcpus && r == 0; i++) {
         char vcpu[NAME_SIZE];
@@ -349,8 +350,9 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
         g->has_cpuset =
             cpu_cgroup_write_file(h->machine_fd, "cgroup.subtree_control", "+cpuset") == 0;
     }
-    return r < 0 ? error_set_errno(err, -r, "preparing the control group '%s/%s'", place, g->name)
-                 : 0;
+    return r < 0
+               ? error_set_errno(err, -r, "preparing the control group '%s/%s'", directory, g->name)
+               : 0;
 }
 
 int cpu_cgroup_create_at(struct cpu_cgroup **out, int version, unsigned vcpus,
@@ -386,7 +388,7 @@ int cpu_cgroup_create(struct cpu_cgroup **cgroup, int version, unsigned vcpus, s
     return r < 0 ? r : cpu_cgroup_create_at(cgroup, version, vcpus, &parents, err);
 }
 
-unsigned cpu_cgroup_places(const struct cpu_cgroup *g, int parents[2], int dirs[2])
+unsigned cpu_cgroup_directories(const struct cpu_cgroup *g, int parents[2], int dirs[2])
 {
     const struct hierarchy *const both[] = {g ? &g->cpu : NULL, g ? &g->cpuset : NULL};
     unsigned count = 0;

@@ -23,7 +23,7 @@ int cpu_cgroup_create(struct cpu_cgroup **cgroup, int version, unsigned vcpus, s
 void cpu_cgroup_destroy(struct cpu_cgroup *cgroup);
 // For the sandbox: the directories of the machine's groups, and those that contain them. The
 // descriptors stay owned by `cgroup`. Returns how many of each there are.
-unsigned cpu_cgroup_places(const struct cpu_cgroup *cgroup, int parents[2], int dirs[2]);
+unsigned cpu_cgroup_directories(const struct cpu_cgroup *cgroup, int parents[2], int dirs[2]);
 // Moves the threads into their groups, if they are not there yet, and writes the settings.
 int cpu_cgroup_apply(struct cpu_cgroup *cgroup, const struct cpu_settings *settings,
                      const pid_t *tids, unsigned count, struct error *err);

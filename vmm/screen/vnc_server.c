@@ -22,7 +22,7 @@ enum {
     RESIZE_FORWARDED = 4, // the answer to a viewer that asks for another size
 };
 
-enum { MACHINE_FD = HELPER_FIRST_FD, VIEWER_FD }; // of the server and its guard
+enum { MACHINE_FD = HELPER_FIRST_FD, VIEWER_FD }; // of the server and its watchdog
 
 #define VNC_FUNCTIONS(F)                                                                           \
     F(rfbGetScreen)                                                                                \
@@ -258,7 +258,7 @@ static void vnc_serve(struct vnc_server *server, int fd)
     }
 }
 
-// Sends its guard an empty text when it is ready.
+// Sends its watchdog an empty text when it is ready.
 static int vnc_run(void *name, struct error *err)
 {
     int encodings[] = {ENCODING_KEYS, 0};
@@ -288,7 +288,7 @@ static int vnc_await_ready(int helper, struct error *err)
 
 // Runs the server as a child, and kills it when the machine or the viewer has gone. The server may
 // wait for half a message of the viewer then, or an attacker may control it.
-static int vnc_guard(void *name, struct error *err)
+static int vnc_watchdog(void *name, struct error *err)
 {
     const struct helper_request request = {.kind = &vnc_helper,
                                            .arguments = name,
@@ -309,8 +309,8 @@ static int vnc_guard(void *name, struct error *err)
     return r;
 }
 
-HELPER_KIND(vnc_guard_helper, .name = "ferry-vnc-guard", .calls = CALLS_PROGRAMS,
-            .capabilities = HELPER_ALL_CAPABILITIES, .run = vnc_guard);
+HELPER_KIND(vnc_watchdog_helper, .name = "ferry-vnc-guard", .calls = CALLS_PROGRAMS,
+            .capabilities = HELPER_ALL_CAPABILITIES, .run = vnc_watchdog);
 
 int vnc_server_start(int stream, const char *name, struct error *err)
 {
@@ -318,7 +318,7 @@ int vnc_server_start(int stream, const char *name, struct error *err)
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
         return error_set_errno(err, errno, "creating a socket for the VNC server");
-    const struct helper_request request = {.kind = &vnc_guard_helper,
+    const struct helper_request request = {.kind = &vnc_watchdog_helper,
                                            .arguments = name,
                                            .size = strlen(name) + 1,
                                            .fds = {stream, ends[0]},

@@ -79,10 +79,10 @@ static void end_query(struct user_dns *dns, unsigned query)
 
 // Returns a free place, or that of the oldest query. Queries that have waited for long mean that
 // the next server is asked from now on.
-static unsigned user_dns_find_place(struct user_dns *dns, uint64_t now)
+static unsigned user_dns_find_slot(struct user_dns *dns, uint64_t now)
 {
     bool silent = false;
-    unsigned place = 0;
+    unsigned position = 0;
     for (unsigned i = 0; i < USER_DNS_QUERIES; i++) {
         typeof(dns->queries[0]) *q = &dns->queries[i];
         if (q->fd >= 0 && q->since && now - q->since > SILENCE_MS * NSEC_PER_MSEC) {
@@ -94,11 +94,11 @@ static unsigned user_dns_find_place(struct user_dns *dns, uint64_t now)
     for (unsigned i = 0; i < USER_DNS_QUERIES; i++) {
         if (dns->queries[i].fd < 0)
             return i;
-        if (dns->queries[i].since < dns->queries[place].since)
-            place = i;
+        if (dns->queries[i].since < dns->queries[position].since)
+            position = i;
     }
-    end_query(dns, place);
-    return place;
+    end_query(dns, position);
+    return position;
 }
 
 void user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_t *frame,
@@ -108,7 +108,7 @@ void user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_
     if (f->payload + DNS_HEADER > length || frame[f->payload + DNS_KIND] & 0xf8)
         return;
     uint64_t now = clock_monotonic_ns();
-    unsigned place = user_dns_find_place(dns, now);
+    unsigned position = user_dns_find_slot(dns, now);
     int fd = user_dns_connect_server(dns);
     if (fd < 0 || send(fd, frame + f->payload, length - f->payload, 0) < 0) {
         if (fd >= 0)
@@ -116,10 +116,10 @@ void user_dns_ask(struct user_dns *dns, const struct user_frame *f, const uint8_
         dns->server++;
         return;
     }
-    dns->queries[place].fd = fd;
-    dns->queries[place].since = now;
-    memset(dns->queries[place].head, 0, USER_FRAME_HEAD);
-    memcpy(dns->queries[place].head, frame, length < USER_FRAME_HEAD ? length : USER_FRAME_HEAD);
+    dns->queries[position].fd = fd;
+    dns->queries[position].since = now;
+    memset(dns->queries[position].head, 0, USER_FRAME_HEAD);
+    memcpy(dns->queries[position].head, frame, length < USER_FRAME_HEAD ? length : USER_FRAME_HEAD);
 }
 
 size_t user_dns_answer(struct user_dns *dns, unsigned query, uint8_t *out, size_t size)

@@ -46,7 +46,7 @@ struct writing {
     json_t *unsent; // the request; NULL once it is sent
     uint64_t since; // the tick in which the write arrived
     struct byte_writer answer;
-    uint64_t mark, had; // the write's random tag, and the copy's last change when it was sent
+    uint64_t tag, had; // the write's random tag, and the copy's last change when it was sent
     struct etcd_change change; // the resulting change, once etcd has answered; else 0
     bool wrote;                // the transaction wasn't read-only
     struct etcd_rights rights;
@@ -144,7 +144,7 @@ static const char *describe_fault(const struct etcd_store *store)
     return store->copy.loaded ? "" : "the keys are being read";
 }
 
-static const json_t *etcd_backend_place(const struct member *member)
+static const json_t *etcd_backend_location(const struct member *member)
 {
     return member->etcd->file.json;
 }
@@ -348,7 +348,7 @@ static void etcd_backend_take_answer(struct writing *writing, const struct etcd_
         finish_writing(writing, STORE_UNKNOWN);
         return;
     }
-    writing->change = (struct etcd_change){revision, writing->mark};
+    writing->change = (struct etcd_change){revision, writing->tag};
     etcd_copy_expect(&member->etcd->copy, revision);
     answer_writing(writing);
 }
@@ -422,10 +422,10 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
 {
     struct etcd_store *store = member->etcd;
     struct byte_writer bytes;
-    uint64_t mark;
+    uint64_t tag;
     if (!etcd_backend_is_usable(store))
         return STORE_NO_LEADER;
-    if (random_bytes(&mark, sizeof(mark)))
+    if (random_bytes(&tag, sizeof(tag)))
         return STORE_BUSY;
     byte_writer_init(&bytes);
     store_txn_encode(&bytes, txn);
@@ -435,8 +435,8 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
         writing->length = bytes.length;
         writing->member = member;
         writing->since = member->ticks;
-        writing->mark = mark;
-        writing->unsent = etcd_txn_request(store->file.prefix, txn, mark);
+        writing->tag = tag;
+        writing->unsent = etcd_txn_request(store->file.prefix, txn, tag);
         writing->rights = etcd_rights_of(&member->state_machine->mvcc, txn);
         byte_writer_init(&writing->answer);
     }
@@ -581,7 +581,7 @@ static bool copy_replaced(void *context, struct state_machine *machine)
     if (!check_copy(member, machine))
         return false;
     member_clients_stop_snapshots(member);
-    part_index_clear(&member->part_index);
+    filter_index_clear(&member->filter_index);
     state_machine_destroy(member->state_machine);
     member->state_machine = machine;
     copy_changed(member);
@@ -776,5 +776,5 @@ const struct member_backend etcd_backend = {
     .handlers = {[REQUEST_HASH] = answer_hash},
     .describe = etcd_backend_describe,
     .describe_member = etcd_backend_describe_member,
-    .place = etcd_backend_place,
+    .location = etcd_backend_location,
 };

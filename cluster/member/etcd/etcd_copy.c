@@ -40,10 +40,10 @@ static void stop_watch(struct etcd_copy *copy)
 
 // ---- changes ----
 
-static struct etcd_change change_of(uint64_t revision, struct store_bytes mark)
+static struct etcd_change change_of(uint64_t revision, struct store_bytes tag)
 {
     return (struct etcd_change){revision,
-                                mark.length == sizeof(uint64_t) ? bytes_get_u64(mark.data) : 0};
+                                tag.length == sizeof(uint64_t) ? bytes_get_u64(tag.data) : 0};
 }
 
 struct etcd_change etcd_copy_change_in(const char *prefix, const json_t *answer)
@@ -70,7 +70,7 @@ bool etcd_copy_follows(const struct mvcc *mvcc, struct etcd_change change)
     const struct mvcc_version *same = key ? mvcc_version_of(key, change.revision) : NULL;
     if (!same)
         return change.revision < mvcc->compacted || !change.revision;
-    return !change.mark || change_of(same->mod, mvcc_value(same)).mark == change.mark;
+    return !change.tag || change_of(same->mod, mvcc_value(same)).tag == change.tag;
 }
 
 // ---- reading everything ----
@@ -253,7 +253,7 @@ static bool etcd_copy_is_continued(struct etcd_copy *copy, const struct store_ke
     if (!store_bytes_equal(kv->key, etcd_change_key()))
         return true; // the tag is the revision's last event
     copy->joined = (struct etcd_change){0};
-    return change_of(kv->mod_revision, kv->value).mark == joined.mark;
+    return change_of(kv->mod_revision, kv->value).tag == joined.tag;
 }
 
 // All events of a revision come together.

@@ -9,7 +9,7 @@ enum { ETCD_PAGE_KEYS = 1000 };
 
 // A change of the keys: its revision, and its unique random tag (etcd_txn.h). 0: unknown.
 struct etcd_change {
-    uint64_t revision, mark;
+    uint64_t revision, tag;
 };
 
 struct etcd_copy {

@@ -39,15 +39,15 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
 {
     struct awaited awaited = {.err = err};
     uv_loop_t loop;
-    uint64_t mark;
+    uint64_t tag;
     *err = (struct error){0};
-    if (random_bytes(&mark, sizeof(mark)))
+    if (random_bytes(&tag, sizeof(tag)))
         return error_set(err, EIO, "getrandom() failed");
     int r = uv_loop_init(&loop);
     if (r)
         return error_set(err, -r, "event loop: %s", uv_strerror(r));
     r = etcd_open(&awaited.etcd, &loop, &file->options, err);
-    if (!r && etcd_call(awaited.etcd, "kv/txn", etcd_txn_request(file->prefix, txn, mark), WRITE_NS,
+    if (!r && etcd_call(awaited.etcd, "kv/txn", etcd_txn_request(file->prefix, txn, tag), WRITE_NS,
                         etcd_create_take_answer, &awaited)) {
         r = error_set(err, ENOMEM, "out of memory");
         etcd_close(awaited.etcd);

@@ -39,7 +39,7 @@ static int etcd_memory_write_file(struct etcd_memory *memory, struct etcd_change
                                   struct error *err)
 {
     char path[PATH_MAX], text[FILE_SIZE + 1], numbers[FILE_SIZE];
-    snprintf(numbers, sizeof(numbers), "%lu %lu %s", change.revision, change.mark,
+    snprintf(numbers, sizeof(numbers), "%lu %lu %s", change.revision, change.tag,
              memory->lost ? LOST : "");
     snprintf(text, sizeof(text), "%-*s\n", FILE_SIZE - 1, numbers);
     int n = snprintf(path, sizeof(path), "%s/" NAME, memory->directory);
@@ -59,7 +59,7 @@ int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct e
     pthread_mutex_init(&memory->lock, NULL);
     snprintf(path, sizeof(path), "%s/" NAME, directory);
     bounded_read_file(text, sizeof(text), "%s", path);
-    if (sscanf(text, "%lu %lu %7s", &change.revision, &change.mark, word) >= 1)
+    if (sscanf(text, "%lu %lu %7s", &change.revision, &change.tag, word) >= 1)
         memory->saved = change;
     else
         log_info("'%s' is missing or empty, so this host doesn't know which revision of etcd it "

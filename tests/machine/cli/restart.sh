@@ -9,14 +9,14 @@ pid_of() { ferry ps --format json | jq --arg name "$1" '.[] | select(.name == $n
 runs_again() { new=$(pid_of "$1") && [ -n "$new" ] && [ "$new" != "$2" ]; }
 no_trace() { ! ferry ps -a --format json | grep -q "\"$1\"" && [ ! -e "$machines/$1" ]; }
 
-# keepers: the processes that would start machines again.
-keepers() {
+# supervisors: the processes that would start machines again.
+supervisors() {
     for process in /proc/[0-9]*; do
         [ "$(cat "$process/comm" 2>/dev/null)" = ferry-keeper ] && grep -qsz "^FERRY_RUNTIME_DIR=$work/" "$process/environ" &&
             echo "${process#/proc/}"
     done
 }
-no_keeper() { [ -z "$(keepers)" ]; }
+no_supervisor() { [ -z "$(supervisors)" ]; }
 
 # ---- ferry run --rm ----
 says "a temporary machine runs" 0 "*result=pass*" ferry run --rm --name brief --kernel "$GUEST" --append test=hello --memory 32M --disk "$work/disk,size=1M"
@@ -72,7 +72,7 @@ runs_far() { new=$(far_pid) && [ -n "$new" ] && [ "$new" != "$pid" ]; }
 check "and keeps it on the other host" await runs_far
 check "so it doesn't run twice" [ "$(state away)" = ended ]
 far ferry kill away >/dev/null
-check "its keepers leave it alone" await no_keeper
+check "its supervisors leave it alone" await no_supervisor
 if [ -e /etc/systemd/system/multi-user.target.wants/ferry-machines.service ] || [ "$(id -u)" != 0 ]; then
     skip "it says if nothing starts the machine after a reboot" "needs root, and a host without ferry's services"
 else
@@ -95,7 +95,7 @@ kill -9 "$pid"
 check "and the restart policy still applies" await runs_again always "$pid"
 kill -STOP "$(pid_of always)"
 says "kill ends it although it doesn't answer" 0 "*always: killed*" ferry kill always
-check "its keeper gives up" await no_keeper
+check "its supervisor gives up" await no_supervisor
 check "so it has ended for good" [ "$(state always)" = ended ]
 ferry start always >/dev/null
 says "stop ends it for good" 0 "*always: *" ferry stop always --timeout 1s
@@ -114,10 +114,10 @@ check "until it is stopped" await ferry stop crash --timeout 1s
 run loop "crash mode=triple" --restart always >/dev/null
 await restarting
 check "one that waits for its next start can be removed" await ferry rm loop
-loop_is_gone() { [ ! -e "$FERRY_RUNTIME_DIR/loop" ] && no_keeper; }
+loop_is_gone() { [ ! -e "$FERRY_RUNTIME_DIR/loop" ] && no_supervisor; }
 check "then nothing is left of it" await loop_is_gone
 check "one that may fail once more" run twice "crash mode=triple" --restart on-failure:1
-twice_ended() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_keeper; }
+twice_ended() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_supervisor; }
 check "is started once more" await twice_ended
 check "and no more" sh -c '! grep -q "restart 2" "$1"' - "$FERRY_RUNTIME_DIR/twice/log"
 says "no number makes no sense" 2 "*on-failure:N*" run never idle --restart on-failure:x
@@ -130,11 +130,11 @@ says "at boot, only 'always' starts a machine that was stopped" 0 always ferry s
 says "once" 0 "" ferry start --at-boot
 ferry start unless >/dev/null
 run brief idle --rm >/dev/null
-three_keepers() { [ "$(keepers | wc -l)" = 3 ]; } # that of 'crash' has noticed its end by then
-check "machines with a policy have keepers" await three_keepers
+three_supervisors() { [ "$(supervisors | wc -l)" = 3 ]; } # that of 'crash' has noticed its end by then
+check "machines with a policy have supervisors" await three_supervisors
 # The host crashes.
 # shellcheck disable=SC2046 # several
-kill -9 $(keepers) && kill -9 "$(pid_of always)" "$(pid_of unless)" "$(pid_of brief)"
+kill -9 $(supervisors) && kill -9 "$(pid_of always)" "$(pid_of unless)" "$(pid_of brief)"
 host_is_down() { [ "$(ferry ps --format json | jq length)" = 0 ]; }
 check "the host is down" await host_is_down
 says "after a crash of the host both start" 0 "always
@@ -151,7 +151,7 @@ check "and are not started again by their policies" [ "$(ferry ps --format json 
 says "at boot, all come back but those that a user had stopped" 0 "always
 unless" ferry start --at-boot
 ferry stop always unless --timeout 1s >/dev/null
-check "no keeper is left" await no_keeper
+check "no supervisor is left" await no_supervisor
 
 # ---- a start that fails ----
 says "a kernel that is none" 1 "*kernel*" run bad hello --disk "$work/new.img,size=1M" --kernel tests/lib/machine.sh

@@ -191,13 +191,13 @@ check "when it is removed, the migration fails" grep "copy of disk0 was removed"
 check "and the machine goes on" goes_on gone
 at a ferry kill gone >/dev/null
 # It may have written to its disk there, and the source may have given up its copy.
-keepers() { # HOST
+supervisors() { # HOST
     for pid in $(pgrep -x ferry-keeper); do
         tr '\0' '\n' 2>/dev/null <"/proc/$pid/environ" | grep -qx "FERRY_RUNTIME_DIR=$work/$1" && return
     done
     return 1
 }
-no_keepers() { ! keepers "$1"; }
+no_supervisors() { ! supervisors "$1"; }
 truncate -s 64M "$work/own/late"
 at a run late "blk mode=loop size=16M seconds=0" --disk "$work/own/late" >/dev/null
 check "a guest writes" works_on a late
@@ -209,7 +209,7 @@ check "and has come back" works_on a late
 FERRY_FAILURE_POINT=target-after-start:kill take b
 move a late --disks copy >"$work/failed" &
 check "the target dies when the machine has just started there" await gone "$receiver"
-check "its keeper ends, too" await no_keepers b
+check "its supervisor ends, too" await no_supervisors b
 check "the disk has replaced the old copy" none_arrives "$work/b/.machines/late/disk"
 check "and isn't taken for an old one" [ "$(at b ferry disk inspect late/disk0 | jq -c '[.missing, .state != "old", (.history | length)]')" = '[false,true,3]' ]
 at a ferry kill late >/dev/null

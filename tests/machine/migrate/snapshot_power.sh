@@ -30,7 +30,7 @@ END
 continue_with() { # IMAGE
     umount -l "$store" && cp "$1" "$store.new" && mv "$store.new" "$store.img" && mount -o loop "$store.img" "$store"
 }
-fill() { # WORD FIRST COUNT: these clusters of both disks consist of the word, and the next one is a hole
+fill() { # WORD FIRST COUNT: these blocks of both disks consist of the word, and the next one is a hole
     for disk in one two; do
         yes "$1 $disk" | dd of="$store/$disk" bs=4K seek="$2" count="$3" iflag=fullblock conv=notrunc,fsync status=none
         fallocate -p -o $((($2 + $3) * 4096)) -l 4096 "$store/$disk" && sync "$store/$disk"

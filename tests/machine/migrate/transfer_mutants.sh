@@ -6,7 +6,7 @@
 notices() { # MUTANT TEST: a unit test, a script, or a lie
     case $2 in
     test_*) FERRY_MUTANT=$1 "$build/defects/tests/unit/$2" ;;
-    arrival_power) FERRY_MUTANT=$1 tests/machine/migrate/arrival_power.sh ;;
+    incoming_power) FERRY_MUTANT=$1 tests/machine/migrate/incoming_power.sh ;;
     *) FERRY_MUTANT=$1 tests/machine/migrate/lies.sh "$(echo "$2" | tr _ -)" ;;
     esac >"$work/output" 2>&1
     grep -m1 '^not ok' "$work/output" >"$work/found"

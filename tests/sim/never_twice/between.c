@@ -1,4 +1,4 @@
-// It runs the real steps of the handover, of agents, managers and arbiters, in a random order. Each
+// It runs the real steps of the transfer, of agents, managers and arbiters, in a random order. Each
 // part acts on a view that may be old. Changes of the stores, requests and answers get lost, are
 // late or come twice. Hosts and processes die, and operators delete machines and restore backups.
 //
@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "cluster/records/handover.h"
+#include "cluster/records/cross_cluster.h"
 #include "cluster/records/tombstones.h"
 #include "tests/sim/tap.h"
 #include "world.h"
@@ -28,11 +28,11 @@ struct between_process {
 
 // A request to the other cluster, with the view of the part that has sent it.
 struct between_message {
-    enum departure_action action; // DEPARTURE_WAIT: there is none
+    enum outbound_action action; // OUTBOUND_WAIT: there is none
     bool of_arbiter, answered;
     struct record_view view;
     char id[UUID_TEXT_SIZE], ticket[UUID_TEXT_SIZE];
-    enum handover_decision decision;
+    enum cross_cluster_decision decision;
 };
 
 // A cluster with one host.
@@ -45,7 +45,7 @@ struct between_side {
     struct manager manager;
     struct between_process process;
     uint64_t disk; // the last write that it has
-    char departure[UUID_TEXT_SIZE];
+    char outbound[UUID_TEXT_SIZE];
     struct between_message messages[MESSAGES];
 };
 
@@ -197,11 +197,11 @@ static void between_answer_source(struct between *b, struct between_side *side, 
 
 // ---- requests to the other cluster ----
 
-static void between_send(struct between *b, struct between_side *side, enum departure_action action,
+static void between_send(struct between *b, struct between_side *side, enum outbound_action action,
                          const char *id, bool of_arbiter)
 {
     struct between_message *message = &side->messages[sim_random_below(&b->random, MESSAGES)];
-    if (message->action != DEPARTURE_WAIT && !between_fault(b, 10))
+    if (message->action != OUTBOUND_WAIT && !between_fault(b, 10))
         return;
     message->action = action;
     message->of_arbiter = of_arbiter;
@@ -216,9 +216,9 @@ static void between_serve_offer(struct between *b, struct between_side *side,
 {
     const struct machine_entry *entry = between_entry(&side->api_view);
     const struct owner_record *source = &between_entry(&message->view)->owner;
-    const struct arrival_offer offer = {side->other->name, message->id, source->epoch, HOST};
+    const struct inbound_offer offer = {side->other->name, message->id, source->epoch, HOST};
     if (!entry && !side->api_view.hosts[0].status.fenced) {
-        arrival_begin(&side->api_view, UUID, &offer, change);
+        inbound_begin(&side->api_view, UUID, &offer, change);
         struct machine_record *machine = &change_put(change, RECORD_MACHINE, UUID)->machine;
         machine->desired = DESIRED_RUNNING;
         machine->migrate_revision = source->mod;
@@ -228,7 +228,7 @@ static void between_serve_offer(struct between *b, struct between_side *side,
         return;
     if (strcmp(entry->owner.migration.id, message->id) == 0)
         message->answered = entry->owner.migration.stage == MIGRATION_INCOMING;
-    else if (arrival_is_replaced(entry, source->mod))
+    else if (inbound_is_replaced(entry, source->mod))
         change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
     memcpy(message->ticket, entry->machine.ticket, sizeof(message->ticket));
 }
@@ -241,46 +241,46 @@ static void between_serve(struct between *b, struct between_side *side,
     change_clear(&change);
     between_read(b, side, &side->api_view);
     const struct machine_entry *entry = between_entry(&side->api_view);
-    message->answered = message->action != DEPARTURE_OFFER;
-    if (message->action == DEPARTURE_OFFER)
+    message->answered = message->action != OUTBOUND_OFFER;
+    if (message->action == OUTBOUND_OFFER)
         between_serve_offer(b, side, message, &change);
-    else if (message->action == DEPARTURE_ASK)
-        message->decision = arrival_decide(&side->api_view, entry,
+    else if (message->action == OUTBOUND_ASK)
+        message->decision = inbound_decide(&side->api_view, entry,
                                            between_entry(&message->view)->owner.migration.ticket,
                                            !between_fault(b, 25), &change);
     else if (entry && owner_is_arriving(&entry->owner) && !entry->tombstone.mod &&
              strcmp(entry->owner.migration.id, message->id) == 0)
         change_add_tombstone(&change, entry, DELETE_PRESENT_DISKS);
     if (change.put_count && between_commit(b, side, &change) != CHANGE_COMMITTED)
-        message->decision = HANDOVER_UNKNOWN;
+        message->decision = DECISION_UNKNOWN;
 }
 
 static void between_take_answer(struct between *b, struct between_side *side,
                                 struct between_message *message)
 {
     const struct machine_entry *entry = between_entry(&message->view);
-    enum handover_decision decision =
-        message->answered && !between_fault(b, 30) ? message->decision : HANDOVER_UNKNOWN;
+    enum cross_cluster_decision decision =
+        message->answered && !between_fault(b, 30) ? message->decision : DECISION_UNKNOWN;
     struct change change;
     change_clear(&change);
-    if (message->action == DEPARTURE_OFFER && message->answered)
-        departure_accept(entry, message->ticket, "address", "token", &change);
-    else if (message->action == DEPARTURE_OFFER && between_chance(b, 5))
-        departure_abort(entry, "it takes too long", &change);
-    else if (message->of_arbiter && decision == HANDOVER_TO_TARGET)
+    if (message->action == OUTBOUND_OFFER && message->answered)
+        outbound_accept(entry, message->ticket, "address", "token", &change);
+    else if (message->action == OUTBOUND_OFFER && between_chance(b, 5))
+        outbound_abort(entry, "it takes too long", &change);
+    else if (message->of_arbiter && decision == DECISION_TO_TARGET)
         between_answer_source(b, side, message->id, SWITCH_TO_TARGET);
-    else if (message->action == DEPARTURE_ASK)
-        departure_settle(entry, decision, "refused", &change);
+    else if (message->action == OUTBOUND_ASK)
+        outbound_settle(entry, decision, "refused", &change);
     if (change.put_count && between_commit(b, side, &change) == CHANGE_COMMITTED &&
-        message->action == DEPARTURE_ASK)
-        ++*(decision == HANDOVER_TO_TARGET ? &b->arrived : &b->returned);
-    message->action = DEPARTURE_WAIT;
+        message->action == OUTBOUND_ASK)
+        ++*(decision == DECISION_TO_TARGET ? &b->arrived : &b->returned);
+    message->action = OUTBOUND_WAIT;
 }
 
 static void between_deliver(struct between *b, struct between_side *side)
 {
     struct between_message *message = &side->messages[sim_random_below(&b->random, MESSAGES)];
-    if (message->action == DEPARTURE_WAIT)
+    if (message->action == OUTBOUND_WAIT)
         return;
     if (!between_fault(b, 40))
         between_serve(b, side->other, message);
@@ -290,12 +290,12 @@ static void between_deliver(struct between *b, struct between_side *side)
 
 // ---- the parts of a cluster ----
 
-static void between_step_departure(struct between *b, struct between_side *side)
+static void between_step_outbound(struct between *b, struct between_side *side)
 {
-    enum departure_action action = departure_step(between_entry(&side->store), side->departure);
-    if (side->departure[0] && action != DEPARTURE_WAIT && action != DEPARTURE_OVER &&
+    enum outbound_action action = outbound_step(between_entry(&side->store), side->outbound);
+    if (side->outbound[0] && action != OUTBOUND_WAIT && action != OUTBOUND_OVER &&
         !side->store.hosts[0].status.fenced)
-        between_send(b, side, action, side->departure, false);
+        between_send(b, side, action, side->outbound, false);
 }
 
 static void between_step_arbiter(struct between *b, struct between_side *side)
@@ -316,10 +316,10 @@ static void between_step_arbiter(struct between *b, struct between_side *side)
     } else if (!process->asks) {
         return;
     } else if (process->ask == ASK_COMMIT &&
-               departure_hand_over(&side->store, entry, local->epoch, id, &change)) {
+               outbound_transfer(&side->store, entry, local->epoch, id, &change)) {
         between_commit(b, side, &change);
-    } else if (departure_step(entry, id) == DEPARTURE_ASK) {
-        between_send(b, side, DEPARTURE_ASK, id, true);
+    } else if (outbound_step(entry, id) == OUTBOUND_ASK) {
+        between_send(b, side, OUTBOUND_ASK, id, true);
     } else {
         enum switch_decision decision = arbiter_step(&side->store, entry, local->epoch, id,
                                                      ARBITER_SOURCE, process->ask, &change);
@@ -443,8 +443,8 @@ static void between_operate(struct between *b, struct between_side *side)
         between_restore(b, side);
     } else if (owner->stage == OWNER_STARTED && !host_is_cluster(owner->host) &&
                !migration_is_under_way(owner) && owner->migration.stage != MIGRATION_DONE) {
-        snprintf(side->departure, sizeof(side->departure), "%lu", ++b->ids);
-        departure_begin(&side->store, entry, side->other->name, side->departure, &change);
+        snprintf(side->outbound, sizeof(side->outbound), "%lu", ++b->ids);
+        outbound_begin(&side->store, entry, side->other->name, side->outbound, &change);
     }
     if (change.put_count)
         between_apply(side, &change);
@@ -485,9 +485,9 @@ static void between_free_side(struct between_side *side)
 static void between_run(struct between *b, uint64_t seed)
 {
     static void (*const events[])(struct between *, struct between_side *) = {
-        between_step_agent,     between_step_agent, between_step_manager, between_step_arbiter,
-        between_step_departure, between_deliver,    between_deliver,      between_copy,
-        between_commit_late,    between_operate};
+        between_step_agent,    between_step_agent, between_step_manager, between_step_arbiter,
+        between_step_outbound, between_deliver,    between_deliver,      between_copy,
+        between_commit_late,   between_operate};
     *b = (struct between){.arrived = b->arrived, .returned = b->returned};
     sim_random_seed(&b->random, seed, 0);
     between_begin_side(b, 0);

@@ -21,7 +21,7 @@ static void copy_disk(void *owner, uint64_t argument)
     if (!world->copy_shares_boot)
         return;
     memcpy(copy->boot_id, from->boot_id, sizeof(copy->boot_id));
-    agent_change_place(copy, CONTAINER_PLACE);
+    agent_change_pid_ns(copy, CONTAINER_PLACE);
 }
 
 static void copies_cut_off(struct host *host, sim_time delay)

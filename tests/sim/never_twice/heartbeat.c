@@ -183,7 +183,7 @@ void heartbeat_set_targets(struct host *host)
                                           .epoch = world->processes[index].epoch,
                                           .owner_mod = entry->owner.mod,
                                           .branch = host->agent.branch};
-        else if (!IS_MUTANT(HEARTBEAT_OUT_OF_SIGHT) || host->heartbeat.place == host->place)
+        else if (!IS_MUTANT(HEARTBEAT_OUT_OF_SIGHT) || host->heartbeat.pid_ns == host->pid_ns)
             *target = (struct sim_target){0};
         if (target->owner_mod > host->heartbeat.claim.revision) {
             host->heartbeat.claim = (struct sim_claim){target->owner_mod, target->branch};
@@ -211,7 +211,7 @@ static void heartbeat_start(struct host *host)
     heartbeat->part = (struct part){.up = true, .generation = generation};
     heartbeat->renewal = (struct renewal){0};
     heartbeat->renewing = false;
-    heartbeat->place = host->place;
+    heartbeat->pid_ns = host->pid_ns;
     heartbeat->started_at = host_clock(host);
     heartbeat->claimed = 0;
     memset(heartbeat->claims, 0, sizeof(heartbeat->claims));
@@ -227,7 +227,7 @@ void heartbeat_supervise(struct host *host)
     const struct sim_heartbeat *heartbeat = &host->heartbeat;
     bool hangs =
         !part_runs(host, &heartbeat->part) && sim_random_chance(&host->world->beats, 100000);
-    if (hangs || (heartbeat->place != host->place && !IS_MUTANT(HEARTBEAT_OUT_OF_SIGHT)))
+    if (hangs || (heartbeat->pid_ns != host->pid_ns && !IS_MUTANT(HEARTBEAT_OUT_OF_SIGHT)))
         heartbeat_end(host);
     if (!heartbeat->part.up)
         heartbeat_start(host);

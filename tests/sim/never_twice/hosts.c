@@ -90,7 +90,7 @@ static void registered(struct host *host, const struct host_status_record *statu
     agent->self = (struct agent_self){.host = host->name,
                                       .incarnation = status->incarnation,
                                       .status_mod = status->mod,
-                                      .place = host->place_text};
+                                      .pid_ns = host->pid_ns_text};
     agent->registered = true;
     heartbeat_grant(host);
 }
@@ -334,12 +334,12 @@ void agent_kill(struct host *host)
     host->agent.part.generation++;
 }
 
-void agent_change_place(struct host *host, unsigned place)
+void agent_change_pid_ns(struct host *host, unsigned pid_ns)
 {
-    host->place = place;
+    host->pid_ns = pid_ns;
     // The first PID namespace has this number on each computer.
-    snprintf(host->place_text, sizeof(host->place_text), "%s/%u", host->boot_id,
-             place ? place : 4026531836u);
+    snprintf(host->pid_ns_text, sizeof(host->pid_ns_text), "%s/%u", host->boot_id,
+             pid_ns ? pid_ns : 4026531836u);
     for (int i = 0; i < PROCESSES; i++) {
         struct process *process = &host->world->processes[i];
         if (process->phase != PROCESS_FREE && process->host == host->index &&
@@ -386,8 +386,9 @@ static void arbiter_committed(struct host *host, const struct request *request)
 
 // ---- the manager ----
 
-static bool place(void *opaque, const struct record_view *view, const struct machine_entry *machine,
-                  char host[NAME_LIMIT + 1], char reason[RECORD_TEXT_SIZE])
+static bool pid_ns(void *opaque, const struct record_view *view,
+                   const struct machine_entry *machine, char host[NAME_LIMIT + 1],
+                   char reason[RECORD_TEXT_SIZE])
 {
     const struct host_entry *best = NULL;
     unsigned least = UINT32_MAX;
@@ -510,7 +511,7 @@ void manager_begin(struct host *host)
     snprintf(manager->instance, sizeof(manager->instance), "%d-%u", host->index, generation);
     manager->takes_over_at =
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
-    manager_init(&manager->core, place, host->world);
+    manager_init(&manager->core, pid_ns, host->world);
     manager->core.boot_id = host->boot_id;
     manager->core.lock_id = host->lock_id;
     if (!host->world->brakes)
@@ -542,7 +543,7 @@ void host_boot(struct host *host)
     host->ppm = (int64_t)sim_random_between(&world->random, 0, (uint64_t)(2 * most)) - most;
     if (sim_random_chance(&world->random, 400000))
         host->ppm = sim_random_chance(&world->random, 500000) ? most : -most;
-    agent_change_place(host, 0);
+    agent_change_pid_ns(host, 0);
     agent_begin(host);
     manager_begin(host);
 }

@@ -60,8 +60,8 @@ static void trace(struct process *process, const char *what)
 
 bool process_is_seen(const struct process *process)
 {
-    unsigned place = host_of(process)->place;
-    return !place || process->place == place;
+    unsigned pid_ns = host_of(process)->pid_ns;
+    return !pid_ns || process->pid_ns == pid_ns;
 }
 
 // ---- checking the rules ----
@@ -395,7 +395,7 @@ static void claim(void *owner, uint64_t argument)
         struct process *other = &world->processes[i];
         if (other != process && other->phase > PROCESS_BEGUN && other->on_host &&
             other->host == process->host && other->machine == process->machine &&
-            other->place == process->place) {
+            other->pid_ns == process->pid_ns) {
             trace(process, "finds another in its place");
             process->phase = PROCESS_FREE;
             return;
@@ -436,7 +436,7 @@ int process_begin(struct host *host, int machine, uint64_t epoch, const char *mi
                                     .number = ++world->next_number,
                                     .deadline = host->agent.self.deadline,
                                     .agent_generation = host->agent.part.generation,
-                                    .place = host->place,
+                                    .pid_ns = host->pid_ns,
                                     .seen = host->agent.view.revision};
         strcpy(process->migration_id, migration_id);
         if (!migration_id[0])

@@ -34,7 +34,7 @@ static void restores_report(void *owner, uint64_t argument)
         return;
     sim_events_add(&world->events, SIM_SECOND / 5, restores_report, host, 0);
     if (!self || !self->status.awaited || !host->agent.part.up || !host->agent.registered ||
-        host->place || restores_has_old_process(host))
+        host->pid_ns || restores_has_old_process(host))
         return;
     bool names = false;
     for (int i = 0; i < world->host_count && !names; i++)

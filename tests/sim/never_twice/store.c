@@ -159,7 +159,7 @@ static bool is_declared_dead(const struct world *world, const struct host *host)
 
 // An agent couldn't see the process, and it doesn't run any more: its last deadline has passed, or
 // it waits for the end of a migration that is over. The next agent may see it again.
-static bool is_harmless_leftover(const struct process *process)
+static bool is_harmless_stale_copy(const struct process *process)
 {
     return process->overlooked && (!process->in_guest || process->paused) &&
            (!process->unbounded || process->phase == PROCESS_IN_DOUBT || process->migration_id[0]);
@@ -180,7 +180,7 @@ static void judge_forgotten(struct world *world, const char *uuid)
         if (process->phase == PROCESS_FREE || is_receiver || process->machine != machine ||
             (process->phase != PROCESS_BEGUN && !process->on_host) ||
             is_declared_dead(world, &world->hosts[process->host]) ||
-            copies_exist(world, &world->hosts[process->host]) || is_harmless_leftover(process))
+            copies_exist(world, &world->hosts[process->host]) || is_harmless_stale_copy(process))
             continue;
         world_fail(world, "machine %d is forgotten while %s has a process of it (epoch %lu)",
                    machine, world->hosts[process->host].name, process->epoch);

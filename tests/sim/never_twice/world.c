@@ -208,8 +208,8 @@ static void one_fault(struct world *world)
         world_trace(world, "%s's agent is killed", host->name);
         agent_kill(host);
         if (sim_random_chance(&world->places, 300000)) {
-            agent_change_place(host, (unsigned)sim_random_below(&world->places, 3));
-            world_trace(world, "%s's next agent is in place %u", host->name, host->place);
+            agent_change_pid_ns(host, (unsigned)sim_random_below(&world->places, 3));
+            world_trace(world, "%s's next agent is in place %u", host->name, host->pid_ns);
             world->moved++;
         }
         sim_events_add(&world->events, pause / 2, agent_returns, host, host->boots);
@@ -477,9 +477,9 @@ static void heal(struct world *world)
         host->cut_to_store = host->cut_from_store = host->lagging = false;
         if (!host->up)
             host_boot(host);
-        if (host->place) { // there it sees all its processes again
+        if (host->pid_ns) { // there it sees all its processes again
             agent_kill(host);
-            agent_change_place(host, 0);
+            agent_change_pid_ns(host, 0);
         }
         if (!host->agent.part.up)
             agent_begin(host);

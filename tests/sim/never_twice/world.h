@@ -51,7 +51,7 @@ struct sim_claim {
 
 struct sim_heartbeat {
     struct part part;
-    unsigned place; // of the agent that has started it
+    unsigned pid_ns; // of the agent that has started it
     struct renewal renewal;
     bool renewing, drops_outcome;
     uint64_t sent, promises[HOSTS]; // the shared page
@@ -98,8 +98,8 @@ struct host {
     bool refused;
     uint64_t starts[STARTS]; // on its disk (struct registration)
     // The PID namespace of its ferryd. In the first one, 0, all processes can be seen.
-    unsigned place;
-    char place_text[RECORD_PLACE_SIZE];
+    unsigned pid_ns;
+    char pid_ns_text[RECORD_PID_NS_SIZE];
     // CLOCK_BOOTTIME: `offset` at `base`, then 1000 ns +- `ppm` a microsecond.
     sim_time clock_base;
     uint64_t clock_offset;
@@ -133,7 +133,7 @@ struct process {
     uint64_t epoch, deadline;
     bool unbounded;            // without a deadline, whatever is in `deadline`
     uint32_t agent_generation; // of the agent that started it
-    unsigned place;            // of that agent
+    unsigned pid_ns;           // of that agent
     uint64_t lease_revision;   // of the last call that has lifted or restored its deadline
     bool has_memory;           // its guest has run
     bool overlooked;           // a later agent couldn't see it, and took it for ended
@@ -395,7 +395,7 @@ void hosts_forget_answers(struct world *world);
 void agent_begin(struct host *host);
 void agent_kill(struct host *host);
 // Its next agent begins in another PID namespace.
-void agent_change_place(struct host *host, unsigned place);
+void agent_change_pid_ns(struct host *host, unsigned pid_ns);
 void manager_begin(struct host *host);
 void manager_kill(struct host *host);
 void host_answered(struct host *host, struct request *request);

@@ -210,22 +210,22 @@ int machine_disks_complete(struct machine *m, unsigned disks, struct error *err)
 void machine_disks_disown(struct machine *m, unsigned disks)
 {
 }
-void machine_disks_mark(struct machine *m, uint64_t marks[MACHINE_DISKS_LIMIT])
+void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_LIMIT])
 {
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        marks[i] = i + 1;
+        probes[i] = i + 1;
 }
 void machine_disks_unmark(struct machine *m)
 {
 }
-bool machine_disk_has_reply(struct machine *m, unsigned index, uint64_t mark)
+bool machine_disk_has_reply(struct machine *m, unsigned index, uint64_t probe)
 {
     return true;
 }
 
-bool machine_disk_reply_to_mark(struct machine *m, unsigned index, uint64_t mark)
+bool machine_disk_reply_to_probe(struct machine *m, unsigned index, uint64_t probe)
 {
-    return mark == index + 1 && !disks_are_unmarked;
+    return probe == index + 1 && !disks_are_unmarked;
 }
 bool machine_disk_is_regular(struct machine *m, unsigned index)
 {

@@ -1,0 +1,129 @@
+#include "cluster/member/lost_writes.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "cluster/member/host_files.h"
+#include "cluster/member/member_internal.h"
+
+#define MARKER_FILE "forgotten"
+
+void lost_writes_stop_member(struct member *member, const char *what)
+{
+    struct error err = {0};
+    char text[512];
+    snprintf(text, sizeof(text),
+             "its disk has forgotten %s: an older copy was restored, or the disk lost writes",
+             what);
+    // Without the file, a restarted member would detect the loss again, but it might vote before
+    // that.
+    if (host_file_write(member->options.directory, MARKER_FILE, text, &err))
+        log_error("%s", err.message);
+    member_end(member, EUCLEAN,
+               "%s. Other members rely on that data, so this member must not continue: remove it "
+               "from the cluster (`ferry store members remove %016" PRIx64
+               "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
+               "new member",
+               text, member->id, member->options.directory);
+}
+
+int lost_writes_check(const char *directory, struct error *err)
+{
+    char path[PATH_MAX];
+    int n = snprintf(path, sizeof(path), "%s/" MARKER_FILE, directory);
+    if (n < 0 || (size_t)n >= sizeof(path) || access(path, F_OK) != 0)
+        return 0;
+    return error_set(err, EUCLEAN,
+                     "the member in '%s' must not start again: its disk has lost data that other "
+                     "members rely on ('%s' has the details). Remove it from the cluster (`ferry "
+                     "store members remove`, or `ferry cluster remove` for a host), empty the "
+                     "directory, and let it join again as a new member",
+                     directory, path);
+}
+
+static void note_acknowledged(struct lost_writes *lost_writes, const struct member *member,
+                              uint64_t id)
+{
+    struct raft_peer_status status;
+    struct raft_status own;
+    if (raft_inspect_peer(member->raft, id, &status))
+        return; // only the leader knows what a peer has acknowledged
+    raft_inspect(member->raft, &own);
+    uint64_t index = status.match < own.commit ? status.match : own.commit;
+    if (index > lost_writes->all.index)
+        lost_writes->all.index = index;
+}
+
+void lost_writes_note(struct lost_writes *lost_writes, const struct member *member, uint64_t id,
+                      const struct raft_message *message)
+{
+    // The term of a pre-vote is only proposed. The sender hasn't entered it.
+    if (message->type == RAFT_MESSAGE_PRE_VOTE_REQUEST ||
+        message->type == RAFT_MESSAGE_PRE_VOTE_REPLY)
+        return;
+    if (message->term > lost_writes->all.term)
+        lost_writes->all.term = message->term;
+    if (message->type == RAFT_MESSAGE_HEARTBEAT_REPLY)
+        note_acknowledged(lost_writes, member, id);
+}
+
+static bool is_new_run(const struct lost_writes *lost_writes, uint64_t run)
+{
+    for (size_t i = 0; i < sizeof(lost_writes->runs) / sizeof(lost_writes->runs[0]); i++)
+        if (lost_writes->runs[i] == run)
+            return false;
+    return true;
+}
+
+bool lost_writes_peer_connected(struct lost_writes *lost_writes, const struct member *member,
+                                uint64_t id, uint64_t run, uint8_t frame[LOST_WRITES_FRAME])
+{
+    if (!run)
+        return false;
+    // The last messages of an old process may arrive after the first ones of the new process. They
+    // must not make the new process count as new again.
+    if (is_new_run(lost_writes, run)) {
+        memmove(lost_writes->runs + 1, lost_writes->runs,
+                sizeof(lost_writes->runs) - sizeof(lost_writes->runs[0]));
+        lost_writes->runs[0] = run;
+        note_acknowledged(lost_writes, member, id);
+        lost_writes->before = lost_writes->all;
+    }
+    bytes_put_u64(frame, lost_writes->runs[0]);
+    bytes_put_u64(frame + 8, lost_writes->before.term);
+    bytes_put_u64(frame + 16, lost_writes->before.index);
+    return lost_writes->before.term != 0;
+}
+
+bool lost_writes_take_frame(struct member *member, uint64_t from, const uint8_t *payload,
+                            size_t length)
+{
+    struct byte_reader r;
+    char what[200];
+    byte_reader_init(&r, payload, length);
+    uint64_t run = byte_reader_u64(&r);
+    uint64_t term = byte_reader_u64(&r);
+    uint64_t index = byte_reader_u64(&r);
+    if (r.failed)
+        return false;
+    if (run != member->run)
+        return true;
+    if (index > member->loaded.index)
+        snprintf(what, sizeof(what),
+                 "entries %" PRIu64 " to %" PRIu64
+                 ", which it had acknowledged to member %016" PRIx64,
+                 member->loaded.index + 1, index, from);
+    else if (term > member->loaded.term)
+        snprintf(what, sizeof(what),
+                 "term %" PRIu64 ", in which member %016" PRIx64 " had heard from it, and its vote",
+                 term, from);
+    else
+        return true;
+    lost_writes_stop_member(member, what);
+    return true;
+}

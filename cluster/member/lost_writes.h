@@ -1,0 +1,54 @@
+// Detects members whose disks have lost data. If a disk was restored from an older copy, or lost
+// its last writes, its member has forgotten votes and acknowledgements that others rely on. If it
+// continued, acknowledged writes could be lost, and two leaders could be elected.
+//
+// The leader's heartbeats detect some of these cases (APP7 in store/raft/raft.h). For the others,
+// each running member remembers two values of each peer: the highest term that the peer has sent,
+// and the last committed entry that it has acknowledged. The peer had both on its disk before it
+// sent them, and neither ever decreases, because committed entries are never replaced.
+//
+// When a peer has restarted (its hello has another run id), it is reminded of the values of its
+// earlier processes. It compares them with what was on its disk at the start, because it may have
+// received the entries again since then.
+//
+// A member that detects a loss stops for good, and writes the reason to a file in its directory.
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/error.h"
+
+struct member;
+struct raft_message;
+
+// State that was on a member's disk, and must stay there for as long as it is a member.
+struct durable_state {
+    uint64_t term;
+    uint64_t index; // of a committed entry
+};
+
+// What this member remembers of a peer.
+struct lost_writes {
+    struct durable_state all;    // the maximum over all of the peer's processes
+    struct durable_state before; // the maximum over the processes before runs[0]
+    uint64_t runs[4];            // ids of its last processes, newest first
+};
+
+enum { LOST_WRITES_FRAME = 24 };
+
+// Returns 0, or an error if this directory must not be used any more.
+int lost_writes_check(const char *directory, struct error *err);
+// Remembers the state that a message from the peer `id` relies on.
+void lost_writes_note(struct lost_writes *lost_writes, const struct member *member, uint64_t id,
+                      const struct raft_message *message);
+// Notes which process of the peer is connected; 0: it didn't say. Returns whether the peer must get
+// the reminder in `frame`, as soon as this member is connected to it.
+bool lost_writes_peer_connected(struct lost_writes *lost_writes, const struct member *member,
+                                uint64_t id, uint64_t run, uint8_t frame[LOST_WRITES_FRAME]);
+// Handles a reminder from another member. Returns false if it is malformed.
+bool lost_writes_take_frame(struct member *member, uint64_t from, const uint8_t *payload,
+                            size_t length);
+// Stops the member for good. `what` says what its disk has lost.
+void lost_writes_stop_member(struct member *member, const char *what);

@@ -1,0 +1,446 @@
+#include "cluster/records/path_policy.h"
+
+#include <ctype.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/files/confined_path.h"
+#include "base/log.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/records.h"
+#include "host/pools/pools.h"
+#include "vmm/net_reach.h"
+
+static const char *const trust_level_names[] = {
+    [TRUST_OPERATOR] = "operator", [TRUST_ADMIN] = "admin", [TRUST_LOCAL] = "local"};
+
+static enum trust_level trust_level_find(const char *name)
+{
+    enum trust_level trust = TRUST_LOCAL;
+    while (trust > TRUST_OPERATOR && (!name || strcmp(name, trust_level_names[trust]) != 0))
+        trust--;
+    return trust;
+}
+
+// ---- the names in a description ----
+
+enum use { USE_READ, USE_WRITE, USE_TAP, USE_SOCKET, USE_REACH };
+static const char *const use_names[] = {"read", "write", "tap", "socket", "reach"};
+enum { KEY_SIZE = PATH_MAX + 8 };
+
+// `object` has the name as its member `key`.
+typedef int visit_name(void *opaque, json_t *object, const char *key, enum use use);
+
+static int path_policy_visit_one(visit_name *visit, void *opaque, json_t *object, const char *key,
+                                 enum use use)
+{
+    const char *name = json_string_value(json_object_get(object, key));
+    return name && *name ? visit(opaque, object, key, use) : 0;
+}
+
+// The addresses that a guest reaches only with an administrator's permission (vmm/net_reach.h).
+static int visit_reach(visit_name *visit, void *opaque, const json_t *net)
+{
+    json_t *entry;
+    size_t i;
+    int r = 0;
+    json_array_foreach (json_object_get(net, "allow"), i, entry) {
+        const char *text = json_string_value(entry);
+        struct net_reach reach = {0};
+        struct error ignored;
+        if (r || !text ||
+            (net_reach_add(&reach, text, &ignored) == 0 && net_reach_is_usual(&reach)))
+            continue;
+        json_auto_t *object = json_pack("{s:O}", "allow", entry);
+        r = path_policy_visit_one(visit, opaque, object, "allow", USE_REACH);
+    }
+    return r;
+}
+
+static int visit_devices(const json_t *description, visit_name *visit, void *opaque)
+{
+    json_t *device;
+    size_t i;
+    int r = 0;
+    // cluster_disk_make() writes the last disk of a machine from an image, which is its seed.
+    size_t seed = json_object_get(description, "image")
+                      ? json_array_size(json_object_get(description, "disks")) - 1
+                      : SIZE_MAX;
+    json_array_foreach (json_object_get(description, "disks"), i, device) {
+        bool read_only = json_is_true(json_object_get(device, "read_only")) && i != seed;
+        if (!r)
+            r = path_policy_visit_one(visit, opaque, device, "path",
+                                      read_only ? USE_READ : USE_WRITE);
+        if (!r)
+            r = path_policy_visit_one(visit, opaque, device, "base", USE_READ);
+    }
+    json_array_foreach (json_object_get(description, "nets"), i, device) {
+        if (!r)
+            r = path_policy_visit_one(visit, opaque, device, "interface", USE_TAP);
+        if (!r)
+            r = path_policy_visit_one(visit, opaque, device, "path", USE_SOCKET);
+        if (!r)
+            r = visit_reach(visit, opaque, device);
+    }
+    json_array_foreach (json_object_get(description, "shares"), i, device) {
+        if (!r)
+            r = path_policy_visit_one(visit, opaque, device, "path", USE_WRITE);
+    }
+    return r;
+}
+
+// Calls `visit` for all names, until it returns non-zero.
+static int visit_names(json_t *description, visit_name *visit, void *opaque)
+{
+    int r = path_policy_visit_one(visit, opaque, description, "kernel", USE_READ);
+    if (!r)
+        r = path_policy_visit_one(visit, opaque, description, "initrd", USE_READ);
+    if (!r)
+        r = path_policy_visit_one(visit, opaque, description, "firmware_vars", USE_WRITE);
+    if (!r)
+        r = path_policy_visit_one(visit, opaque, json_object_get(description, "vsock"), "socket",
+                                  USE_SOCKET);
+    return r ? r : visit_devices(description, visit, opaque);
+}
+
+// ---- the trust levels in a record ----
+
+static void write_key(char key[KEY_SIZE], enum use use, const char *name)
+{
+    snprintf(key, KEY_SIZE, "%s %s", use_names[use], name);
+}
+
+// Finds the trust level of a path. Write access implies read access. A NULL policy is from an old
+// record.
+static enum trust_level trust_level_of(const json_t *path_policy, enum use use, const char *name)
+{
+    char key[KEY_SIZE];
+    if (!path_policy)
+        return TRUST_LOCAL;
+    write_key(key, use, name);
+    enum trust_level found = trust_level_find(json_string_value(json_object_get(path_policy, key)));
+    enum trust_level written =
+        use == USE_READ ? trust_level_of(path_policy, USE_WRITE, name) : found;
+    return written > found ? written : found;
+}
+
+static json_t *path_policy_load(const char *text)
+{
+    return text ? json_loads(text, 0, NULL) : NULL;
+}
+
+struct collection {
+    const json_t *path_policy;
+    json_t *names; // the trust level of each path, as an integer
+};
+
+static void path_policy_collect(struct collection *all, enum use use, const char *name)
+{
+    char key[KEY_SIZE];
+    write_key(key, use, name);
+    json_object_set_new(all->names, key, json_integer(trust_level_of(all->path_policy, use, name)));
+    if (use == USE_WRITE)
+        path_policy_collect(all, USE_READ, name);
+}
+
+static int collect_name(void *opaque, json_t *object, const char *key, enum use use)
+{
+    path_policy_collect(opaque, use, json_string_value(json_object_get(object, key)));
+    return 0;
+}
+
+// Returns all paths of a record with their trust levels. `record` may be NULL.
+static json_t *list_names(const struct machine_record *record)
+{
+    json_auto_t *path_policy = path_policy_load(record ? record->path_policy : NULL);
+    struct collection all = {.path_policy = path_policy, .names = json_object()};
+    const char *texts[] = {record ? record->description : NULL, record ? record->next : NULL};
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
+        json_auto_t *description = path_policy_load(texts[i]);
+        visit_names(description, collect_name, &all);
+    }
+    if (record && record->restore[0])
+        path_policy_collect(&all, USE_READ, record->restore);
+    return all.names;
+}
+
+char *path_policy_update(const struct machine_record *before, const struct machine_record *after,
+                         enum trust_level caller)
+{
+    json_t *old = list_names(before), *names = list_names(after), *path_policy = json_object(),
+           *value;
+    const char *key;
+    json_object_foreach (names, key, value) {
+        const json_t *known = json_object_get(old, key);
+        enum trust_level trust = known ? (enum trust_level)json_integer_value(known) : caller;
+        if (trust > TRUST_OPERATOR)
+            json_object_set_new(path_policy, key, json_string(trust_level_names[trust]));
+    }
+    char *text = json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
+    json_decref(old);
+    json_decref(names);
+    json_decref(path_policy);
+    return text;
+}
+
+bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after)
+{
+    json_t *old = list_names(before), *names = list_names(after), *value;
+    const char *key;
+    bool kept = true;
+    json_object_foreach (names, key, value) {
+        kept = kept && json_integer_value(value) <= json_integer_value(json_object_get(old, key));
+    }
+    json_decref(old);
+    json_decref(names);
+    return kept;
+}
+
+// ---- what a host offers ----
+
+int path_policy_add_directory(json_t *facts, const char *text, struct error *err)
+{
+    const char *path = strchr(text, '=');
+    size_t length = path ? strlen(++path) : 0;
+    enum trust_level role = TRUST_OPERATOR;
+    while (path && role < TRUST_LOCAL &&
+           (strncmp(text, trust_level_names[role], (size_t)(path - 1 - text)) != 0 ||
+            trust_level_names[role][path - 1 - text]))
+        role++;
+    bool read_only = length > 3 && strcmp(path + length - 3, ",ro") == 0;
+    length -= read_only ? 3 : 0;
+    while (length > 1 && path[length - 1] == '/')
+        length--;
+    if (!path || role == TRUST_LOCAL || *path != '/' || length >= PATH_MAX)
+        return error_set(err, EINVAL,
+                         "'%s': expected operator=/DIRECTORY[,ro] or admin=/DIRECTORY[,ro]", text);
+    json_t *list = json_object_get(facts, "directories");
+    if (!list && json_object_set_new(facts, "directories", json_array()) == 0)
+        list = json_object_get(facts, "directories");
+    if (json_array_size(list) >= FACTS_WORDS_LIMIT)
+        return error_set(err, EINVAL, "more than %d directories", FACTS_WORDS_LIMIT);
+    return json_array_append_new(list,
+                                 json_pack("{s:s, s:s%, s:b}", "role", trust_level_names[role],
+                                           "path", path, length, "read_only", read_only))
+               ? error_set(err, ENOMEM, "out of memory")
+               : 0;
+}
+
+// Returns the part of `path` after `directory`, or NULL if it isn't below it.
+static const char *strip_directory(const char *path, const char *directory)
+{
+    size_t length = strcmp(directory, "/") == 0 ? 0 : strlen(directory);
+    if (strncmp(path, directory, length) != 0 || path[length] != '/')
+        return NULL;
+    return path + length + strspn(path + length, "/");
+}
+
+static bool contains(const json_t *offer, const char *whole)
+{
+    const char *path = json_string_value(json_object_get(offer, "path"));
+    char *directory = path && *path == '/' ? realpath(path, NULL) : NULL;
+    bool found = directory && strip_directory(whole, directory);
+    free(directory);
+    return found;
+}
+
+void path_policy_protect(json_t *facts, const char *file)
+{
+    json_t *directories = json_object_get(facts, "directories"), *pool;
+    char *whole = file ? realpath(file, NULL) : NULL;
+    size_t i;
+    for (i = json_array_size(directories); whole && i-- > 0;) {
+        const json_t *directory = json_array_get(directories, i);
+        if (!contains(directory, whole))
+            continue;
+        log_error("host-dir: '%s' isn't offered, because it contains '%s': name a directory that "
+                  "has only files for machines",
+                  json_string_value(json_object_get(directory, "path")), file);
+        json_array_remove(directories, i);
+    }
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
+        if (!whole || !contains(pool, whole))
+            continue;
+        log_error("host-pool: clients can't use '%s', because it contains '%s': move that file",
+                  json_string_value(json_object_get(pool, "name")), file);
+        json_object_set_new(pool, "closed", json_true());
+    }
+    free(whole);
+}
+
+static int confine(const char *directory, const char *file, char out[PATH_MAX], struct error *err)
+{
+    int r = confined_path_make(directory, file, out);
+    return r == -EPERM
+               ? error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file)
+           : r ? error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file)
+               : 0;
+}
+
+// A volume's name is passed to storage tools and servers, so it must not contain special
+// characters. Directories are confined when the file is opened.
+static int resolve_volume(const json_t *facts, const json_t *pool, const char *name,
+                          char out[PATH_MAX], struct error *err)
+{
+    const char *volume = name + pool_name_length(name) + 1;
+    if (json_is_true(json_object_get(pool, "closed")))
+        return error_set(err, EPERM,
+                         "'%.60s': clients can't use this pool here, because it contains a private "
+                         "key (see ferryd's log)",
+                         name);
+    int r = facts_resolve(facts, name, out, err);
+    if (r || !json_object_get(pool, "type"))
+        return r ? r : confine(json_string_value(json_object_get(pool, "path")), volume, out, err);
+    for (const char *at = volume; *at; at++)
+        if (!isalnum((unsigned char)*at) && !strchr("+_.-", *at))
+            return error_set(err, EPERM, "'%s' is not the name of a volume in a pool", name);
+    return 0;
+}
+
+static int path_policy_refuse(enum use use, enum trust_level trust, const char *name,
+                              struct error *err)
+{
+    if (use == USE_REACH)
+        return error_set(err, EPERM,
+                         "only an administrator can let a guest reach '%.60s' (\"allow\"), because "
+                         "it includes hosts, link-local addresses or metadata services",
+                         name);
+    const char *slash = strrchr(name, '/');
+    if (use == USE_TAP || use == USE_SOCKET || *name != '/')
+        return error_set(
+            err, EPERM,
+            "'%.60s': only users of a host may use this (run `ferry vm create` on the host)", name);
+    return error_set(err, EPERM,
+                     "'%.70s': this host doesn't offer it%s to the role %s (ferryd.conf: "
+                     "host-dir = %s=%.*s)",
+                     name, use == USE_WRITE ? " for writing" : "", trust_level_names[trust],
+                     trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
+}
+
+static int resolve_name(const json_t *facts, const json_t *path_policy, enum use use,
+                        const char *name, char out[PATH_MAX], struct error *err)
+{
+    enum trust_level trust = trust_level_of(path_policy, use, name);
+    const json_t *pool = facts_find_pool(facts, name), *directory;
+    size_t i;
+    if (use == USE_REACH) {
+        snprintf(out, PATH_MAX, "%s", name);
+        return trust >= TRUST_ADMIN ? 0 : path_policy_refuse(use, trust, name, err);
+    }
+    if (trust == TRUST_LOCAL || (pool_name_length(name) && !pool))
+        return facts_resolve(facts, name, out, err); // which reports a missing pool
+    if (use == USE_TAP || use == USE_SOCKET)
+        return path_policy_refuse(use, trust, name, err);
+    if (pool)
+        return resolve_volume(facts, pool, name, out, err);
+    json_array_foreach (json_object_get(facts, "directories"), i, directory) {
+        const char *path = json_string_value(json_object_get(directory, "path"));
+        const char *role = json_string_value(json_object_get(directory, "role"));
+        const char *file = path ? strip_directory(name, path) : NULL;
+        bool read_only = json_is_true(json_object_get(directory, "read_only"));
+        if (file && trust_level_find(role) <= trust && (use == USE_READ || !read_only))
+            return confine(path, file, out, err);
+    }
+    return path_policy_refuse(use, trust, name, err);
+}
+
+int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
+                        char out[PATH_MAX], struct error *err)
+{
+    json_auto_t *all = path_policy_load(path_policy);
+    return resolve_name(facts, all, USE_READ, name, out, err);
+}
+
+struct resolution {
+    const json_t *facts, *path_policy;
+    struct error *err;
+};
+
+static int resolve_member(void *opaque, json_t *object, const char *key, enum use use)
+{
+    const struct resolution *resolution = opaque;
+    const char *name = json_string_value(json_object_get(object, key));
+    char path[PATH_MAX];
+    int r =
+        resolve_name(resolution->facts, resolution->path_policy, use, name, path, resolution->err);
+    if (!r && strcmp(path, name) != 0 && json_object_set_new(object, key, json_string(path)) != 0)
+        r = error_set(resolution->err, ENOMEM, "out of memory");
+    return r;
+}
+
+static int check_member(void *opaque, json_t *object, const char *key, enum use use)
+{
+    const struct resolution *resolution = opaque;
+    const char *name = json_string_value(json_object_get(object, key));
+    char path[PATH_MAX];
+    return use != USE_REACH
+               ? 0
+               : resolve_name(NULL, resolution->path_policy, use, name, path, resolution->err);
+}
+
+int path_policy_check_reach(const struct machine_record *record, struct error *err)
+{
+    const char *texts[] = {record->description, record->next};
+    struct resolution resolution = {.path_policy = path_policy_load(record->path_policy),
+                                    .err = err};
+    int r = 0;
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]) && !r; i++) {
+        json_auto_t *description = path_policy_load(texts[i]);
+        r = visit_names(description, check_member, &resolution);
+    }
+    json_decref((json_t *)(uintptr_t)resolution.path_policy);
+    return r;
+}
+
+int path_policy_resolve_description(const json_t *facts, const char *path_policy,
+                                    json_t *description, struct error *err)
+{
+    json_t *disk;
+    json_auto_t *all = path_policy_load(path_policy);
+    size_t i;
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        const json_t *pool =
+            facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
+        // Only this function may set a disk's "local" flag.
+        json_object_set_new(disk, "local",
+                            json_boolean(pool && !json_is_true(json_object_get(pool, "shared"))));
+        // These volumes have got their size from the pool (facts_list_volumes), and the machine
+        // can't make them.
+        if (pool && json_object_get(pool, "type"))
+            json_object_del(disk, "size");
+    }
+    struct resolution resolution = {.facts = facts, .path_policy = all, .err = err};
+    return visit_names(description, resolve_member, &resolution);
+}
+
+json_t *path_policy_describe(const json_t *facts, const char *path_policy, const char *description,
+                             const char *uuid, struct error *err)
+{
+    json_auto_t *object = json_loads(description, 0, NULL);
+    if (!object || json_object_set_new(object, "name", json_string(uuid)) != 0 ||
+        json_object_set_new(object, "uuid", json_string(uuid)) != 0) {
+        error_set(err, EINVAL, "the machine's description can't be read");
+        return NULL;
+    }
+    return path_policy_resolve_description(facts, path_policy, object, err) ? NULL
+                                                                            : json_incref(object);
+}
+
+void path_policy_limit_networks(json_t *description, const char *networks)
+{
+    json_t *net;
+    size_t i;
+    json_array_foreach (json_object_get(description, "nets"), i, net) {
+        const char *kind = json_string_value(json_object_get(net, "kind"));
+        if (!networks || !kind || strcmp(kind, "user") != 0)
+            continue;
+        json_t *allow = json_array();
+        for (const char *at = networks; *at;) {
+            size_t length = strcspn(at, ",");
+            json_array_append_new(allow, json_stringn(at, length));
+            at += length + (at[length] == ',');
+        }
+        json_object_set_new(net, "allow", allow);
+    }
+}

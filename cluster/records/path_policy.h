@@ -1,0 +1,57 @@
+// The path access policy: which host files and devices a machine may use, depending on who added
+// them to its description.
+//
+// A user of a host (`ferry vm create` there) may use any path. A client of the cluster gets only
+// what each host offers: files in its pools, and in the directories of `ferryd --host-dir`. Since a
+// machine starts later, and on any host, its record keeps the trust level of each path in the JSON
+// object "origins":
+//
+//   {"read /boot/vmlinuz": "local", "write /srv/web.img": "admin", "reach 169.254.169.254":
+//   "admin"}
+//
+// Paths that aren't listed have an operator's trust level. A record without "origins" may use all
+// its paths. No change raises the trust level of an existing path, whoever makes the change.
+// Otherwise an operator could add a file, and wait until root changes the machine's memory size.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+
+struct machine_record;
+
+enum trust_level { TRUST_OPERATOR, TRUST_ADMIN, TRUST_LOCAL };
+
+// Returns the policy for the record `after`. Paths that `before` doesn't have get the trust level
+// `caller`. `before` is NULL for a new machine. The caller frees the text. Returns NULL if out of
+// memory.
+char *path_policy_update(const struct machine_record *before, const struct machine_record *after,
+                         enum trust_level caller);
+// Whether a client host may replace `before` (NULL: there is none) by `after`: no path's trust
+// level is raised.
+bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after);
+
+// Finds the path on the host with these facts for a file that is only read. Fails if the host
+// doesn't allow the file at its trust level. The path may be a confined one
+// (base/files/confined_path.h).
+int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
+                        char out[PATH_MAX], struct error *err);
+// Resolves all paths in a description, and checks its taps and sockets.
+int path_policy_resolve_description(const json_t *facts, const char *path_policy,
+                                    json_t *description, struct error *err);
+// Returns the text of a description with this host's files, and with the UUID as its name, as the
+// processes of a cluster are named. NULL with a message if that is impossible.
+json_t *path_policy_describe(const json_t *facts, const char *path_policy, const char *description,
+                             const char *uuid, struct error *err);
+// Fails if a guest may reach addresses that only an administrator can allow, and no administrator
+// has allowed them.
+int path_policy_check_reach(const struct machine_record *record, struct error *err);
+// Overrides the networks that the guest may reach with its tenant's limit. NULL: there is no limit.
+void path_policy_limit_networks(json_t *description, const char *networks);
+// Adds the value of --host-dir ROLE=/DIRECTORY[,ro] to the facts.
+int path_policy_add_directory(json_t *facts, const char *text, struct error *err);
+// Stops offering the directories that contain this file, such as a private key, closes such pools
+// for clients, and logs that. `file` may be NULL.
+void path_policy_protect(json_t *facts, const char *file);

@@ -1,0 +1,194 @@
+#include "host/disks/lock_helper.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/data_dir.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/disk_right.h"
+#include "devices/block/rbd_address.h"
+#include "vmm/helpers/helper.h"
+
+static const struct lock_helper_kind *const kinds[] = {&lock_helper_test, &lock_helper_nbd,
+                                                       &lock_helper_sanlock};
+enum { KINDS = sizeof(kinds) / sizeof(kinds[0]), IO_CHECK_MS = 20 };
+
+static const struct lock_helper_kind *lock_helper_find_kind(const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < KINDS; i++)
+        if (kinds[i]->serves(disk))
+            return kinds[i];
+    return NULL;
+}
+
+// ---- the lock helper's process ----
+
+struct task {
+    unsigned kind;               // index into kinds[]
+    uint8_t key[DISK_RIGHT_KEY]; // for lock_helper_nbd: the same as the disk's other helper has
+    char path[PATH_MAX];
+};
+
+// Returns whether the machine has the disk now.
+static bool answer_claim(int socket, const struct task *task, struct lock_helper *helper,
+                         const struct lock_helper_request *request)
+{
+    struct lock_helper_answer answer = {.id = request->id};
+    int r = kinds[task->kind]->claim(helper, request, &answer.error);
+    if (r < 0 && !answer.error.code)
+        error_set_errno(&answer.error, -r, "claiming disk '%s'", helper->path);
+    if (r < 0)
+        kinds[task->kind]->release(helper);
+    send(socket, &answer, sizeof(answer), MSG_NOSIGNAL);
+    return r == 0;
+}
+
+void lock_helper_await_last_io(const char *path)
+{
+    const struct block_file_config writable = {0};
+    auto_close int fd = block_nbd_is_address(path) ? -1 : block_image_open(path, &writable, NULL);
+    while (fd >= 0 && block_image_lock(fd, path, false, NULL) == -EAGAIN)
+        clock_sleep_ns(IO_CHECK_MS * NSEC_PER_MSEC);
+}
+
+int lock_helper_run(void *arguments, struct error *err)
+{
+    const struct task *task = arguments;
+    struct lock_helper helper = {.path = task->path, .fd = HELPER_FIRST_FD};
+    struct lock_helper_request request;
+    uint64_t claimed = 0; // the machine's last epoch for this disk
+    bool has_disk = false;
+    disk_right_set_key(task->key);
+    while (lock_helper_receive(HELPER_SOCKET, &request)) {
+        if (request.action == LOCK_HELPER_CLAIM) {
+            // The machine may not have waited for the answer to an earlier claim.
+            request.most = disk_epoch_most(request.epoch, request.most, claimed);
+            has_disk = answer_claim(HELPER_SOCKET, task, &helper, &request);
+            if (has_disk)
+                claimed = request.epoch;
+        } else if (has_disk) {
+            kinds[task->kind]->release(&helper);
+            has_disk = false;
+        }
+    }
+    if (has_disk) {
+        lock_helper_await_last_io(helper.path);
+        kinds[task->kind]->release(&helper);
+    }
+    return 0;
+}
+
+// ---- the machine's process, before its sandbox ----
+
+static int lock_helper_start(const struct lock_helper_kind *kind, const struct disk_config *disk,
+                             struct error *err)
+{
+    struct lock_helper helper = {.path = disk->path, .fd = -1};
+    struct task task = {0};
+    if (snprintf(task.path, sizeof(task.path), "%s", disk->path) >= (int)sizeof(task.path))
+        return error_set_errno(err, ENAMETOOLONG, "disk '%s'", disk->path);
+    while (kinds[task.kind] != kind)
+        task.kind++;
+    if (kind == &lock_helper_nbd)
+        memcpy(task.key, disk_right_key(), sizeof(task.key));
+    int socket, r = kind->prepare ? kind->prepare(&helper, err) : 0;
+    if (r < 0)
+        return r;
+    const struct helper_request request = {.kind = kind->helper,
+                                           .arguments = &task,
+                                           .size = sizeof(task),
+                                           .fds = {helper.fd},
+                                           .fd_count = 1};
+    r = helper_start(&request, &socket, err);
+    cleanup_close(&helper.fd);
+    return r < 0 ? r : socket;
+}
+
+static bool is_device(int fd)
+{
+    struct stat st;
+    return fstat(fd, &st) == 0 && S_ISBLK(st.st_mode);
+}
+
+int lock_helper_name_local(const char *disk, char path[PATH_MAX], struct error *err)
+{
+    char entry[PATH_MAX];
+    snprintf(entry, sizeof(entry), "epochs/%.3000s", disk + (*disk == '/'));
+    for (char *c = entry + strlen("epochs/"); *c; c++)
+        *c = *c == '/' ? '.' : *c;
+    return data_dir_path(entry, path, err);
+}
+
+// A device that no other host reaches needs no lock helper.
+static int open_local_epoch(const struct disk_config *disk, bool create, struct error *err)
+{
+    char path[PATH_MAX], directory[PATH_MAX];
+    int r = lock_helper_name_local(disk->path, path, err);
+    if (r)
+        return r;
+    snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
+    r = data_dir_create(directory);
+    return r ? error_set_errno(err, -r, "making '%s'", directory)
+             : disk_epoch_open(-1, path, create, err);
+}
+
+bool lock_helper_is_needed(const struct disk_config *disk)
+{
+    return lock_helper_find_kind(disk);
+}
+
+int lock_helper_check_added(const struct disk_config *disk, struct error *err)
+{
+    const struct lock_helper_kind *kind = disk->read_only ? NULL : lock_helper_find_kind(disk);
+    return kind && kind->needs_start
+               ? error_set(err, ENOTSUP,
+                           "disk '%s' is locked by sanlock, with which a machine can only register "
+                           "when it starts: add the disk with `ferry vm set NAME --disk ...`, and "
+                           "then start the machine again with `ferry vm restart NAME`",
+                           disk->path)
+               : 0;
+}
+
+int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
+                     struct error *err)
+{
+    const struct lock_helper_kind *kind = lock_helper_find_kind(disk);
+    int r = is_added ? lock_helper_check_added(disk, err) : 0;
+    if (r)
+        return r;
+    if (kind)
+        return lock_helper_start(kind, disk, err);
+    if (rbd_address_is(disk->path))
+        return helper_rbd_open_lock_socket(image_fd, err);
+    if (disk->is_local && is_device(image_fd))
+        return open_local_epoch(disk, create, err);
+    if (block_nbd_is_address(disk->path))
+        return error_set(err, ENOTSUP,
+                         "disk '%s': a cluster's machine can write to files only, as an NBD server "
+                         "can't lock out other hosts",
+                         disk->path);
+    return disk_epoch_open(image_fd, disk->path, create, err);
+}
+
+int lock_helpers_open(const struct machine_config *config, unsigned new_disks,
+                      struct machine_files *files, struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (disk->read_only)
+            continue;
+        files->epoch_fds[i] = lock_helper_open(disk, files->disks[i].fds[BLOCK_IN_IMAGE],
+                                               new_disks & 1u << i, false, err);
+        if (files->epoch_fds[i] < 0)
+            return files->epoch_fds[i];
+    }
+    return 0;
+}

@@ -1,0 +1,97 @@
+// Disk lock helpers: the second barrier for disks that have no epoch file beside them, such as
+// block devices and the disks of servers.
+//
+// A managed machine claims each disk that it writes to for its epoch (vmm/disks/disk_epoch.h). For
+// an image file, it does so in the file IMAGE.epoch. For other disks it asks a lock helper: a small
+// process of its own outside the machine's sandbox, which speaks with the storage. There is one
+// lock helper for each disk. It is started before the machine enters its sandbox, or by the command
+// that adds the disk to a running machine. The socket to it takes the place of the epoch file's
+// descriptor, so a start, a migration, hot-plug and a lost lease work in the same way for both.
+//
+//   machine -> helper   claim {uuid, epoch, most, create}   before the first I/O
+//   helper -> machine   0, or an error
+//   machine -> helper   release                             paused for a migration, or lease lost
+//   (socket closed)    release, once the last I/O has ended
+//
+// To add a kind of storage, write one file with a struct lock_helper_kind, and name it in the table
+// of lock_helper.c. **A lock helper must be safe alone**: if it dies, hangs or loses its right, the
+// machine must not be able to write to a disk that the next owner already has. Each kind says in a
+// comment why that holds.
+//
+// A Ceph image needs no process besides the one that serves it, which is its lock helper as well
+// (vmm/helpers/helper_rbd.c).
+#pragma once
+
+#include <limits.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "base/sandbox/helper_process.h"
+#include "vmm/disks/disk_epoch.h"
+#include "vmm/machine.h"
+
+// The disk of one lock helper.
+struct lock_helper {
+    const char *path; // as in the machine's description
+    void *state;      // private data of the kind
+    // A descriptor that prepare() has opened for the lock helper, or -1. In the lock helper's
+    // process it has another number, and no other descriptor is inherited.
+    int fd;
+};
+
+struct lock_helper_kind {
+    const struct helper_kind *helper; // with lock_helper_run() as its task
+    // Whether this kind guards the disk.
+    bool (*serves)(const struct disk_config *disk);
+    // Only the process that will run the machine can call prepare(), so such a disk can't be added
+    // to a running machine.
+    bool needs_start;
+    // Optional. Runs before the lock helper's process exists, and sets `fd` for it. Returns 0
+    // or -errno with a message, which prevents the machine's start.
+    int (*prepare)(struct lock_helper *helper, struct error *err);
+
+    // The following callbacks run in the lock helper's process. They may block, but only for a
+    // limited time: meanwhile the machine asks again, and in the end gets the answer.
+    //
+    // Implements disk_epoch_claim(), with the same errors. -EAGAIN: another owner still has the
+    // disk. Also called when the machine has the disk already, perhaps with a larger epoch.
+    int (*claim)(struct lock_helper *helper, const struct lock_helper_request *request,
+                 struct error *err);
+    // Releases the disk for other owners. No I/O is in flight any more. Also called after a claim
+    // that has failed, to undo what it has done.
+    void (*release)(struct lock_helper *helper);
+};
+
+// Opens the epoch file of a disk, or starts its lock helper. `image_fd` is the open disk. `create`
+// as for disk_epoch_open(). `is_added`: the machine is already running, in another process. Returns
+// the descriptor for disk_epoch_claim(), or -errno with a message, for example if a managed machine
+// can't write to such a disk.
+int lock_helper_open(const struct disk_config *disk, int image_fd, bool create, bool is_added,
+                     struct error *err);
+// Fails if a disk of this kind can't be added to a running machine that a cluster manages.
+int lock_helper_check_added(const struct disk_config *disk, struct error *err);
+// Calls lock_helper_open() for all writable disks of a managed machine that is about to start, and
+// fills files->epoch_fds. `new_disks` has one bit for each disk that may lack an epoch file.
+int lock_helpers_open(const struct machine_config *config, unsigned new_disks,
+                      struct machine_files *files, struct error *err);
+
+// Writes the path of the epoch file for a block device that only this host can reach. The file is
+// in this host's data directory, as epochs/dev.group.volume.epoch. The result omits ".epoch".
+int lock_helper_name_local(const char *disk, char path[PATH_MAX], struct error *err);
+// For kinds: the task of the lock helper's process.
+int lock_helper_run(void *arguments, struct error *err);
+// For kinds: waits for the last I/O of a machine that has ended, or has removed the disk. The
+// kernel keeps the machine's lock on a file or device until then, even after SIGKILL.
+void lock_helper_await_last_io(const char *path);
+
+extern const struct lock_helper_kind lock_helper_sanlock;
+// For disks of `ferry serve-disks`.
+extern const struct lock_helper_kind lock_helper_nbd;
+// Fails if a machine without a cluster would write to such a disk, because that machine can't claim
+// the disk.
+int lock_helper_nbd_check_unmanaged(const struct machine_config *config, struct error *err);
+// For tests: guards every disk if the environment has FERRY_TEST_LOCK_HELPER=DIRECTORY. The lock
+// and the epoch are files in that directory.
+extern const struct lock_helper_kind lock_helper_test;
+// Whether a lock helper keeps the epoch of this writable disk, and not a file beside its image.
+bool lock_helper_is_needed(const struct disk_config *disk);

@@ -1,0 +1,730 @@
+#include "host/machines/incoming_files.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "base/files/regular_file.h"
+#include "base/files/sync_directory.h"
+#include "base/log.h"
+#include "base/units.h"
+#include "devices/block/block_create.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_map.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
+#include "host/images/image_store.h"
+#include "host/machines/machine_files.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/saved_machine.h"
+#include "host/pools/incoming_volumes.h"
+#include "host/pools/pools.h"
+#include "vmm/machine.h"
+
+// Finds the file on which the source holds its probe lock. The source has that file open, so it
+// gains no new access here. `path` receives the file's path with symbolic links resolved, because
+// other users may be able to change links.
+static bool find_marked(const struct disk_config *disk, struct claim claimed, uint64_t probe,
+                        char path[PATH_MAX])
+{
+    char link[40];
+    auto_close int fd = probe ? regular_file_open(AT_FDCWD, claimed.unchecked) : -1;
+    if (fd < 0 || !block_image_has_probe(fd, disk->read_only, probe))
+        return false;
+    snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
+    ssize_t length = readlink(link, path, PATH_MAX - 1);
+    path[length > 0 ? length : 0] = 0;
+    return length > 0;
+}
+
+// The path of a disk that comes back was chosen on this host, so it may have symbolic links.
+static int incoming_files_use_shared(struct disk_config *disk, struct claim claimed,
+                                     const char *path, const struct disk_config *old,
+                                     struct error *err)
+{
+    bool is_old = old && strcmp(old->path, claimed.unchecked) == 0;
+    disk->no_links = !is_old || old->no_links;
+    return machine_option_set_text(&disk->path, is_old ? old->path : path, err);
+}
+
+// Searches this host's store for the image that a disk was made from. The disk can be made from it
+// here too, because the source compares the contents. An overlay needs a map with a bit for each
+// block that can arrive.
+static bool find_image(struct claim base, uint64_t size, struct image *image)
+{
+    struct image_store store;
+    if (!base.unchecked || block_map_choose_block_size(size) != DIRTY_BLOCK_SIZE ||
+        image_store_open(&store, NULL, NULL) != 0)
+        return false;
+    bool found = image_store_find_path(&store, base.unchecked, image, NULL) == 0;
+    image_store_close(&store);
+    if (found && image->size <= size)
+        return true;
+    if (found)
+        image_release(image);
+    return false;
+}
+
+// The name must not come from the source: the directory also has files that ssh reads.
+static int choose_path(const struct incoming_files *incoming, const char *runtime_dir,
+                       const char *name, const struct disk_config *disk, char path[PATH_MAX],
+                       struct error *err)
+{
+    char file[32];
+    snprintf(file, sizeof(file), "disk%.0u%s", disk->number,
+             disk->read_only && !incoming->directory ? "-ro" : "");
+    if (!incoming->directory)
+        return saved_machine_path(runtime_dir, name, file, path, err);
+    int n = snprintf(path, PATH_MAX, "%s/%s-%s.img", incoming->directory, name, file);
+    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s'", incoming->directory);
+}
+
+// Whether the disk can be made from its base here too. The base needn't be the same file as the
+// source's, because the source compares the contents.
+static bool incoming_files_has_base(const struct disk_config *disk, uint64_t size)
+{
+    struct stat base;
+    return disk->base && block_map_choose_block_size(size) == DIRTY_BLOCK_SIZE &&
+           stat(disk->base, &base) == 0 && S_ISREG(base.st_mode) && (uint64_t)base.st_size <= size;
+}
+
+// The arguments of incoming_files_choose(), and what this host knows of the machine.
+struct choice {
+    struct incoming_files *incoming;
+    struct grants *grants;
+    struct migrate_description *description;
+    const char *runtime_dir;
+    const struct inventory *inventory;
+    // Both are NULL unless the machine was here before.
+    const struct inventory_machine *machine;
+    struct machine_config *old;
+};
+
+// A read-only file of the user needs no copy when its machine comes back. The source compares all
+// of its contents.
+static bool incoming_files_can_reuse(const struct inventory_disk *copy,
+                                     const struct disk_config *disk,
+                                     const struct migrate_disk *offered)
+{
+    return copy && copy->read_only && !copy->made_by_ferry && !copy->base && disk->read_only &&
+           offered->probe && copy->stamp.size / 512 == offered->size / 512 &&
+           disk_stamp_compare(&copy->stamp, copy->path) == DISK_UNCHANGED;
+}
+
+// Gives the new disk a base of this host, or none. A map has to lie beside the image, so a symbolic
+// link gets no base.
+static int incoming_files_choose_base(const struct choice *c, unsigned index, const char *path,
+                                      const struct inventory_disk *copy, struct error *err)
+{
+    struct disk_config *disk = &c->description->config.disks[index];
+    const uint64_t size = c->description->disks[index].size;
+    struct image image;
+    struct stat st;
+    bool is_allowed = c->incoming->may_use_images &&
+                      c->incoming->disks.ways[index] != INCOMING_IN_PLACE &&
+                      (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
+    if (is_allowed && find_image(c->description->offer.disks[index].base, size, &image)) {
+        image_release(&image);
+        return machine_option_set_text(&disk->base, image.path, err);
+    }
+    if (is_allowed && copy &&
+        incoming_files_has_base(&(struct disk_config){.base = copy->base}, size))
+        return machine_option_set_text(&disk->base, copy->base, err);
+    return 0;
+}
+
+// Whether the source has the disk in a machine's data directory.
+static bool incoming_files_is_own_disk(struct claim path)
+{
+    return strstr(path.unchecked, "machines/") && inventory_is_disk_name(basename(path.unchecked));
+}
+
+// Whether a user's file on this host is an older copy of this disk. That file would stay outdated
+// if the machine continued with the file at `shared`, which both hosts reach.
+static bool incoming_files_is_awaited(const struct inventory_disk *copy, const char *shared)
+{
+    return copy && !copy->made_by_ferry && !copy->read_only && copy->state != DISK_STATE_SHARED &&
+           (copy->is_missing || disk_stamp_read(copy->path).size) &&
+           !inventory_is_same_file(copy->path, shared);
+}
+
+static int incoming_files_choose_disk(const struct choice *c, unsigned index, struct error *err)
+{
+    struct incoming_files *incoming = c->incoming;
+    struct machine_config *config = &c->description->config;
+    struct disk_config *disk = &config->disks[index];
+    const struct migrate_disk *offered = &c->description->disks[index];
+    const struct offered_disk *claimed = &c->description->offer.disks[index];
+    const bool has_base = claimed->base.unchecked;
+    char path[PATH_MAX];
+    if (machine_config_find_disk(&c->grants->devices, disk->number))
+        return 0;
+    const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
+    bool can_copy = incoming->may_bring_disks && offered->size;
+    if (!has_base && find_marked(disk, claimed->path, offered->probe, path) &&
+        !(can_copy && incoming_files_is_awaited(copy, path))) {
+        incoming->probed_disks |= 1u << index;
+        return incoming_files_use_shared(disk, claimed->path, path,
+                                         machine_config_find_disk(c->old, disk->number), err);
+    }
+    if (!can_copy)
+        return 0;
+    if (!has_base && incoming_files_can_reuse(copy, disk, offered))
+        return machine_option_set_text(&disk->path, copy->path, err);
+    // The end of a temporary machine would delete the only current copy of a user's file.
+    if (!disk->read_only && !incoming_files_is_own_disk(claimed->path))
+        config->temporary = false;
+    if (!disk_identity_is_set(&disk->identity))
+        disk->identity =
+            incoming_disks_derive_identity(&config->uuid, disk->number, claimed->path.unchecked);
+    int r = choose_path(incoming, c->runtime_dir, config->name, disk, path, err);
+    if (!r)
+        r = incoming_disks_choose(&incoming->disks, c->inventory, c->machine, config, index,
+                                  incoming->directory != NULL, path, err);
+    if (!r)
+        r = incoming_files_choose_base(c, index, path, copy, err);
+    incoming->new_disks |= r ? 0 : 1u << index;
+    return r ? r : machine_option_set_text(&disk->path, path, err);
+}
+
+// Subtract instead of adding, because the source chooses the sizes and could cause an overflow.
+static int incoming_files_check_size(const struct incoming_files *incoming,
+                                     const struct migrate_description *description,
+                                     struct error *err)
+{
+    uint64_t left = incoming->size_limit;
+    char limit[32];
+    for (unsigned i = 0; incoming->size_limit && i < MACHINE_DISKS_LIMIT; i++) {
+        uint64_t size = incoming->new_disks & 1u << i ? description->disks[i].size : 0;
+        if (size > left)
+            return error_set(err, EFBIG,
+                             "the machine's disks are larger than the %s that this host takes (%s)",
+                             units_format_size(incoming->size_limit, limit, sizeof(limit)),
+                             incoming->lease ? "the size that the other cluster announced"
+                                             : "ferry receive --new-disks");
+        left -= size;
+    }
+    return 0;
+}
+
+int incoming_files_check_disks(const struct incoming_files *incoming,
+                               struct migration_target *target, const struct machine_files *files,
+                               struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (incoming->probed_disks & 1u << i &&
+            !block_image_has_probe(files->disks[i].fds[BLOCK_IN_IMAGE], config->disks[i].read_only,
+                                   migration_target_disk(target, i)->probe))
+            return error_set(err, ESTALE, "the disk '%s' has just been replaced by another file",
+                             config->disks[i].path);
+    return 0;
+}
+
+// A machine that comes back uses the file that the user has named, if its directory still exists.
+static int incoming_files_choose_variables(const struct choice *c, struct error *err)
+{
+    char path[PATH_MAX];
+    const char *name, *old = c->machine && c->old ? c->old->firmware_vars : NULL;
+    int r = saved_machine_path(c->runtime_dir, c->description->config.name, "uefi-variables", path,
+                               err);
+    if (r)
+        return r;
+    auto_close int dir = old ? path_open_parent(old, &name) : -1;
+    bool is_named = dir >= 0 && !inventory_is_same_file(path, old);
+    r = is_named ? incoming_disks_check_variables(c->inventory, c->machine, old, err) : 0;
+    return r ? r : grants_set_firmware_vars(c->grants, is_named ? old : path, err);
+}
+
+// Finds the nearest directory above `path` that exists.
+static void incoming_files_find_directory(const char *path, char directory[PATH_MAX])
+{
+    snprintf(directory, PATH_MAX, "%s%s", *path == '/' ? "" : "./", path);
+    for (char *slash; (slash = strrchr(directory, '/'));) {
+        slash[slash == directory] = 0;
+        if (slash == directory || access(directory, F_OK) == 0)
+            return;
+    }
+}
+
+// Checks the space before the copy begins. What an image has is shared with it, or a hole.
+// `reclaimable` bytes will be freed before.
+static int incoming_files_check_space(const struct incoming_files *incoming,
+                                      const struct migrate_description *description,
+                                      uint64_t reclaimable, struct error *err)
+{
+    const struct machine_config *config = &description->config;
+    uint64_t needed = 0;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        char directory[PATH_MAX], sizes[2][32];
+        struct statvfs space;
+        struct stat image = {0};
+        if (!(incoming->new_disks & 1u << i))
+            continue;
+        uint64_t data = description->disks[i].data;
+        if (disk->base && stat(disk->base, &image) != 0)
+            image.st_blocks = 0;
+        if (incoming->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
+            image.st_blocks = 0;
+        uint64_t shared = (uint64_t)image.st_blocks * 512;
+        incoming_files_find_directory(disk->path, directory);
+        if (statvfs(directory, &space) != 0)
+            continue; // creating the disk will fail with the reason
+        uint64_t free_bytes = (uint64_t)space.f_bavail * space.f_frsize + reclaimable;
+        needed += data > shared ? data - shared : 0;
+        if (needed > free_bytes)
+            return error_set(
+                err, ENOSPC,
+                "the machine's disks need %s, and '%s' has only %s of free space: %s, or choose "
+                "another directory (--new-disks)",
+                units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
+                units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
+                incoming->disks.ways[i] == INCOMING_STAGED
+                    ? "delete its old copy on this host (see `ferry disk ls`)"
+                    : "free some space");
+    }
+    return 0;
+}
+
+// Returns `result`, or 0 if a preview has listed the error.
+static int incoming_files_list_obstacle(const struct incoming_files *incoming, int result,
+                                        const struct error *err)
+{
+    return result && json_array_append_new(incoming->obstacles, json_string(err->message)) ? result
+                                                                                           : 0;
+}
+
+// A file that an interrupted migration has left, and that the next migration deletes.
+static bool incoming_files_is_partial_copy(const struct inventory_disk *disk)
+{
+    return disk && disk->state == DISK_STATE_INCOMPLETE && disk->made_by_ferry;
+}
+
+static int incoming_files_preview_new_file(const struct choice *c, const struct disk_config *disk,
+                                           struct error *err)
+{
+    char directory[PATH_MAX];
+    struct stat st;
+    if (lstat(disk->path, &st) == 0 &&
+        !incoming_files_is_partial_copy(inventory_find_file(c->machine, disk->path)))
+        return error_set(err, EEXIST, "disk%u: there is a disk '%s' here already", disk->number,
+                         disk->path);
+    incoming_files_find_directory(disk->path, directory);
+    return access(directory, W_OK) ? error_set_errno(err, errno, "disk%u can't be created in '%s'",
+                                                     disk->number, directory)
+                                   : 0;
+}
+
+// Finds the obstacles of incoming_files_create_disks().
+static int incoming_files_preview_disks(const struct choice *c, struct error *err)
+{
+    const struct machine_config *config = &c->description->config;
+    uint64_t reclaimable = 0;
+    struct stat st;
+    int r = 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (c->incoming->disks.ways[i] == INCOMING_NEW)
+            r = incoming_files_list_obstacle(
+                c->incoming, incoming_files_preview_new_file(c, &config->disks[i], err), err);
+    for (size_t i = 0; c->machine && i < c->machine->disk_count; i++)
+        if (incoming_files_is_partial_copy(&c->machine->disks[i]) &&
+            stat(c->machine->disks[i].path, &st) == 0)
+            reclaimable += (uint64_t)st.st_blocks * 512;
+    return r ? r : incoming_files_check_space(c->incoming, c->description, reclaimable, err);
+}
+
+int incoming_files_choose(struct incoming_files *incoming, struct grants *grants,
+                          struct migrate_description *description, const char *runtime_dir,
+                          struct error *err)
+{
+    struct machine_config *config = &description->config;
+    struct machine_config old;
+    const bool has_variables = description->offer.firmware_vars.unchecked;
+    bool was_here = saved_machine_read_same(runtime_dir, config, &old);
+    auto_inventory struct inventory inventory = {0};
+    int r = was_here && (config->disk_count || has_variables)
+                ? saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err)
+                : 0;
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    incoming_disks_recognise(machine, config);
+    // If the machine hasn't left this host, a later check refuses the whole migration.
+    bool has_left =
+        machine && (machine->migration == SAVED_MIGRATED || machine->migration == SAVED_ARRIVING);
+    const struct choice choice = {.incoming = incoming,
+                                  .grants = grants,
+                                  .description = description,
+                                  .runtime_dir = runtime_dir,
+                                  .inventory = &inventory,
+                                  .machine = has_left ? machine : NULL,
+                                  .old = was_here ? &old : NULL};
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = incoming_files_list_obstacle(incoming, incoming_files_choose_disk(&choice, i, err),
+                                         err);
+    if (!r && incoming->may_bring_disks && has_variables && !grants->devices.firmware_vars)
+        r = incoming_files_list_obstacle(incoming, incoming_files_choose_variables(&choice, err),
+                                         err);
+    if (!r && incoming->obstacles)
+        r = incoming_files_preview_disks(&choice, err);
+    if (was_here)
+        machine_config_free(&old);
+    if (!r)
+        r = incoming_files_check_size(incoming, description, err);
+    return r || !incoming->may_bring_disks ? r : grants_add_net_pattern(grants, "user", err);
+}
+
+// If the base is an image in the store, keeps the image from being removed while the machine
+// exists.
+static int use_image(const char *runtime_dir, const char *name, const char *path, struct error *err)
+{
+    struct image_store store;
+    struct image image;
+    char directory[PATH_MAX];
+    int r = saved_machine_path(runtime_dir, name, NULL, directory, err);
+    if (!r)
+        r = image_store_open(&store, NULL, err);
+    if (r)
+        return r;
+    if (image_store_find_path(&store, path, &image, NULL) == 0) {
+        r = image_store_use(&store, &image, directory, err);
+        image_release(&image);
+    }
+    image_store_close(&store);
+    return r;
+}
+
+// Creates the disk, from the image if there is one, and gives it to the target.
+static int incoming_files_create_disk(struct migration_target *target, unsigned index,
+                                      const char *path, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(target)->disks[index];
+    bool is_similar = disk->base;
+    char map[PATH_MAX];
+    int map_fd = -1;
+    int r = block_create_new(path, disk->base, migration_target_disk(target, index)->size, err);
+    if (r > 0 && disk->base && block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_COPY) {
+        free(disk->base); // the disk is a reflink copy of the base
+        disk->base = NULL;
+    }
+    int fd = r < 0 ? -1 : open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && disk->base && block_overlay_map_path(path, map) == 0)
+        map_fd = open(map, O_RDWR | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && (!disk->base || map_fd >= 0))
+        return migration_target_receive_disk(target, index, fd, map_fd, is_similar, err);
+    if (r > 0) {
+        r = error_set_errno(err, errno, "the disk '%s'", path);
+        disk_files_undo_creation(path);
+    }
+    if (fd >= 0)
+        close(fd);
+    return r;
+}
+
+// Makes a file that a user has named. Returns its descriptor, or -errno with a message.
+static int create_named(const char *path, uint64_t size, struct error *err)
+{
+    int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
+    int r = fd < 0 ? fd : size > INT64_MAX ? -EFBIG : ftruncate(fd, (off_t)size) != 0 ? -errno : 0;
+    if (!r)
+        r = sync_directory_of(path);
+    if (r && fd >= 0)
+        close(fd);
+    return r ? error_set_errno(err, -r, "making the disk '%s'", path) : fd;
+}
+
+// Prepares the disk's path in a pool, or in the directory of a machine from an image.
+static int incoming_files_prepare_path(struct incoming_files *incoming,
+                                       const struct machine_config *config, unsigned index,
+                                       struct error *err)
+{
+    const struct disk_config *disk = &config->disks[index];
+    const struct machine_lease_params *lease = incoming->lease;
+    // A seed never changes, and the source has it.
+    const struct disk_facts seed = {
+        .state = DISK_STATE_OLD, .made_by_ferry = true, .relation = DISK_SAME};
+    char directory[PATH_MAX];
+    const char *path = disk->path;
+    snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
+    int r = pool_volume_is_generated(strrchr(directory, '/') + 1)
+                ? pool_make_directory_of(path, &lease->uuid, err)
+                : 0;
+    if (r)
+        return r;
+    if (disk->read_only)
+        return pool_is_seed(path, &lease->uuid) ? disk_files_delete(path, &seed, err) : 0;
+    return incoming_volumes_begin(&incoming->disks, config, index, incoming->expected, lease->epoch,
+                                  err);
+}
+
+// Creates a disk that will be copied in full. Returns its descriptor, or -errno with a message.
+static int create_in_pool(const struct machine_lease_params *lease, const char *path, uint64_t size,
+                          struct error *err)
+{
+    const char *file = strrchr(path, '/') + 1;
+    struct pool pool = {.type = &pool_type_dir};
+    if (!pool_volume_is_generated(file))
+        return create_named(path, size, err);
+    snprintf(pool.path, sizeof(pool.path), "%.*s", (int)(file - path - 1), path);
+    int r = pool.type->create(&pool, file, size, &lease->uuid, err);
+    int fd = r ? r : path_open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC, 0);
+    return r || fd >= 0 ? fd : error_set_errno(err, -fd, "opening the disk '%s'", path);
+}
+
+// Gives the target a disk that needs no base. If its description names a base, a map records that
+// the disk is complete.
+static int incoming_files_create_whole(const struct incoming_files *incoming,
+                                       struct migration_target *target, unsigned index,
+                                       const char *path, struct error *err)
+{
+    struct disk_config *disk = &migration_target_config(target)->disks[index];
+    uint64_t size = migration_target_disk(target, index)->size;
+    free(disk->base);
+    disk->base = NULL;
+    const enum incoming_way way = incoming->disks.ways[index];
+    int fd = way == INCOMING_IN_PLACE ? disk_files_open_in_place(path, size, true, err)
+             : way == INCOMING_STAGED ? create_named(path, size, err)
+                                      : create_in_pool(incoming->lease, path, size, err);
+    if (fd < 0)
+        return fd;
+    int r = incoming->based_disks & 1u << index
+                ? block_overlay_create_map(path, fd, size, NULL, err)
+                : 0;
+    if (r == 0)
+        return migration_target_receive_disk(target, index, fd, -1, way == INCOMING_IN_PLACE, err);
+    close(fd);
+    return r;
+}
+
+// Opens an old copy, whose unchanged data the target reuses. Without an old copy, the whole disk is
+// sent.
+static bool open_old_disk(const struct disk_config *old, struct block_files *files)
+{
+    struct disk_config disk = *old;
+    struct error err = {0};
+    disk.read_only = true;
+    disk.cache = BLOCK_CACHE_WRITEBACK;
+    if (block_nbd_is_address(disk.path) || access(disk.path, F_OK) != 0)
+        return false;
+    if (machine_files_open_disk(&disk, false, files, &err) == 0)
+        return true;
+    log_warning("the old copy of a disk isn't used: %s", err.message);
+    return false;
+}
+
+// Gives a file that will replace the disk's old copy the owner and the mode of that copy.
+static int incoming_files_keep_access(const struct disk_config *disk, const char *path,
+                                      struct error *err)
+{
+    int r = path == disk->path ? 0 : disk_files_copy_access(disk->path, path);
+    return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of the old copy", path)
+             : 0;
+}
+
+// Checks all disks first, so that no old copy is changed unless every disk can be received.
+static int incoming_files_check_pool_disks(struct incoming_files *incoming,
+                                           struct migration_target *target, struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    int r = incoming_files_check_size(incoming, migration_target_description(target), err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        if (!(incoming->new_disks & 1u << i))
+            continue;
+        if (!migration_target_disk(target, i)->size)
+            return error_set(
+                err, ENOTSUP,
+                "disk '%s' can't be copied: the machine was started by an older version of "
+                "ferry, or the disk has large sectors (`ferry vm restart` helps in the "
+                "first case)",
+                config->disks[i].path);
+        if (!config->disks[i].read_only)
+            r = incoming_volumes_choose(&incoming->disks, config, i, incoming->expected, err);
+    }
+    return r;
+}
+
+static int incoming_files_create_pool_disk(struct incoming_files *incoming,
+                                           struct migration_target *target, unsigned index,
+                                           struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    const struct disk_config *disk = &config->disks[index];
+    struct disk_config before = *disk;
+    struct block_files old;
+    char buffer[PATH_MAX];
+    if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
+        before.base = NULL;
+    bool has_old = open_old_disk(&before, &old); // an incomplete copy is about to be deleted
+    int r = incoming_files_prepare_path(incoming, config, index, err);
+    const char *path = incoming_disks_path(&incoming->disks, config, index, buffer);
+    const bool is_in_place = incoming->disks.ways[index] == INCOMING_IN_PLACE;
+    if (!r)
+        r = !is_in_place &&
+                    incoming_files_has_base(disk, migration_target_disk(target, index)->size)
+                ? incoming_files_create_disk(target, index, path, err)
+                : incoming_files_create_whole(incoming, target, index, path, err);
+    if (!r)
+        r = incoming_files_keep_access(disk, path, err);
+    if (!r && has_old && !is_in_place)
+        migration_target_use_old_disk(target, index, &old);
+    else if (has_old)
+        block_files_close(&old);
+    return r;
+}
+
+// `created` has a bit for each disk whose file this process has made.
+static void incoming_files_undo_pool_disks(const struct incoming_files *incoming,
+                                           const struct machine_config *config, unsigned created)
+{
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (incoming->disks.ways[i] == INCOMING_STAGED)
+            incoming_volumes_abort(config->disks[i].path, &config->uuid, NULL);
+        else if (created & 1u << i && incoming->disks.ways[i] != INCOMING_IN_PLACE)
+            disk_files_undo_creation(config->disks[i].path);
+    }
+}
+
+// Lets the source overwrite the old copy, which the inventory now lists as incomplete.
+static int incoming_files_overwrite_disk(const struct incoming_files *incoming,
+                                         struct migration_target *target, unsigned index,
+                                         struct error *err)
+{
+    const char *path = migration_target_config(target)->disks[index].path;
+    int fd = disk_files_open_in_place(path, migration_target_disk(target, index)->size,
+                                      incoming->may_use_images, err);
+    return fd < 0 ? fd
+                  : migration_target_receive_disk(target, index, fd, -1, incoming->may_use_images,
+                                                  err);
+}
+
+// Lets the target reuse unchanged data from the machine's earlier disk. The source compares the
+// contents, so for a disk of ferry 0.2.0, a guess by its number is good enough.
+static void incoming_files_use_old_disk(const struct inventory_machine *machine,
+                                        struct migration_target *target, unsigned index)
+{
+    const struct disk_config *disk = &migration_target_config(target)->disks[index];
+    const struct inventory_disk *copy = incoming_disks_find_copy(machine, disk);
+    struct block_files files;
+    for (size_t i = 0; i < machine->disk_count && !copy; i++)
+        if (machine->disks[i].number == (int)disk->number &&
+            machine->disks[i].state == DISK_STATE_UNKNOWN)
+            copy = &machine->disks[i];
+    if (!copy || copy->is_forgotten)
+        return;
+    bool is_overlay = block_overlay_find_kind(copy->path, NULL) == BLOCK_OVERLAY_NEEDED;
+    const struct disk_config old = {.path = copy->path,
+                                    .base = is_overlay ? copy->base : NULL,
+                                    .no_links = copy->state == DISK_STATE_SHARED};
+    if (open_old_disk(&old, &files))
+        migration_target_use_old_disk(target, index, &files);
+}
+
+static int incoming_files_create_host_disk(const struct incoming_files *incoming,
+                                           struct migration_target *target,
+                                           const struct inventory_machine *machine, unsigned index,
+                                           const char *runtime_dir, struct error *err)
+{
+    char buffer[PATH_MAX];
+    const struct machine_config *config = migration_target_config(target);
+    const struct disk_config *disk = &config->disks[index];
+    const char *path = incoming_disks_path(&incoming->disks, config, index, buffer);
+    if (incoming->disks.ways[index] == INCOMING_IN_PLACE)
+        return incoming_files_overwrite_disk(incoming, target, index, err);
+    int r = disk->base ? use_image(runtime_dir, config->name, disk->base, err) : 0;
+    if (!r)
+        r = incoming_files_create_disk(target, index, path, err);
+    if (!r)
+        r = incoming_files_keep_access(disk, path, err);
+    if (!r && incoming->may_use_images)
+        incoming_files_use_old_disk(machine, target, index);
+    return r;
+}
+
+static int incoming_files_create_host_disks(const struct incoming_files *incoming,
+                                            struct migration_target *target,
+                                            const char *runtime_dir, struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    auto_inventory struct inventory inventory = {0};
+    int r = saved_machine_inventory(runtime_dir, NULL, INVENTORY_LOCK | INVENTORY_EVERYTHING,
+                                    &inventory, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    if (r || !machine)
+        return r ? r : error_set(err, ENOENT, "'%s' has just been removed", config->name);
+    incoming_disks_recognise(machine, config);
+    incoming_disks_clear(&inventory, machine);
+    r = incoming_files_check_space(incoming, migration_target_description(target), 0, err);
+    if (!r)
+        r = incoming_disks_begin(&incoming->disks, &inventory, machine, config, err);
+    if (r)
+        return r;
+    // The lock of the machine's record protects the new files. Reading a base can take a long time.
+    inventory_unlock(&inventory);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (incoming->new_disks & 1u << i)
+            r = incoming_files_create_host_disk(incoming, target, machine, i, runtime_dir, err);
+    if (r)
+        incoming_files_undo_disks(incoming, config, runtime_dir);
+    return r;
+}
+
+int incoming_files_create_disks(struct incoming_files *incoming, struct migration_target *target,
+                                const char *runtime_dir, struct error *err)
+{
+    const struct machine_config *config = migration_target_config(target);
+    unsigned created = 0;
+    if (!incoming->lease)
+        return incoming->new_disks
+                   ? incoming_files_create_host_disks(incoming, target, runtime_dir, err)
+                   : 0;
+    int r = incoming_files_check_pool_disks(incoming, target, err);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        if (!(incoming->new_disks & 1u << i))
+            continue;
+        r = incoming_files_create_pool_disk(incoming, target, i, err);
+        created |= r ? 0 : 1u << i;
+    }
+    if (r)
+        incoming_files_undo_pool_disks(incoming, config, created);
+    return r;
+}
+
+int incoming_files_open(const struct incoming_files *incoming, const struct machine_config *config,
+                        const char *machine_path, bool own_images, struct machine_files *files,
+                        struct error *err)
+{
+    struct machine_config present = *config;
+    auto_free char *paths = malloc((size_t)MACHINE_DISKS_LIMIT * PATH_MAX);
+    if (!paths)
+        return error_set(err, ENOMEM, "out of memory");
+    for (size_t i = 0; i < config->disk_count; i++)
+        present.disks[i].path = (char *)incoming_disks_path(&incoming->disks, config, (unsigned)i,
+                                                            paths + i * PATH_MAX);
+    return own_images ? machine_files_open_unlocked(files, &present, machine_path, false, err)
+                      : machine_files_open_incoming(files, &present, machine_path, err);
+}
+
+bool incoming_files_replaces_disks(const struct incoming_files *incoming)
+{
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (incoming->disks.ways[i] == INCOMING_STAGED)
+            return true;
+    return false;
+}
+
+void incoming_files_undo_disks(const struct incoming_files *incoming,
+                               const struct machine_config *config, const char *runtime_dir)
+{
+    char root[PATH_MAX];
+    if (incoming->lease)
+        incoming_files_undo_pool_disks(incoming, config, incoming->new_disks);
+    else if (incoming->new_disks && saved_machine_root(runtime_dir, root, NULL) == 0)
+        incoming_disks_abort(&incoming->disks, root, config);
+}

@@ -1,0 +1,63 @@
+// Chooses and creates the local files of an incoming machine, beyond those that the user has
+// allowed (vmm/grants.h): disks that both hosts share, and new files for disks that only the source
+// has.
+#pragma once
+
+#include <jansson.h>
+#include <limits.h>
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "host/disks/incoming_disks.h"
+#include "migrate/target.h"
+#include "vmm/grants.h"
+#include "vmm/machine_lease.h"
+
+struct incoming_files {
+    bool may_bring_disks;  // else only what `grants` or the source's probe locks allow
+    bool may_use_images;   // use local images and old disk copies, which the source can then read
+    const char *directory; // for new disks; NULL: the machine's data directory
+    uint64_t size_limit;   // for all new disks together; 0: no limit
+    const json_t *login;   // how ferry logs in (login_export()); NULL: unknown
+    // Sent by an SSH user (snapshot_transfer_list_removed()); NULL: unknown.
+    const json_t *removed_snapshots;
+    unsigned new_disks;    // out: one bit for each disk that the source will send
+    unsigned probed_disks; // out: disks that the source has open, at the same path here
+    // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
+    const struct machine_lease_params *lease;
+    const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
+    unsigned based_disks;                    // in a cluster: those whose description has a base
+    struct incoming_disks disks;             // out: how the new disks are copied
+    // For a preview, else NULL: incoming_files_choose() adds the message of each error about a file
+    // to this list, and goes on. It also checks that the new disks could be created.
+    json_t *obstacles;
+};
+
+// Sets the path of each disk that the source has open and that is at the same path here. If the
+// machine may bring its disks, this function chooses a new file for each other disk, and adds to
+// `grants` a file for the UEFI variables, and networks of the kind "user". Creates nothing. Returns
+// 0 or -errno with a message.
+int incoming_files_choose(struct incoming_files *incoming, struct grants *grants,
+                          struct migrate_description *description, const char *runtime_dir,
+                          struct error *err);
+// Checks that the disks which the machine has opened are still those that the source has open.
+// Returns 0 or -ESTALE with a message.
+int incoming_files_check_disks(const struct incoming_files *incoming,
+                               struct migration_target *target, const struct machine_files *files,
+                               struct error *err);
+// Creates the new disks, and gives them to the target. The process must hold the machine's name,
+// and its description must be saved. If this host has older copies of them, and the machine may use
+// them or belongs to a cluster, the target reuses their unchanged data. In a pool, the copy can't
+// be used before machine_disks_complete(). On failure no new disk is left.
+int incoming_files_create_disks(struct incoming_files *incoming, struct migration_target *target,
+                                const char *runtime_dir, struct error *err);
+// Like machine_files_open_incoming(), for new disks that may not have their final paths yet.
+// With `own_images`, the kernel and the firmware are files of this host, too.
+int incoming_files_open(const struct incoming_files *incoming, const struct machine_config *config,
+                        const char *machine_path, bool own_images, struct machine_files *files,
+                        struct error *err);
+// Whether new files have to replace old copies before the machine runs.
+bool incoming_files_replaces_disks(const struct incoming_files *incoming);
+// Deletes the new disks of a machine that has not started here.
+void incoming_files_undo_disks(const struct incoming_files *incoming,
+                               const struct machine_config *config, const char *runtime_dir);

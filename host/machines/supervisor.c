@@ -1,0 +1,377 @@
+#include "host/machines/supervisor.h"
+
+#include <fcntl.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <syslog.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/json_file.h"
+#include "base/json_fields.h"
+#include "base/log.h"
+#include "base/process/process_spawn.h"
+#include "base/process/run_program.h"
+#include "base/sandbox/helper_process.h"
+#include "base/units.h"
+#include "host/machines/incoming_files.h"
+#include "host/machines/machine_files.h"
+#include "host/machines/machine_program.h"
+#include "host/machines/saved_machine.h"
+#include "host/pools/incoming_volumes.h"
+#include "vmm/machine.h"
+#include "vmm/runtime_dir.h"
+
+// As in docker: the pauses between restarts double, until the machine has run for a while.
+enum {
+    FIRST_PAUSE_MS = 100,
+    LONGEST_PAUSE_MS = 60000,
+    RUN_S = 10,
+    REMOVAL_MS = 60000,
+    ANSWER_MS = 10000
+};
+#define RESTART_LOCK "restart"
+// `ferry kill` ends a process that doesn't answer with SIGKILL. Then it records that the machine
+// was stopped, which needs a moment.
+enum { KILL_MS = 1000 };
+
+// ---- programs ----
+
+// Sends the start request to `program`. Returns 0 or -errno with a message.
+static int supervisor_request_start(const char *program, const struct supervisor_task *task,
+                                    struct error *err)
+{
+    const char *const arguments[] = {program, task->config->name, NULL};
+    json_auto_t *request =
+        json_pack("{s:s, s:b}", "saved", task->config->name, "sandbox_off", task->sandbox_off);
+    auto_close int input = memfd_create("request", MFD_CLOEXEC);
+    auto_close int output = memfd_create("answer", MFD_CLOEXEC);
+    int status = 0;
+    pid_t child;
+    if (input < 0 || output < 0 || json_file_write(input, request) != 0)
+        return error_set_errno(err, errno, "writing the start request");
+    lseek(input, 0, SEEK_SET);
+    int r = program_start(arguments, input, output, -1, &child);
+    if (r)
+        return error_set_errno(err, -r, "starting %s", program);
+    r = program_wait(child, &status);
+    if (r)
+        return error_set_errno(err, -r, "waiting for %s", program);
+    if (status == 0)
+        return 0;
+    lseek(output, 0, SEEK_SET);
+    json_auto_t *answer = json_file_read(output, 0, NULL);
+    if (answer)
+        return error_set(err, EIO, "%s", json_field_text(answer, "text"));
+    return error_set(err, EIO, "%s has ended without an answer", program);
+}
+
+// Starts the machine with the version that is installed now. An error goes to the system's log.
+static int supervisor_start_again(const struct supervisor_task *task)
+{
+    char path[PATH_MAX];
+    struct error err = {0};
+    int r = machine_program_find(path, &err);
+    if (!r)
+        r = supervisor_request_start(path, task, &err);
+    if (r)
+        syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
+    return r;
+}
+
+// ---- restarts ----
+
+static bool wants_restart(const struct supervisor_task *task, enum supervisor_report end)
+{
+    if (!task->restarts || end == SUPERVISOR_STOPPED || end == SUPERVISOR_ELSEWHERE)
+        return false;
+    return task->config->restart != RESTART_NO &&
+           (task->config->restart != RESTART_ON_FAILURE || end != SUPERVISOR_POWERED_OFF);
+}
+
+static void wait_ms(uint64_t ms)
+{
+    struct timespec pause = {.tv_sec = (time_t)(ms / 1000),
+                             .tv_nsec = (long)(ms % 1000 * NSEC_PER_MSEC)};
+    while (nanosleep(&pause, &pause) != 0 && errno == EINTR)
+        continue;
+}
+
+// A user may have started, stopped or removed the machine meanwhile.
+static bool is_still_ended(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+        return false;
+    bool alive = runtime_dir_is_alive(&dir, task->config->name) == 1;
+    runtime_dir_close(&dir);
+    return !alive && saved_machine_exists(task->runtime_dir, task->config->name) &&
+           saved_migration_read(task->runtime_dir, task->config->name) == SAVED_AT_HOME;
+}
+
+// Holds a lock until this process ends. The lock shows other processes that a restart is pending.
+static void lock_restart(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    char path[PATH_MAX];
+    if (runtime_dir_open(&dir, task->runtime_dir, NULL) != 0)
+        return;
+    int fd = runtime_dir_path(&dir, task->config->name, RESTART_LOCK, path)
+                 ? -1
+                 : open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    if (fd >= 0)
+        flock(fd, LOCK_EX | LOCK_NB);
+    runtime_dir_close(&dir);
+}
+
+bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name)
+{
+    char path[PATH_MAX];
+    auto_close int fd = runtime_dir_path(dir, name, RESTART_LOCK, path)
+                            ? -1
+                            : open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    return fd >= 0 && flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK;
+}
+
+static void restart(const struct supervisor_task *task, bool ran_long)
+{
+    char text[16];
+    uint64_t restarts = 0;
+    const char *before = getenv(SUPERVISOR_RESTARTS);
+    if (before && !ran_long)
+        units_parse_number(before, 1000000, &restarts);
+    lock_restart(task);
+    for (; !task->config->restart_limit || restarts < task->config->restart_limit; restarts++) {
+        uint64_t pause = restarts < 10 ? (uint64_t)FIRST_PAUSE_MS << restarts : LONGEST_PAUSE_MS;
+        wait_ms(pause < LONGEST_PAUSE_MS ? pause : LONGEST_PAUSE_MS);
+        if (!is_still_ended(task))
+            return;
+        snprintf(text, sizeof(text), "%u", (unsigned)restarts + 1);
+        setenv(SUPERVISOR_RESTARTS, text, 1);
+        if (supervisor_start_again(task) == 0)
+            return;
+    }
+}
+
+// ---- the process ----
+
+// Receives the next report, or 0 when the machine's process has ended.
+static enum supervisor_report supervisor_receive(int socket)
+{
+    uint8_t report;
+    ssize_t n;
+    do
+        n = recv(socket, &report, sizeof(report), 0);
+    while (n < 0 && errno == EINTR);
+    return n == 1 ? report : 0;
+}
+
+// Changes to "/", and makes sure that the machine's next process still finds the same directories.
+static void leave_directory(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    const char *data_dir = getenv("FERRY_DATA_DIR");
+    auto_free char *whole = data_dir && *data_dir ? realpath(data_dir, NULL) : NULL;
+    if (whole)
+        setenv("FERRY_DATA_DIR", whole, 1);
+    bool chosen = task->runtime_dir || getenv("FERRY_RUNTIME_DIR");
+    if (chosen && runtime_dir_open(&dir, task->runtime_dir, NULL) == 0) {
+        setenv("FERRY_RUNTIME_DIR", dir.path, 1);
+        runtime_dir_close(&dir);
+    }
+    if (chdir("/") != 0)
+        return;
+}
+
+// The command that has created the machine, or its process that has just died, may still hold the
+// record's lock for a moment.
+static void remove_data(const struct supervisor_task *task)
+{
+    for (unsigned tries = 0;
+         tries < 100 && saved_machine_remove(task->runtime_dir, task->config->name, NULL) == -EBUSY;
+         tries++)
+        wait_ms(FIRST_PAUSE_MS);
+}
+
+static void undo_start(const struct supervisor_task *task)
+{
+    const char *name = task->config->name;
+    if (task->incoming_files)
+        incoming_files_undo_disks(task->incoming_files, task->config, task->runtime_dir);
+    else
+        machine_files_undo_disks(task->config, task->new_disks);
+    if (task->new_description &&
+        (task->new_files || !saved_machine_has_files(task->runtime_dir, name)))
+        remove_data(task);
+}
+
+static int supervisor_commit_disks(const struct supervisor_task *task, struct error *err)
+{
+    const struct incoming_files *incoming_files = task->incoming_files;
+    if (incoming_files->lease)
+        return incoming_volumes_commit(&incoming_files->disks, task->config,
+                                       incoming_files->lease->epoch, err);
+    int r = saved_machine_use_next(task->runtime_dir, task->config->name, err);
+    return r ? r : incoming_disks_commit(&incoming_files->disks, task->config, err);
+}
+
+// Makes the received disks the current copies, instead of the old ones. The guest must not run
+// before this.
+static bool accept_incoming_disks(const struct supervisor_task *task, int socket)
+{
+    struct error err = {0};
+    int old[MACHINE_DISKS_LIMIT];
+    int r = incoming_disks_claim_old(&task->incoming_files->disks, task->config, old, &err);
+    if (!r && supervisor_commit_disks(task, &err) == 0)
+        err.code = 0;
+    helper_send(socket, &err, sizeof(err), -1);
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        if (old[i] >= 0)
+            close(old[i]);
+    return err.code == 0;
+}
+
+// `are_old`: the machine keeps running at the source, so the disks that have arrived are old
+// copies.
+static void supervisor_end_incoming(const struct supervisor_task *task, bool are_old)
+{
+    struct machine_config config = *task->config;
+    struct error err = {0};
+    char root[PATH_MAX];
+    for (unsigned i = 0; are_old && i < config.disk_count; i++)
+        if (task->incoming_files->disks.ways[i])
+            config.disks[i].identity.state_count--;
+    if (saved_machine_root(task->runtime_dir, root, &err) != 0 ||
+        (are_old && saved_machine_write(task->runtime_dir, &config, &err) != 0) ||
+        incoming_disks_end(&task->incoming_files->disks, root, &config, are_old, &err) != 0)
+        syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
+}
+
+// The process was killed, so it has left its runtime directory behind, too.
+static void remove_dead(const struct supervisor_task *task)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    if (runtime_dir_open(&dir, task->runtime_dir, &err) == 0) {
+        saved_machine_remove_whole(&dir, task->runtime_dir, task->config->name, &err);
+        runtime_dir_close(&dir);
+    }
+    if (err.code)
+        syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
+}
+
+static void supervisor_run(int socket, const void *opaque)
+{
+    struct supervisor_task task = *(const struct supervisor_task *)opaque;
+    enum supervisor_report report = supervisor_receive(socket);
+    if (report == SUPERVISOR_UNDECIDED) {
+        if (task.incoming_files && task.incoming_files->lease &&
+            incoming_files_replaces_disks(task.incoming_files) &&
+            !accept_incoming_disks(&task, socket))
+            undo_start(&task);
+        return;
+    }
+    bool may_have_run = report == SUPERVISOR_STARTING;
+    bool has_replaced = may_have_run && task.is_next && accept_incoming_disks(&task, socket);
+    if (may_have_run)
+        report = supervisor_receive(socket);
+    if (has_replaced && report == SUPERVISOR_NOT_STARTED)
+        supervisor_end_incoming(&task, true);
+    if (report == SUPERVISOR_STARTED && task.incoming_files && !task.incoming_files->lease &&
+        task.new_disks)
+        supervisor_end_incoming(&task, false);
+    if (report != SUPERVISOR_STARTED) {
+        if (!has_replaced && (report || !may_have_run || task.is_next))
+            undo_start(&task);
+        return;
+    }
+    bool temporary = task.config->temporary;
+    if (!temporary && !(task.restarts && task.config->restart != RESTART_NO))
+        return;
+    leave_directory(&task);
+    task.runtime_dir = NULL; // now in the environment
+    uint64_t start = clock_monotonic_ns();
+    report = supervisor_receive(socket);
+    // The machine's process holds its locks until its end. It waits only for a removal.
+    if (!report || !temporary)
+        poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, -1);
+    if (temporary && !report) {
+        remove_dead(&task);
+    } else if (temporary && report != SUPERVISOR_ELSEWHERE) {
+        remove_data(&task);
+    } else if (wants_restart(&task, report)) {
+        bool ran_long = clock_monotonic_ns() - start > RUN_S * NSEC_PER_SEC;
+        wait_ms(report ? 0 : KILL_MS);
+        restart(&task, ran_long);
+    }
+}
+
+// ---- the machine's side ----
+
+int supervisor_start(const struct supervisor_task *task, int *supervisor, struct error *err)
+{
+    const struct machine_config *config = task->config;
+    *supervisor = -1;
+    const bool may_undo = task->new_disks || (task->new_description && task->new_files);
+    if (!may_undo && !task->is_next && !config->temporary &&
+        (!task->restarts || config->restart == RESTART_NO))
+        return 0;
+    auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
+    if (self < 0)
+        return error_set_errno(err, errno, "ferry-keeper: pidfd_open() failed");
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "ferry-keeper: creating a socket");
+    pid_t child =
+        process_fork(&(struct process_spawn){.fds = {-1, -1, -1, ends[1], self}, .fd_count = 5});
+    if (child == 0) {
+        prctl(PR_SET_NAME, "ferry-keeper");
+        helper_ignore_signals();
+        log_open(-1, LOG_LEVEL_ERROR);
+        supervisor_run(HELPER_SOCKET, task);
+        _exit(0);
+    }
+    close(ends[1]);
+    if (child < 0) {
+        close(ends[0]);
+        return error_set_errno(err, -child, "ferry-keeper: starting the process");
+    }
+    fcntl(ends[0], F_SETFL, O_NONBLOCK);
+    *supervisor = ends[0];
+    return 0;
+}
+
+void supervisor_notify(int supervisor, enum supervisor_report report)
+{
+    const uint8_t message = (uint8_t)report;
+    if (supervisor >= 0)
+        helper_send(supervisor, &message, sizeof(message), -1);
+}
+
+int supervisor_await_answer(int supervisor, struct error *err)
+{
+    struct error answer;
+    poll(&(struct pollfd){.fd = supervisor, .events = POLLIN}, 1, ANSWER_MS);
+    if (recv(supervisor, &answer, sizeof(answer), MSG_DONTWAIT) != sizeof(answer))
+        return error_set(err, EIO, "the process that replaces the machine's old copy has ended");
+    if (answer.code)
+        *err = answer;
+    return -answer.code;
+}
+
+void supervisor_await(int supervisor)
+{
+    if (supervisor < 0)
+        return;
+    poll(&(struct pollfd){.fd = supervisor, .events = POLLIN}, 1, REMOVAL_MS);
+    close(supervisor);
+}

@@ -1,0 +1,68 @@
+// The supervisor is a process beside a machine. It does what the machine's sandboxed process can't:
+//
+// - start the machine again when it has ended (--restart),
+// - remove a temporary machine (--rm),
+// - remove the new disks of a start that has failed, and the description that names them,
+// - replace the old copy of a machine that comes back from another host.
+//
+// The supervisor exits after its last task. A restarted machine gets a new supervisor.
+//
+// The supervisor is a fork of the machine's process that stays outside the sandbox. It isn't a
+// sandboxed helper, because a machine that it starts needs the user's environment, and would
+// inherit a seccomp filter. It reads only single bytes from the machine.
+#pragma once
+
+#include <stdbool.h>
+
+#include "base/error.h"
+#include "host/machines/incoming_files.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/runtime_dir.h"
+
+struct supervisor_task {
+    const struct machine_config *config;
+    const char *runtime_dir; // the command's option; may be NULL
+    unsigned new_disks;      // one bit for each disk of `config` that this start has created
+    bool new_description;    // this start has saved the description
+    bool new_files;          // all other files in the machine's data directory are new too
+    bool is_next;            // the description is that of saved_machine_write_next()
+    const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
+    bool restarts;                               // the machine's restart policy applies
+    bool sandbox_off;
+};
+
+// What the machine's process reports. If it exits without a report, it has died.
+enum supervisor_report {
+    // The guest is about to run. If the process then dies, its new disks stay: they may contain the
+    // guest's writes, and the migration's source may have given up its copy. With `is_next`, the
+    // supervisor answers once they are the current copies.
+    SUPERVISOR_STARTING = 1,
+    // The cluster may give the machine to this host from now on. Only the cluster's record shows
+    // the decision, so the new disks stay. If they replace old copies, the supervisor answers after
+    // the replacement.
+    SUPERVISOR_UNDECIDED,
+    SUPERVISOR_STARTED,
+    SUPERVISOR_NOT_STARTED,
+    SUPERVISOR_POWERED_OFF,
+    SUPERVISOR_FAILED,    // the guest crashed, or the machine was killed by a signal
+    SUPERVISOR_STOPPED,   // by `ferry stop` or `ferry kill`
+    SUPERVISOR_ELSEWHERE, // the machine runs on another host, or may do so
+};
+
+// The environment variable with the number of restarts in a row, for a machine that a supervisor
+// starts.
+#define SUPERVISOR_RESTARTS "FERRY_RESTARTS"
+
+// Whether a supervisor is about to start this ended machine again.
+bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name);
+// Starts the supervisor if it has a task. Call this before the sandbox. *supervisor is the
+// machine's end of its socket, or -1. Returns 0 or -errno with a message.
+int supervisor_start(const struct supervisor_task *task, int *supervisor, struct error *err);
+// Reports to the supervisor; does nothing if `supervisor` is -1. After the end, the machine's
+// process still holds the machine's name, and has closed its disks.
+void supervisor_notify(int supervisor, enum supervisor_report report);
+// Waits for the supervisor's answer to SUPERVISOR_STARTING or SUPERVISOR_UNDECIDED. Returns 0 or
+// -errno with a message.
+int supervisor_await_answer(int supervisor, struct error *err);
+// Waits until the supervisor has finished its cleanup, and closes the socket.
+void supervisor_await(int supervisor);

@@ -1,0 +1,208 @@
+// What the machines of those who have no rights on a host may use of it.
+#include <check.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/files/confined_path.h"
+#include "cluster/records/path_policy.h"
+#include "cluster/records/records.h"
+#include "tests/unit/run_suite.h"
+
+static json_t *make_facts(void)
+{
+    struct error err = {0};
+    json_t *facts =
+        json_loads("{\"pools\": [{\"name\": \"disks\", \"path\": \"/srv/disks\", \"shared\": true},"
+                   "{\"name\": \"san\", \"type\": \"lvm\", \"path\": \"/dev/vg0\"},"
+                   "{\"name\": \"far\", \"type\": \"nbd\", \"path\": \"nbd://10.0.0.1?x=1\"}]}",
+                   0, NULL);
+    ck_assert_int_eq(path_policy_add_directory(facts, "operator=/srv/iso/,ro", &err), 0);
+    ck_assert_int_eq(path_policy_add_directory(facts, "operator=/srv/vm", &err), 0);
+    ck_assert_int_eq(path_policy_add_directory(facts, "admin=/srv", &err), 0);
+    ck_assert_int_ne(path_policy_add_directory(facts, "local=/srv", &err), 0);
+    ck_assert_int_ne(path_policy_add_directory(facts, "operator=srv", &err), 0);
+    ck_assert_int_ne(path_policy_add_directory(facts, "=/srv", &err), 0);
+    ck_assert_int_ne(path_policy_add_directory(facts, "/srv", &err), 0);
+    return facts;
+}
+
+static const struct {
+    const char *member, *who;
+    const char *expected; // the path that is opened, or NULL if the host refuses it
+} cases[] = {
+    {"\"kernel\": \"/boot/vmlinuz\"", "local", "/boot/vmlinuz"},
+    {"\"kernel\": \"/boot/vmlinuz\"", "operator", NULL},
+    {"\"kernel\": \"tls/ca.key\"", "operator", NULL},
+    {"\"kernel\": \"/srv/iso/linux\"", "operator", "/srv/iso" CONFINED_SEPARATOR "linux"},
+    {"\"kernel\": \"/srv/iso/../../etc/shadow\"", "operator",
+     "/srv/iso" CONFINED_SEPARATOR "../../etc/shadow"}, // path_open() refuses it
+    {"\"kernel\": \"/srv/isolated/linux\"", "operator", NULL},
+    {"\"kernel\": \"/srv/isolated/linux\"", "admin", "/srv" CONFINED_SEPARATOR "isolated/linux"},
+    {"\"initrd\": \"/var/lib/ferry/cluster/tls/ca.key\"", "operator", NULL},
+    {"\"firmware_vars\": \"/srv/iso/vars\"", "operator", NULL},
+    {"\"firmware_vars\": \"/srv/vm/vars\"", "operator", "/srv/vm" CONFINED_SEPARATOR "vars"},
+    {"\"disks\": [{\"path\": \"/srv/iso/a\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"/srv/iso/a\", \"read_only\": true}]", "operator",
+     "/srv/iso" CONFINED_SEPARATOR "a"},
+    {"\"disks\": [{\"path\": \"/srv/vm/a\"}]", "operator", "/srv/vm" CONFINED_SEPARATOR "a"},
+    {"\"disks\": [{\"path\": \"/srv/vm/a\", \"base\": \"/etc/shadow\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"/dev/sda\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"disks:web\"}]", "operator", "/srv/disks" CONFINED_SEPARATOR "web"},
+    {"\"disks\": [{\"path\": \"disks:web\"}]", "local", "/srv/disks/web"},
+    {"\"disks\": [{\"path\": \"disks:../web\"}]", "local", NULL},
+    {"\"disks\": [{\"path\": \"disks:../web\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"disks:.ferry-private\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"/srv/vm/.ferry-private/a\"}]", "operator", NULL},
+    {"\"image\": {}, \"disks\": [{\"path\": \"disks:a\"}, {\"path\": \"/srv/iso/seed\", "
+     "\"read_only\": true}]",
+     "operator", NULL},
+    {"\"disks\": [{\"path\": \"san:web\"}]", "operator", "/dev/vg0/web"},
+    {"\"disks\": [{\"path\": \"far:web\"}]", "operator", "nbd://10.0.0.1/web?x=1"},
+    {"\"disks\": [{\"path\": \"far:web?socket=/run/x\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"nbd://10.0.0.1/web\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"nbd://10.0.0.1/web\"}]", "local", "nbd://10.0.0.1/web"},
+    {"\"disks\": [{\"path\": \"rbd:pool/image\"}]", "admin", NULL},
+    {"\"nets\": [{\"kind\": \"tap\", \"interface\": \"eth0\"}]", "admin", NULL},
+    {"\"nets\": [{\"kind\": \"tap\", \"interface\": \"eth0\"}]", "local", "eth0"},
+    {"\"nets\": [{\"kind\": \"socket\", \"path\": \"/srv/vm/s\"}]", "operator", NULL},
+    {"\"nets\": [{\"kind\": \"named\", \"network\": \"lan\"}]", "operator", ""},
+    {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"10.0.0.0/8\"]}]", "operator", "10.0.0.0/8"},
+    {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"private\", \"host\"]}]", "operator", NULL},
+    {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"169.254.169.254\"]}]", "operator", NULL},
+    {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"fd00:ec2::254\"]}]", "operator", NULL},
+    {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"fd00:ec2::254\"]}]", "admin", "fd00"},
+    {"\"vsock\": {\"cid\": 3, \"socket\": \"/srv/vm/s\"}", "admin", NULL},
+};
+
+static enum trust_level trust_level_called(const char *who)
+{
+    return strcmp(who, "local") == 0   ? TRUST_LOCAL
+           : strcmp(who, "admin") == 0 ? TRUST_ADMIN
+                                       : TRUST_OPERATOR;
+}
+
+START_TEST(hosts_offer)
+{
+    char text[300];
+    struct error err = {0};
+    json_t *facts = make_facts();
+    snprintf(text, sizeof(text), "{%s}", cases[_i].member);
+    struct machine_record machine = {.description = text};
+    char *path_policy = path_policy_update(NULL, &machine, trust_level_called(cases[_i].who));
+    json_t *description = json_loads(text, 0, NULL);
+    ck_assert_ptr_nonnull(description);
+    int r = path_policy_resolve_description(facts, path_policy, description, &err);
+    ck_assert_msg((r == 0) == (cases[_i].expected != NULL), "%s: %s", text, err.message);
+    char *resolved = json_dumps(description, 0);
+    if (cases[_i].expected)
+        ck_assert_msg(strstr(resolved, cases[_i].expected) != NULL, "%s: %s", text, resolved);
+    free(resolved);
+    free(path_policy);
+    json_decref(description);
+    json_decref(facts);
+}
+END_TEST
+
+// Returns whether the record may read the file as if a user of the host had named it.
+static bool is_local(const struct machine_record *machine, const char *path)
+{
+    char out[PATH_MAX];
+    struct error err = {0};
+    return path_policy_resolve(NULL, machine->path_policy, path, out, &err) == 0;
+}
+
+static struct machine_record change(const struct machine_record *before, const char *description,
+                                    enum trust_level caller)
+{
+    struct machine_record after = {.description = (char *)(uintptr_t)description};
+    after.path_policy = path_policy_update(before, &after, caller);
+    ck_assert_ptr_nonnull(after.path_policy);
+    return after;
+}
+
+START_TEST(changes_raise_nothing)
+{
+    struct machine_record made = change(NULL, "{\"kernel\": \"/a\"}", TRUST_LOCAL);
+    struct machine_record more =
+        change(&made, "{\"kernel\": \"/a\", \"initrd\": \"/b\"}", TRUST_OPERATOR);
+    ck_assert(is_local(&more, "/a"));
+    ck_assert(!is_local(&more, "/b"));
+    // Root changes something else.
+    struct machine_record later =
+        change(&more, "{\"kernel\": \"/a\", \"initrd\": \"/b\", \"append\": \"x\"}", TRUST_LOCAL);
+    ck_assert(is_local(&later, "/a"));
+    ck_assert(!is_local(&later, "/b"));
+    // Who could only read a file, can't write to it.
+    struct machine_record reads =
+        change(NULL, "{\"disks\": [{\"path\": \"/a\", \"read_only\": true}]}", TRUST_LOCAL);
+    struct machine_record writes =
+        change(&reads, "{\"disks\": [{\"path\": \"/a\"}]}", TRUST_OPERATOR);
+    ck_assert_ptr_null(strstr(writes.path_policy, "write"));
+    // An old record keeps what it has.
+    struct machine_record old = {.description = (char *)"{\"kernel\": \"/a\"}"};
+    struct machine_record now =
+        change(&old, "{\"kernel\": \"/a\", \"initrd\": \"/b\"}", TRUST_OPERATOR);
+    ck_assert(is_local(&old, "/a"));
+    ck_assert(is_local(&now, "/a"));
+    ck_assert(!is_local(&now, "/b"));
+    char *const texts[] = {made.path_policy,  more.path_policy,   later.path_policy,
+                           reads.path_policy, writes.path_policy, now.path_policy};
+    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
+        free(texts[i]);
+}
+END_TEST
+
+START_TEST(client_hosts_raise_nothing)
+{
+    char kernel[] = "{\"kernel\": \"/a\"}", none[] = "{}", local[] = "{\"read /a\": \"local\"}";
+    const struct machine_record plain = {.description = none, .path_policy = none};
+    const struct machine_record approved = {.description = kernel, .path_policy = local};
+    const struct machine_record theirs = {.description = kernel, .path_policy = none};
+    const struct machine_record old = {.description = kernel};
+    ck_assert(path_policy_is_kept(NULL, &theirs));
+    ck_assert(!path_policy_is_kept(NULL, &approved));
+    ck_assert(!path_policy_is_kept(NULL, &old));
+    ck_assert(!path_policy_is_kept(&plain, &approved));
+    ck_assert(!path_policy_is_kept(&plain, &old));
+    ck_assert(!path_policy_is_kept(&theirs, &old));
+    ck_assert(path_policy_is_kept(&old, &old));
+    ck_assert(path_policy_is_kept(&old, &approved));
+    ck_assert(path_policy_is_kept(&approved, &theirs));
+}
+END_TEST
+
+START_TEST(keys_are_not_offered)
+{
+    struct error err = {0};
+    json_t *facts = json_object();
+    ck_assert_int_eq(path_policy_add_directory(facts, "operator=/etc", &err), 0);
+    ck_assert_int_eq(path_policy_add_directory(facts, "operator=/usr", &err), 0);
+    path_policy_protect(facts, NULL);
+    ck_assert_uint_eq(json_array_size(json_object_get(facts, "directories")), 2);
+    path_policy_protect(facts, "/usr/../etc/passwd"); // as if that was a key
+    ck_assert_uint_eq(json_array_size(json_object_get(facts, "directories")), 1);
+    json_decref(facts);
+    char out[PATH_MAX];
+    facts = json_loads("{\"pools\": [{\"name\": \"a\", \"path\": \"/etc\"}, {\"name\": \"b\", "
+                       "\"path\": \"/usr\"}]}",
+                       0, NULL);
+    path_policy_protect(facts, "/etc/passwd");
+    ck_assert_int_eq(path_policy_resolve(facts, "{}", "a:passwd", out, &err), -EPERM);
+    ck_assert_int_eq(path_policy_resolve(facts, "{}", "b:disk", out, &err), 0);
+    ck_assert_int_eq(
+        path_policy_resolve(facts, "{\"read a:disk\": \"local\"}", "a:disk", out, &err), 0);
+    json_decref(facts);
+}
+END_TEST
+
+int main(void)
+{
+    Suite *suite = suite_create("path policy");
+    TCase *tc = tcase_create("path policy");
+    tcase_add_loop_test(tc, hosts_offer, 0, sizeof(cases) / sizeof(cases[0]));
+    tcase_add_test(tc, changes_raise_nothing);
+    tcase_add_test(tc, client_hosts_raise_nothing);
+    tcase_add_test(tc, keys_are_not_offered);
+    suite_add_tcase(suite, tc);
+    return run_suite(suite);
+}
