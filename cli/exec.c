@@ -140,7 +140,7 @@ static void kill_command(const struct common_options *common, const char *name, 
     snprintf(number, sizeof(number), "%lld", (long long)pid);
     json_t *command = json_pack("{s:s, s:[s, s]}", "path", "kill", "arg", "-TERM", number);
     if (agent_link_call(common, name, "guest-exec", command, AGENT_ANSWER_MS, NULL, &err) != 0)
-        fprintf(stderr, "ferry: exec: the command keeps running in the guest: %s\n", err.message);
+        fprintf(stderr, "warning: the command keeps running in the guest: %s\n", err.message);
 }
 
 // Prints one output stream of the command.
@@ -161,7 +161,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
     fflush(stream);
     free(bytes);
     if (json_is_true(json_object_get(status, truncated)))
-        fprintf(stderr, "ferry: exec: the agent keeps only the first 16 MiB of the output\n");
+        fprintf(stderr, "warning: the agent keeps only the first 16 MiB of the output\n");
 }
 
 static int exec_finish(const json_t *status)
@@ -201,7 +201,7 @@ static void exec_note_migration(const char *runtime_dir, const char *name)
     if (runtime_dir_open(&dir, runtime_dir, &note) != 0)
         return;
     if (machine_client_has_migrated(&dir, name, &note))
-        fprintf(stderr, "ferry: exec: note: %s\n", note.message);
+        fprintf(stderr, "note: %s\n", note.message);
     runtime_dir_close(&dir);
 }
 

@@ -67,10 +67,8 @@ static void note_changes(const struct common_options *common, const char *name,
         if (!inspect_is_same(json_object_get(present, keys[i]), json_object_get(next, keys[i])))
             text_list_add(text, sizeof(text), ", ", "%s", keys[i]);
     if (*text)
-        fprintf(
-            stderr,
-            "ferry: inspect: '%s' changes with its next start: %s (`ferry inspect --next %s`)\n",
-            name, text, name);
+        fprintf(stderr, "note: '%s' changes with its next start: %s (`ferry inspect --next %s`)\n",
+                name, text, name);
     json_decref(next);
     machine_config_free(&config);
 }
@@ -85,7 +83,7 @@ static int inspect_running(const struct common_options *common, struct control_c
     struct unknown_devices unknown;
     int r = running_machine_describe(client, common->runtime_dir, name, &config, &unknown, err);
     if (r == -ENODATA) {
-        fprintf(stderr, "ferry: inspect: %s, so this is only the guest's hardware\n", err->message);
+        fprintf(stderr, "note: %s, so this is only the guest's hardware\n", err->message);
         *err = (struct error){0};
         snprintf(config.name, sizeof(config.name), "%s", name);
         r = running_machine_ask(client, &offer, err);
@@ -95,9 +93,9 @@ static int inspect_running(const struct common_options *common, struct control_c
     if (r)
         return r;
     if (unknown.disk.code)
-        fprintf(stderr, "ferry: inspect: %s\n", unknown.disk.message);
+        fprintf(stderr, "note: %s\n", unknown.disk.message);
     if (unknown.card.code)
-        fprintf(stderr, "ferry: inspect: %s\n", unknown.card.message);
+        fprintf(stderr, "note: %s\n", unknown.card.message);
     *description = machine_config_to_json(&config);
     return *description ? 0 : error_set(err, ENOMEM, "out of memory");
 }

@@ -20,8 +20,7 @@ static int kill_by_signal(int process, pid_t pid, const char *name, struct error
     if (syscall(SYS_pidfd_send_signal, process, SIGKILL, NULL, 0) != 0 && errno != ESRCH)
         return error_set_errno(err, errno, "'%s' doesn't answer; killing process %d", name,
                                (int)pid);
-    fprintf(stderr, "ferry: kill: '%s' doesn't answer: its process %d was killed\n", name,
-            (int)pid);
+    fprintf(stderr, "warning: '%s' doesn't answer: its process %d was killed\n", name, (int)pid);
     return 0;
 }
 

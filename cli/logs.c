@@ -44,7 +44,7 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
     int r = machine_log_read(dir, name, &request, err);
     guest_text_end(&o->text, stdout);
     if (!r && o->follow && !o->common.in_cluster && machine_client_has_migrated(dir, name, &note))
-        fprintf(stderr, "ferry: logs: note: %s\n", note.message);
+        fprintf(stderr, "note: %s\n", note.message);
     return r;
 }
 

@@ -207,7 +207,7 @@ static void warn_of_networks(const char *name, const json_t *status)
     json_t *id;
     json_array_foreach (json_object_get(status, "breaks_connections_of"), i, id)
         fprintf(stderr,
-                "ferry: migrate: %s: connections through %s have broken: `ferry logs --vmm %s` "
+                "warning: %s: connections through %s have broken: `ferry logs --vmm %s` "
                 "says why\n",
                 name, output_text(id), name);
 }
@@ -217,13 +217,13 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
     struct error ignored = {0};
     json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(o->vm.common.runtime_dir, name), &ignored);
     if (json_array_size(snapshots))
-        fprintf(
-            stderr,
-            "ferry: migrate: note: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
-            "them%s\n",
-            name, name,
-            o->no_snapshots ? ""
-                            : ": the target accepts no new disks, or one side runs an older ferry");
+        fprintf(stderr,
+                "note: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
+                "them%s\n",
+                name, name,
+                o->no_snapshots
+                    ? ""
+                    : ": the target accepts no new disks, or one side runs an older ferry");
 }
 
 // Where the target is, and how the machine gets there.
@@ -327,12 +327,12 @@ static void warn_of_settings(const struct migrate_options *o, const char *name,
     migration_request_describe(&request, &ignored);
     if (machine_offer_list_dropped(&request.config, settings))
         fprintf(stderr,
-                "ferry: migrate: note: %s: the target chooses these settings itself (ferry receive "
+                "note: %s: the target chooses these settings itself (ferry receive "
                 "--config, ferry set): %s\n",
                 name, settings);
     if (*request.pending)
         fprintf(stderr,
-                "ferry: migrate: note: %s: without SSH, these changes for the next start stay "
+                "note: %s: without SSH, these changes for the next start stay "
                 "behind: %s\n",
                 name, request.pending);
 }
@@ -394,7 +394,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     way->files = ssh_target_files(target);
     if (target->socket[0])
         fprintf(stderr,
-                "ferry: migrate: note: this host doesn't reach %s directly, so the data goes "
+                "note: this host doesn't reach %s directly, so the data goes "
                 "through SSH\n",
                 way->to);
     return 0;

@@ -272,7 +272,7 @@ static void ps_mention_other_host(void)
     char top[PATH_MAX];
     if (data_dir_is_of_another_host(top))
         fprintf(stderr,
-                "ferry: ps: the machines in '%s' belong to another host with this home directory. "
+                "note: the machines in '%s' belong to another host with this home directory. "
                 "If this host replaces that host, see FERRY_DATA_DIR in `man ferry`\n",
                 top);
 }

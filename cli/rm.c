@@ -155,8 +155,7 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     // The user's files stay, so an interrupted restore must not leave them half done.
     struct error why = {0};
     if (!r && snapshot_restore_recover(SNAPSHOTS_OF(common->runtime_dir, name), &why) != 0)
-        fprintf(stderr, "ferry: rm: warning: a restore of '%s' stays incomplete: %s\n", name,
-                why.message);
+        fprintf(stderr, "warning: a restore of '%s' stays incomplete: %s\n", name, why.message);
     if (!r)
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (!r)
@@ -233,14 +232,13 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
     if (alive || uuid_parse(name, &uuid) == 0)
         return 0;
     if (saved_machine_has_files(runtime_dir, name)) {
-        fprintf(stderr, "ferry: rm: '%s' stays, because it has a disk: remove it by its name\n",
-                name);
+        fprintf(stderr, "note: '%s' stays, because it has a disk: remove it by its name\n", name);
         return 0;
     }
     json_auto_t *forwarded = forwarding_list(removal->dir->path, name);
     if (json_array_size(forwarded)) {
         fprintf(stderr,
-                "ferry: rm: '%s' stays, because this host forwards to it: remove it by its name\n",
+                "note: '%s' stays, because this host forwards to it: remove it by its name\n",
                 name);
         return 0;
     }

@@ -238,7 +238,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
     if (!r && !o->lease.epoch)
         image_check_sizes(config);
     if (!r && !o->lease.epoch)
-        r = machine_option_complete_append(config, command_run.name, err);
+        r = machine_option_complete_append(config, err);
     if (r)
         return r;
     if (o->new_machine.from_image && !*config->name)
@@ -368,11 +368,11 @@ static int run_machine(struct run_options *o)
     // A machine with a disk of its own outlives the command: it may have more to do than one login.
     bool detach = o->detach || o->new_machine.from_image;
     if (o->new_machine.from_iso && o->config.screen)
-        fprintf(stderr, "ferry: run: the machine has a screen: `ferry screen %s` shows it\n",
+        fprintf(stderr, "note: the machine has a screen: `ferry screen %s` shows it\n",
                 *o->config.name ? o->config.name : "NAME");
     int status = run_start(o, detach);
     if (status == STATUS_OK && detach)
-        start_note_boot(o->config.restart, &command_run);
+        start_note_boot(o->config.restart);
     new_machine_end(&o->new_machine, &o->config, !detach || status == STATUS_OK);
     if (status == STATUS_OK && o->new_machine.from_image && !o->new_machine.from_export &&
         !o->no_wait)

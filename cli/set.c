@@ -382,7 +382,7 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
             output_json(change.report);
         json_decref(change.report);
         if (!r && change.restart != UNCHANGED)
-            start_note_boot((enum restart_policy)change.restart, &command_set);
+            start_note_boot((enum restart_policy)change.restart);
     }
     control_client_close(change.client);
     machine_config_free(&change.before);

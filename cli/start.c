@@ -115,21 +115,17 @@ static int start_all_at_boot(const struct start_options *o, struct error *err)
     return r ? r : boot.status;
 }
 
-void start_note_boot(enum restart_policy policy, const struct subcommand *command)
+void start_note_boot(enum restart_policy policy)
 {
     static const char unit[] = "/etc/systemd/system/multi-user.target.wants/ferry-machines.service";
     if (policy != RESTART_ALWAYS && policy != RESTART_UNLESS_STOPPED)
         return;
     if (geteuid() != 0)
-        fprintf(stderr,
-                "ferry: %s: note: after a reboot of this host, `ferry start --at-boot` starts your "
-                "machines again (crontab -e: @reboot ferry start --at-boot)\n",
-                command->name);
+        fprintf(stderr, "note: after a reboot of this host, `ferry start --at-boot` starts your "
+                        "machines again (crontab -e: @reboot ferry start --at-boot)\n");
     else if (access(unit, F_OK) != 0)
-        fprintf(stderr,
-                "ferry: %s: note: the machine won't start after a reboot of this host: `systemctl "
-                "enable ferry-machines` enables that\n",
-                command->name);
+        fprintf(stderr, "note: the machine won't start after a reboot of this host: `systemctl "
+                        "enable ferry-machines` enables that\n");
 }
 
 static int cli_start(const struct subcommand *command, void *values, struct error *err)

@@ -10,4 +10,4 @@ int start_machine(const struct common_options *common, const char *name,
                   const struct subcommand *command);
 // Says on standard error what to do if the policy promises a start at boot, but nothing on this
 // host does that.
-void start_note_boot(enum restart_policy policy, const struct subcommand *command);
+void start_note_boot(enum restart_policy policy);

@@ -86,7 +86,7 @@ void machine_end_report(const struct machine_end *end)
     if (crash)
         fprintf(stderr, "ferry: run: the guest crashed:\n%s", crash);
     else if (reason == MACHINE_STOP_MIGRATED)
-        fprintf(stderr, "ferry: run: note: '%s' has migrated to %s\n", end->config->name,
+        fprintf(stderr, "note: '%s' has migrated to %s\n", end->config->name,
                 json_field_text(migration, "target"));
     else if (reason == MACHINE_STOP_KILLED)
         fprintf(stderr, "ferry: run: '%s' was killed\n", end->config->name);

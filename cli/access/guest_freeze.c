@@ -35,9 +35,8 @@ void guest_freeze_end(struct guest_freeze *freeze)
                             AGENT_ANSWER_MS, &status, &err);
     const char *text = json_string_value(status);
     if (r || !text || strcmp(text, "thawed") != 0)
-        fprintf(
-            stderr,
-            "ferry: snapshot: the guest's file systems may still be frozen%s%s (try `ferry reset "
-            "%s` if it hangs)\n",
-            r ? ": " : "", r ? err.message : "", freeze->machine);
+        fprintf(stderr,
+                "warning: the guest's file systems may still be frozen%s%s (try `ferry reset "
+                "%s` if it hangs)\n",
+                r ? ": " : "", r ? err.message : "", freeze->machine);
 }

@@ -166,7 +166,7 @@ static int cluster_disks_remove_one(const struct common_options *common,
     bool is_deleted = json_is_true(json_object_get(result, "deleted"));
     output_name(reference, is_deleted ? "removed" : "forgotten", common->format);
     if (!is_deleted && common->format == OUTPUT_TEXT)
-        fprintf(stderr, "ferry: disk rm: the file stays, because ferry has not made it\n");
+        fprintf(stderr, "note: the file stays, because ferry has not made it\n");
     return 0;
 }
 

@@ -35,12 +35,11 @@ int cluster_net_create(const struct common_options *common, json_t *params, stru
     daemon_await(common, VERDICTS_NS, "network.show", json_pack("{s:s}", "network", name),
                  cluster_net_has_verdicts, &network, &(struct error){0});
     json_array_foreach (json_object_get(network, "awaited"), i, one)
-        fprintf(stderr, "ferry: net create: host '%s' hasn't answered yet\n", output_text(one));
+        fprintf(stderr, "note: host '%s' hasn't answered yet\n", output_text(one));
     json_array_foreach (json_object_get(network, "refusals"), i, one)
-        fprintf(
-            stderr,
-            "ferry: net create: host '%s' refuses the network, and runs none of its machines: %s\n",
-            output_text_of(one, "host"), output_text_of(one, "reason"));
+        fprintf(stderr,
+                "warning: host '%s' refuses the network, and runs none of its machines: %s\n",
+                output_text_of(one, "host"), output_text_of(one, "reason"));
     if (network && !output_number_of(network, "hosts"))
         return error_set(
             err, ENETDOWN,
@@ -60,7 +59,7 @@ void cluster_net_warn_of_nat(const struct common_options *common, const json_t *
                     &(struct error){0});
         if (json_is_true(json_object_get(network, "nat")))
             fprintf(stderr,
-                    "ferry: migrate: %s: connections to the outside through the NAT of '%s' break "
+                    "warning: %s: connections to the outside through the NAT of '%s' break "
                     "at the migration; those within the network stay\n",
                     output_text_of(machine, "name"), name);
     }

@@ -82,7 +82,7 @@ static void add_own_keys(struct login_options *login)
 {
     login_keys_add_own(&login->keys);
     if (!login->keys.count && !login->user_data)
-        fprintf(stderr, "ferry: vm create: you have no SSH key (~/.ssh/*.pub), so only `ferry vm "
+        fprintf(stderr, "note: you have no SSH key (~/.ssh/*.pub), so only `ferry vm "
                         "console` lets you in: --ssh-key FILE names a key\n");
 }
 

@@ -117,7 +117,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
             return r;
         fd = vm_ssh_connect_server(&link, err);
         if (fd == -EAGAIN && !waits)
-            fprintf(stderr, "ferry: waiting for the machine's SSH server (Ctrl-C cancels)\n");
+            fprintf(stderr, "note: waiting for the machine's SSH server (Ctrl-C cancels)\n");
         if (fd >= 0) {
             byte_relay_stdio(fd);
             close(fd);

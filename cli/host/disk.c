@@ -166,7 +166,7 @@ static int disk_delete(const struct common_options *common, const struct invento
     output_name(inventory_name_disk(machine, disk, name), stays ? "forgotten" : "removed",
                 common->format);
     if (stays && !disk->is_missing && common->format == OUTPUT_TEXT)
-        fprintf(stderr, "ferry: disk rm: the file stays, because ferry has not made it\n");
+        fprintf(stderr, "note: the file stays, because ferry has not made it\n");
     return 0;
 }
 
@@ -218,7 +218,7 @@ static int disk_prune_run(const struct subcommand *command, void *values, struct
                 continue;
             int r = disk_delete(&o->common, &inventory, machine, disk, is_old && o->old, err);
             if (r == -EPERM || r == -EBUSY)
-                fprintf(stderr, "ferry: disk prune: %s\n", err->message);
+                fprintf(stderr, "note: %s\n", err->message);
             else if (r)
                 status = command_fail(command, err);
         }

@@ -58,7 +58,7 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
     if (r)
         return r;
     if (*image.machine && !o->name)
-        fprintf(stderr, "ferry: image import: note: only the disks were stored. With --name, ferry "
+        fprintf(stderr, "note: only the disks were stored. With --name, ferry "
                         "also keeps the machine's hardware settings and its list of disks\n");
     image_print(&image, o->download ? "pulled" : "imported", o->common.format);
     image_release(&image);

@@ -157,7 +157,7 @@ static int net_check_beside_cluster(const struct net_options *o, struct error *e
     if (json_list_find(json_object_get(answer, "networks"), "name", name))
         return error_set(err, EEXIST, "this host's cluster has a network '%s' already", name);
     if (answer && o->vxlan)
-        fprintf(stderr, "ferry: net create: note: in a cluster, --cluster replaces --vxlan and "
+        fprintf(stderr, "note: in a cluster, --cluster replaces --vxlan and "
                         "--peers: it encrypts, and needs no special host\n");
     return 0;
 }

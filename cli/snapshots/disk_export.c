@@ -31,7 +31,7 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
             "'%s' is an incomplete copy: export the disk on the host that has its machine",
             reference);
     if (disk->state != DISK_STATE_CURRENT)
-        fprintf(stderr, "ferry: disk export: note that the state of '%s' is '%s'\n", reference,
+        fprintf(stderr, "note: the state of '%s' is '%s'\n", reference,
                 disk_state_names[disk->state]);
     if (disk->number < 0)
         return disk_export_files(&(struct disk_config){.path = disk->path, .base = disk->base},

@@ -212,8 +212,7 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
                 ? snapshot_restore_commit_and_launch(&restore, snapshots_launch, &launch, err)
                 : snapshot_restore_commit(&restore, err);
     for (size_t i = 0; !r && i < json_array_size(restore.notes); i++)
-        fprintf(stderr, "ferry: restore: %s\n",
-                json_string_value(json_array_get(restore.notes, i)));
+        fprintf(stderr, "note: %s\n", json_string_value(json_array_get(restore.notes, i)));
     snapshot_restore_end(&restore);
     if (!r && !restore.has_memory)
         snapshots_report_stopped(common, machine);
@@ -302,7 +301,7 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
     if (common->format != OUTPUT_JSON && !common->in_cluster &&
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,
-                "ferry: snapshot ls: removed snapshots take space until they are merged. `ferry "
+                "note: removed snapshots take space until they are merged. `ferry "
                 "snapshot rm %s --wait` completes the merge\n",
                 arguments[0]);
     return STATUS_OK;

@@ -45,7 +45,7 @@ static void print_keys(const struct store_options *o, const struct store_op_resu
     if (o->count_only)
         printf("%lu\n", op->count);
     if (op->more && !o->limit)
-        fprintf(stderr, "ferry: store get: there are more keys: repeat the command with --end, "
+        fprintf(stderr, "note: there are more keys: repeat the command with --end, "
                         "from the last key on\n");
 }
 

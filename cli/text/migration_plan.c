@@ -100,6 +100,6 @@ bool migration_plan_report(const json_t *plan, bool dry_run, int format)
         return false;
     }
     json_array_foreach (json_object_get(plan, "notes"), i, note)
-        fprintf(stderr, "ferry: migrate: note: %s: %s\n", name, output_text(note));
+        fprintf(stderr, "note: %s: %s\n", name, output_text(note));
     return true;
 }

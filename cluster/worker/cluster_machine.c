@@ -351,7 +351,7 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
         r = describe_image(machine, image, err);
     new_machine_set_agent(options, config);
     if (!r)
-        r = machine_option_complete_append(config, "vm create", err);
+        r = machine_option_complete_append(config, err);
     if (!r)
         r = machine_config_check(config, err);
     if (!r)

@@ -63,8 +63,7 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
                          "kernel '%s': this host's KVM emulates ring 0, which is too slow for "
                          "Linux: use another host, or --force to try (see `ferry doctor`)",
                          config->kernel);
-    fprintf(stderr,
-            "ferry: run: warning: this host's KVM emulates ring 0: '%s' will be very slow\n",
+    fprintf(stderr, "warning: this host's KVM emulates ring 0: '%s' will be very slow\n",
             config->kernel);
     log_warning("this host's KVM emulates ring 0");
     return 0;

@@ -47,18 +47,15 @@ static bool is_linux(const char *path)
     return n == sizeof(magic) && memcmp(magic, "HdrS", sizeof(magic)) == 0;
 }
 
-int machine_option_complete_append(struct machine_config *config, const char *command,
-                                   struct error *err)
+int machine_option_complete_append(struct machine_config *config, struct error *err)
 {
     static const char console[] = "console=ttyS0";
     if (!config->kernel || strstr(config->append, "console=") || !is_linux(config->kernel))
         return 0;
     if (!config->append[0])
         return machine_option_set_text(&config->append, console, err);
-    fprintf(
-        stderr,
-        "ferry: %s: note: Linux will print nothing here or to `ferry logs`: --append has no %s\n",
-        command, console);
+    fprintf(stderr, "note: Linux will print nothing here or to `ferry logs`: --append has no %s\n",
+            console);
     return 0;
 }
 

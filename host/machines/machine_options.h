@@ -14,8 +14,7 @@ int machine_option_add_disk(void *config, const char *text, struct error *err);
 int machine_option_add_net(void *config, const char *text, struct error *err);
 // Without console=ttyS0, Linux prints nothing to ferry's console. Adds that argument if a Linux
 // kernel has no command line, and otherwise prints a hint if there is no console.
-int machine_option_complete_append(struct machine_config *config, const char *command,
-                                   struct error *err);
+int machine_option_complete_append(struct machine_config *config, struct error *err);
 // Makes all paths absolute, so that the description is valid in any directory.
 int machine_options_make_absolute(struct machine_config *config, struct error *err);
 // Adds a disk by its path, in which commas needn't be doubled. `options` is "" or ",ro,...". With

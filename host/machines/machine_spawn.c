@@ -263,7 +263,7 @@ static void spawn_prepare_for_logout(struct spawn_document *d, const struct star
     if (d->by_ssh)
         d->err = why;
     else
-        fprintf(stderr, "ferry: warning: %s\n", why.message);
+        fprintf(stderr, "warning: %s\n", why.message);
 }
 
 // Sends the document, and frees it.

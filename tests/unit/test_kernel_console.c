@@ -30,7 +30,7 @@ START_TEST(completes)
     ck_assert_int_eq(machine_config_init(&config), 0);
     ck_assert_int_eq(machine_option_set_kernel(&config, path, &err), 0);
     ck_assert_int_eq(machine_option_set_append(&config, cases[_i].append, &err), 0);
-    ck_assert_int_eq(machine_option_complete_append(&config, "run", &err), 0);
+    ck_assert_int_eq(machine_option_complete_append(&config, &err), 0);
     ck_assert_str_eq(config.append, cases[_i].wanted);
     machine_config_free(&config);
     unlink(path);

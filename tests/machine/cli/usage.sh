@@ -94,7 +94,7 @@ echo "{\"disks\": [{\"path\": \"$work/disk.qcow2\"}]}" >"$work/known.json"
 says "or it is the disk of a known machine" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --config "$work/known.json"
 # The beginning of a Linux kernel.
 { head -c 514 /dev/zero && printf HdrS; } >"$work/linux"
-says "Linux without a console" 1 "ferry: run: note: Linux will print nothing*--append has no console=ttyS0*" \
+says "Linux without a console" 1 "note: Linux will print nothing*--append has no console=ttyS0*" \
     ferry run --kernel "$work/linux" --append quiet
 says "missing kernel with --debug-exit" 2 "ferry: run: kernel '*" ferry run --debug-exit --kernel nowhere
 check "failed starts leave no machine" [ -z "$(ls "$FERRY_RUNTIME_DIR")" ]
