@@ -42,6 +42,17 @@ struct run_options {
 
 // ---- options ----
 
+// Describes the options so far, with the defaults for the settings that no option has chosen yet.
+static json_t *run_describe_options(const struct machine_config *config)
+{
+    struct machine_config whole = *config;
+    new_machine_end_options(&(struct new_machine){0}, &whole);
+    json_t *description = machine_config_to_json(&whole);
+    if (!config->cpu_model)
+        free(whole.cpu_model);
+    return description;
+}
+
 // Options before --config have made the description `before`. Fails if the file has undone one.
 static int run_check_overridden(json_t *before, const struct machine_config *config,
                                 struct error *err)
@@ -50,8 +61,7 @@ static int run_check_overridden(json_t *before, const struct machine_config *con
     if (machine_config_init(&initial) != 0)
         return error_set(err, ENOMEM, "out of memory");
     initial.memory = initial.cpus = 0;
-    json_auto_t *defaults = machine_config_to_json(&initial),
-                *after = machine_config_to_json(config);
+    json_auto_t *defaults = machine_config_to_json(&initial), *after = run_describe_options(config);
     const char *key;
     json_t *value;
     json_object_foreach (before, key, value) {
@@ -67,7 +77,7 @@ static int run_check_overridden(json_t *before, const struct machine_config *con
 static int read_config(void *values, const char *path, struct error *err)
 {
     struct run_options *o = values;
-    json_auto_t *before = machine_config_to_json(&o->config);
+    json_auto_t *before = run_describe_options(&o->config);
     int r = machine_config_from_file(&o->config, path, err)
                 ?: run_check_overridden(before, &o->config, err);
     o->file_cards = o->config.net_count;
