@@ -753,8 +753,10 @@ static void await_work(struct agent_driver *driver)
 static void *agent_main(void *opaque)
 {
     struct agent_driver *driver = opaque;
+    auto_close int rules_watch = -1;
     while (!atomic_load(&driver->thread.stop)) {
         take_options(driver);
+        host_networks_guard_filters(&driver->thread.sleeper, &rules_watch);
         agent_poll(driver);
         await_work(driver);
     }

@@ -18,6 +18,7 @@
 #include "base/log.h"
 #include "devices/net/net_mac.h"
 #include "host/networks/network.h"
+#include "host/networks/network_rules.h"
 
 enum { LINES_SIZE = 1024 };
 
@@ -66,6 +67,33 @@ uint64_t host_networks_unchanged_ns(void)
     uint64_t changed = (uint64_t)all.st_mtim.tv_sec * NSEC_PER_SEC + (uint64_t)all.st_mtim.tv_nsec;
     uint64_t now = clock_realtime_ns();
     return now > changed ? now - changed : 0;
+}
+
+// ---- the filters ----
+
+struct filter_guard {
+    const struct sleeper *sleeper;
+    int *watch;
+};
+
+static void host_networks_guard_filter(int directory, const char *name, void *opaque)
+{
+    const struct filter_guard *guard = opaque;
+    struct network network;
+    struct error err = {0};
+    if (network_read(&network, name, &err) || !network.cluster.id)
+        return;
+    if (*guard->watch < 0 && (*guard->watch = network_rules_watch()) >= 0)
+        sleeper_add(guard->sleeper, *guard->watch);
+    // After a failure, the network driver tries again, and reports the reason.
+    if (network_rules_are_lost(&network) && network_rules_restore(name, &err))
+        log_debug("network '%s': restoring the filter: %s", name, err.message);
+}
+
+void host_networks_guard_filters(const struct sleeper *sleeper, int *watch)
+{
+    if (*watch < 0 || network_rules_have_changed(*watch))
+        host_networks_visit(host_networks_guard_filter, &(struct filter_guard){sleeper, watch});
 }
 
 // ---- names ----

@@ -7,6 +7,7 @@
 
 #include <jansson.h>
 
+#include "base/sleeper.h"
 #include "cluster/records/view.h"
 
 // Calls visit() with the directory of each network, also of those that belong to the cluster.
@@ -31,3 +32,8 @@ struct named_machines {
 // If the view is filtered, networks that serve other hosts stay as they are.
 void host_networks_name_machines(const struct record_view *view, bool is_filtered,
                                  struct named_machines *named);
+
+// Restores the filters of the cluster's networks if a firewall has removed them. Needs no store.
+// *watch begins as -1, and becomes a descriptor that wakes `sleeper` when the host's rules change.
+// The caller closes it.
+void host_networks_guard_filters(const struct sleeper *sleeper, int *watch);

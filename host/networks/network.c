@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/capability.h>
+#include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -413,6 +414,11 @@ static int add_taken(const char *name, void *opaque)
 static int check_subnet(const struct taken *taken, const struct subnet *subnet, struct error *err)
 {
     char text[SUBNET_TEXT_SIZE], other[SUBNET_TEXT_SIZE];
+    const unsigned first_byte = subnet->address >> 24;
+    if (first_byte == 0 || first_byte == IN_LOOPBACKNET || IN_MULTICAST(subnet->address))
+        return error_set(err, EINVAL,
+                         "the subnet %s is reserved: choose a private one, such as 10.1.2.0/24",
+                         subnet_format(subnet, text));
     for (unsigned i = 0; i < taken->count; i++)
         if ((i >= taken->routes || taken->subnets[i].prefix >= subnet->prefix) &&
             subnet_overlaps(&taken->subnets[i], subnet))

@@ -55,6 +55,14 @@ int network_find_underlay(const char *address, struct network_underlay *underlay
         chosen = chosen->ai_next;
     underlay_format((chosen ? chosen : found)->ai_addr, underlay->address);
     freeaddrinfo(found);
+    // Debian's /etc/hosts gives the host's own name such an address.
+    if (subnet_parse_address(underlay->address) >> 24 == IN_LOOPBACKNET &&
+        !subnet_parse_address(host) && strcmp(host, "localhost") != 0)
+        return error_set(
+            err, EADDRNOTAVAIL,
+            "this host's name '%s' resolves to %s here, which other hosts can't "
+            "reach: correct /etc/hosts, or give ferryd an IP address (--advertise-client)",
+            host, underlay->address);
     if (getifaddrs(&all) != 0)
         return error_set_errno(err, errno, "reading the addresses of this host");
     for (const struct ifaddrs *one = all; one; one = one->ifa_next)

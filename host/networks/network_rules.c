@@ -17,6 +17,7 @@
 
 #define VLAN_TAGS    "ether type { 0x8100, 0x88a8, 0x9100 }"
 #define FOR_SWITCHES "ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00" // STP, LLDP, 802.1X
+#define NOBODY       "65534"
 #define RARP         "0x8035" // announces a machine after a migration
 
 static void rules_begin_hook(FILE *out, const char *name, const char *type, const char *hook,
@@ -88,7 +89,9 @@ static void rules_check_addresses(FILE *out, const json_t *ports, const char *ma
 static void rules_limit_ports(FILE *out, const struct card_rules *rules)
 {
     char source[SUBNET_TEXT_SIZE];
-    fputs("tcp flags & (syn | ack) != syn accept\n"
+    // A fragment at offset 8 would bring other flags than those that were checked (RFC 1858).
+    fputs("ip protocol 6 ip frag-off & 0x1fff == 1 drop\n"
+          "tcp flags & (syn | ack) != syn accept\n"
           "ether type arp accept\n"
           "meta l4proto { 1, 2, 58 } accept\n" // ICMP, IGMP, ICMPv6
           "ip frag-off & 0x1fff != 0 accept\n"
@@ -160,6 +163,17 @@ static void rules_separate_hosts(FILE *out, const struct network *network)
     fprintf(out, "oifname \"%s\" drop\noif @taps %sdrop\n}\n", link, unserved);
 }
 
+// With br_netfilter, the host would track connections between guests. A guest could then invent a
+// connection from a host or from another network, and send "answers" there.
+static void rules_skip_tracking(FILE *out, const struct network *network)
+{
+    char link[IFNAMSIZ];
+    network_link_name(network, link);
+    rules_begin_hook(out, "untracked", "filter", "prerouting", "filter");
+    fprintf(out, "iifname \"%s\" notrack\niif @taps %snotrack\n}\n", link,
+            network->subnet.prefix ? "meta pkttype != host " : "");
+}
+
 static int rules_write_bridge(FILE *out, const struct network *network, const char *directory,
                               struct error *err)
 {
@@ -178,8 +192,13 @@ static int rules_write_bridge(FILE *out, const struct network *network, const ch
     fputs("iif vmap @senders\n}\n", out);
     rules_begin_hook(out, "to_guests", "filter", "postrouting", "filter");
     fputs("oif vmap @receivers\n}\n", out);
-    if (network->cluster.id)
+    // A guest that may choose its source address must not pose as another host's tunnel.
+    rules_begin_hook(out, "to_tunnels", "filter", "input", "filter");
+    fprintf(out, "iif @taps udp dport %d udp sport < 1024 drop\n}\n", NETWORK_VXLAN_PORT);
+    if (network->cluster.id) {
         rules_separate_hosts(out, network);
+        rules_skip_tracking(out, network);
+    }
     fputs("}\n", out);
     json_array_foreach (ports, i, port)
         rules_write_port(out, network, ports, port);
@@ -220,6 +239,18 @@ static void rules_protect_host(FILE *out, const struct network *network, const c
             "ip daddr %s icmp type echo-request accept\n"
             "drop\n}\n",
             network->bridge, router, router, NETWORK_DNS_PORT, router);
+}
+
+// The packets of all guests with --net user come from the host itself: from passt, as `nobody`.
+static void rules_exclude_user_nets(FILE *out, const struct network *network)
+{
+    rules_begin_hook(out, "from_host", "filter", "output", "filter");
+    fprintf(out,
+            "oifname != \"%s\" accept\n"
+            "udp sport 67 udp dport 68 accept\n" // dnsmasq may have the same user
+            "ct direction reply accept\n"
+            "meta skuid " NOBODY " drop\n}\n",
+            network->bridge);
 }
 
 static void rules_write_range(void *out, const struct net_range *range, bool is_allowed)
@@ -297,6 +328,8 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
         rules_protect_tunnel(out, network);
     if (network->dhcp)
         rules_redirect_dns(out, router);
+    if (network->dhcp && cluster->id)
+        rules_exclude_user_nets(out, network);
     if (network->dhcp && cluster->is_isolated)
         rules_protect_host(out, network, router);
     if (network->nat || (network->dhcp && cluster->id))
@@ -383,6 +416,36 @@ bool network_rules_are_lost(const struct network *network)
     auto_close int netlink = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_NETFILTER);
     return (network->filters && !rules_table_exists(netlink, NFPROTO_BRIDGE, network)) ||
            (rules_have_ip_table(network) && !rules_table_exists(netlink, NFPROTO_IPV4, network));
+}
+
+int network_rules_watch(void)
+{
+    const struct sockaddr_nl changes = {.nl_family = AF_NETLINK,
+                                        .nl_groups = 1u << (NFNLGRP_NFTABLES - 1)};
+    int watch = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK, NETLINK_NETFILTER);
+    if (watch < 0 || bind(watch, (const struct sockaddr *)&changes, sizeof(changes)) == 0)
+        return watch;
+    close(watch);
+    return -1;
+}
+
+bool network_rules_have_changed(int watch)
+{
+    bool has_changed = false;
+    char byte;
+    while (recv(watch, &byte, 1, 0) >= 0 || errno == ENOBUFS)
+        has_changed = true;
+    return has_changed;
+}
+
+int network_rules_restore(const char *name, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_close int lock = network_open(name, false, &network, directory, err);
+    if (lock < 0)
+        return lock;
+    return if_nametoindex(network.bridge) ? network_rules_set(&network, directory, err) : 0;
 }
 
 int network_rules_list_probes(const struct network *network, char **text, struct error *err)

@@ -16,5 +16,12 @@ int network_rules_set_ports(const struct network *network, const char *directory
 int network_rules_remove(const struct network *network, struct error *err);
 // Whether the filter is gone, as after a reload of the host's firewall. Starts no program.
 bool network_rules_are_lost(const struct network *network);
+// Returns a new descriptor that becomes readable when anybody changes the host's rules, or -1.
+int network_rules_watch(void);
+// Reads all that has arrived at that descriptor, and returns whether there was anything.
+bool network_rules_have_changed(int watch);
+// Takes the networks' lock, and writes the rules of a network again if its bridge exists. Returns
+// 0, or -errno with a message: -EAGAIN while another process changes a network.
+int network_rules_restore(const char *name, struct error *err);
 // Returns a text with the source addresses of the last minute's probes. The caller frees it.
 int network_rules_list_probes(const struct network *network, char **text, struct error *err);

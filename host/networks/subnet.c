@@ -104,8 +104,12 @@ int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err)
     // Interface, destination, gateway, flags, three counters, mask. The numbers are in network byte
     // order.
     while (count < limit && fgets(line, sizeof(line), file)) {
-        unsigned destination, mask;
-        if (sscanf(line, "%*s %x %*x %*x %*s %*s %*s %x", &destination, &mask) == 2 && mask)
+        unsigned destination, gateway, mask;
+        if (sscanf(line, "%*s %x %x %*x %*s %*s %*s %x", &destination, &gateway, &mask) != 3)
+            continue;
+        if (!mask && gateway)
+            routes[count++] = (struct subnet){ntohl(gateway), 32};
+        else if (mask)
             routes[count++] =
                 (struct subnet){ntohl(destination), (unsigned)__builtin_popcount(mask)};
     }

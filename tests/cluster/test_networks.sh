@@ -50,6 +50,7 @@ says "no forged frame arrives" 0 "own-arp own-dhcp" sends forged evil shop_db
 has_ports() { [ "$(sends ports evil shop_db)" = "$1" ]; }
 check "ports are closed" on 1 net ports shop_db net0 "tcp:22@$(address_of evil)" udp:53@10.5.0.3
 check "while the machine runs" await has_ports "tcp22 tcp-answer"
+says "no fragment replaces the flags of TCP" 0 "offset1400" sends fragments evil shop_db
 says "a wrong rule is refused" 1 "*is not a rule*" on 1 net ports shop_db net0 ssh
 
 # ---- tenants ----
@@ -71,18 +72,28 @@ inside 1 ip route add default via 10.77.0.254 table 9
 inside 1 ip rule add from 10.4.0.0/14 to 10.77.0.2 table 9 # the hub sees these packets, too
 host_processes hub
 # Counts what reaches the host itself or the other network, after ferry's rules.
-inside 1 nft 'table ip seen { counter hits { }
+inside 1 nft 'table ip seen { counter hits { }; counter tunnel { }; counter tracked { }
+    chain tunnels { type filter hook input priority -1; iifname br-shop udp dport 4789 counter name tunnel; }
+    chain within { type filter hook forward priority 100; iifname br-shop oifname br-shop tcp sport 4000 ct state new counter name tracked; }
     chain in { type filter hook input priority 100; udp sport 600 counter name hits; }
     chain on { type filter hook forward priority 100; oifname br-shop udp sport 600 counter name hits; }; }'
 routes() { # MACHINE NETWORK
     python3 tests/lib/forge_frames.py routed "$(card_of "$1")" \
         "$(cat "$work/inithub"),$(inside 1 ip -json link show "br-$2" | jq -r '.[0].address'),10.77.0.254" \
-        10.77.0.1:9 10.7.0.1:9 "$(address_of evil):9" 10.77.0.2:9 10.77.0.2:4789 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9
+        10.77.0.1:9 10.77.0.1:4789 10.7.0.1:9 "$(address_of evil):9" 10.77.0.2:9 10.77.0.2:4789 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9
 }
 says "it reaches only what its tenant may, and no other host" 0 "203.0.113.1:9" routes acme/app acme
 says "nor its own host, or another network" 0 "*packets 0 *" inside 1 nft list counter ip seen hits
 says "other guests reach all but the hosts' tunnels" 0 "*10.77.0.2:9 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9" routes shop_db shop
 says "also their host" 0 "*packets [1-9]*" inside 1 nft list counter ip seen hits
+says "but not its tunnels" 0 "*packets 0 *" inside 1 nft list counter ip seen tunnel
+quiet sends ports evil shop_db
+says "frames between guests make no connection that could be answered" 0 "*packets 0 *" inside 1 nft list counter ip seen tracked
+sends_as() { inside 1 setpriv --reuid "$1" bash -c "echo >/dev/udp/$(address_of acme/app)/9"; }
+check "the host reaches the tenant's guest" sends_as 0
+check "the passt of other guests doesn't" not sends_as nobody
+says "a subnet can't hide a host's gateway" 0 "*'h1' refuses*10.77.0.254/32*" create hiding --subnet 10.77.0.128/25
+says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 
 # ---- an uplink ----
 require "the hosts have a second interface" office_start

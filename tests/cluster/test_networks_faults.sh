@@ -22,7 +22,8 @@ for i in 1 2 3; do
     quiet on 1 cluster undrain "h$i"
 done
 says "a migration warns of connections through NAT" 0 "*NAT of 'shop' break*" on 1 vm migrate web --to h3 --wait
-says "the rules have come along" 0 "tcp-answer" sends ports client web
+has_rules() { [ "$(sends ports client web)" = tcp-answer ]; } # fails until the old process has ended
+check "the rules have come along" await has_rules
 
 inside 3 nft flush ruleset
 check "rules that a firewall has removed come back" await inside 3 nft list table bridge ferry-shop

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""forge_frames.py forged|ports|routed SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
+"""forge_frames.py forged|ports|fragments|routed SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
 
 SENDER and RECEIVER are "PID,MAC,ADDRESS" of machines with one card. Prints the names of the frames that have reached the
 receiver's tap. `routed` sends to the gateway, whose MAC address is that of RECEIVER, and watches all interfaces in the
@@ -39,8 +39,8 @@ def ether(kind, body, source=me.mac, target=peer.mac):
     return target + source + struct.pack("!H", kind) + body
 
 
-def ip(protocol, body, source=me.ip, target=peer.ip):
-    head = struct.pack("!BBHIBBH4s4s", 0x45, 0, 20 + len(body), 0, 64, protocol, 0, source, target)
+def ip(protocol, body, source=me.ip, target=peer.ip, offset=0):
+    head = struct.pack("!BBHIBBH4s4s", 0x45, 0, 20 + len(body), offset // 8, 64, protocol, 0, source, target)
     return head[:10] + struct.pack("!H", -sum(struct.unpack("!10H", head)) % 0xFFFF) + head[12:] + body
 
 
@@ -90,6 +90,10 @@ def ports():
             "udp123": ether(0x800, udp(123))}
 
 
+def fragments():
+    return {f"offset{offset}": ether(0x800, ip(6, TAIL, offset=offset)) for offset in (8, 1400)}
+
+
 def routed():
     targets = {text: text.split(":") for text in sys.argv[4:]}
     return {text: ether(0x800, udp(int(port), source_port=600, target=socket.inet_aton(address)))
@@ -97,7 +101,8 @@ def routed():
 
 
 def main():
-    frames = {"forged": forged, "ports": ports, "routed": routed}[sys.argv[1]]() | {"last": ether(0x800, udp(40000))}
+    frames = {"forged": forged, "ports": ports, "fragments": fragments, "routed": routed}[sys.argv[1]]()
+    frames["last"] = ether(0x800, udp(40000))
     os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])  # one CPU keeps the order of the frames
     tap = tap_of(me.pid)
     peer_tap = sys.argv[1] != "routed" and tap_of(peer.pid)
