@@ -14,6 +14,7 @@
 #include "cli/console.h"
 #include "cli/options/cpu_options.h"
 #include "cli/options/lease_option.h"
+#include "cli/snapshots/snapshots.h"
 #include "cli/start.h"
 #include "cli/text/image_progress.h"
 #include "cli/text/other_names.h"
@@ -25,6 +26,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/machines/ssh_server.h"
 #include "host/provision/boot_reader.h"
+#include "host/provision/boot_source.h"
 #include "host/provision/new_machine.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -390,6 +392,21 @@ static int run_machine(struct run_options *o)
     return status;
 }
 
+// `ferry snapshot import` takes only archives, also if an image has the file's name.
+static int run_prepare_archive(struct run_options *o, const char *file, struct error *err)
+{
+    char path[PATH_MAX];
+    enum boot_source source;
+    snprintf(path, sizeof(path), "%s%s", strchr(file, '/') ? "" : "./", file);
+    if (access(path, R_OK) != 0)
+        error_set_errno(err, errno, "'%s'", file);
+    else if (boot_source_recognise(path, &source, err) != 0 || source != BOOT_SOURCE_FORMAT)
+        error_set(err, EINVAL, "'%s' is not an archive of `ferry snapshot export`", file);
+    else
+        return run_prepare(o, path, err);
+    return start_failure_status(&o->config);
+}
+
 static int run_main(const struct subcommand *command, int argc, char **argv)
 {
     struct run_options o = {0};
@@ -408,12 +425,14 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     }
     o.new_machine.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO) {
-        status = run_prepare(&o, arguments[0], &err);
+        status = strcmp(command->name, snapshot_import.name) == 0
+                     ? run_prepare_archive(&o, arguments[0], &err)
+                     : run_prepare(&o, arguments[0], &err);
         if (status == OPTIONS_GO &&
             (run_complete_config(&o, &err) != 0 || check_end(&o, &err) != 0))
             status = STATUS_USAGE;
         if (status != OPTIONS_GO) {
-            command_fail(&command_run, &err);
+            command_fail(command, &err);
             new_machine_end(&o.new_machine, &o.config, false);
         }
     }
@@ -450,5 +469,14 @@ const struct subcommand command_run = {
                 "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
     .options = run_options,
     .hints = other_machine_options,
+    .run = run_main,
+};
+
+const struct subcommand snapshot_import = {
+    .name = "snapshot import",
+    .arguments = "FILE",
+    .summary = "starts the machine that `ferry snapshot export` has written to FILE",
+    .details = "The options are those of `ferry run`, and override the settings in FILE.",
+    .options = run_options,
     .run = run_main,
 };

@@ -221,8 +221,8 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
     *err = (struct error){0};
     machine->images = json_object_get(copies, "images");
     machine->hosts = json_object_get(hosts, "hosts");
-    machine->transfer =
-        (struct image_pull_options){.progress = image_progress_show, .opaque = &display};
+    machine->transfer = (struct image_pull_options){
+        .progress = image_progress_show, .note = image_progress_note, .opaque = &display};
     image_progress_begin(&display);
     json_t *description = cluster_machine_describe(machine, name, err);
     image_progress_end(&display);

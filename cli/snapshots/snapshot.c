@@ -48,6 +48,9 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         (strcmp(argv[1], "create") == 0 || strcmp(argv[1], "restore") == 0))
         return options_usage_error(command, "use `ferry %s %s %s`",
                                    argv[1][0] == 'c' ? "snapshot" : "restore", argv[2], argv[3]);
+    if (other == &snapshot_import && command->cluster_only)
+        return options_usage_error(command, "a cluster can't import a machine: `ferry snapshot "
+                                            "import FILE` starts the machine on this host");
     if (other) {
         struct subcommand member = *other;
         member.cluster_only = command->cluster_only;

@@ -477,7 +477,7 @@ const struct subcommand *snapshots_command(const char *word)
                     {"delete", &snapshot_rm},
                     {"verify", &snapshot_verify_command},
                     {"export", &snapshot_export_command},
-                    {"import", &command_run}};
+                    {"import", &snapshot_import}};
     for (size_t i = 0; i < sizeof(commands) / sizeof(commands[0]); i++)
         if (strcmp(word, commands[i].word) == 0)
             return commands[i].command;

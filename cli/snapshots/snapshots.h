@@ -27,3 +27,6 @@ bool snapshots_is_path(const char *argument);
 // prints an error and returns STATUS_USAGE.
 int snapshots_read_name_or_file(const struct subcommand *command, const char *snapshot,
                                 const char **file);
+
+// `ferry run` for an archive.
+extern const struct subcommand snapshot_import;

@@ -198,12 +198,14 @@ static int image_context_announce(struct image_context *context, const struct im
     struct cluster_image_record *about = &record->value.image;
     int r = record_client_get(&context->records, RECORD_IMAGE, image->digest, record, err);
     const uint64_t mod = about->mod;
-    bool is_named = *image->name ? strcmp(image->name, copy->name) != 0 : *name && !about->name[0];
+    // Other hosts would take the boot disk of an imported machine for the whole machine.
+    const char *own = image_store_has_parts(context->store, image->name) ? "" : image->name;
+    bool is_named = *own ? strcmp(own, copy->name) != 0 : *name && !about->name[0];
     if (r || (mod && !(is_named && image_context_may_rename(context, image, copy, about->name))))
         return r;
     if (!mod)
         image_context_describe_image(image, about);
-    snprintf(about->name, sizeof(about->name), "%s", *image->name ? image->name : name);
+    snprintf(about->name, sizeof(about->name), "%s", *own ? own : name);
     if (!copy->mod)
         r = image_context_write_copy(context, image->digest, copy, err);
     if (!r)

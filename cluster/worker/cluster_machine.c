@@ -79,7 +79,7 @@ int cluster_machine_find_version(const char *reference, const json_t *images,
         return r;
     r = image_store_find_version(&store, reference, options, version, err);
     image_store_close(&store);
-    const json_t *image = r ? cluster_machine_find_image(images, reference) : NULL;
+    const json_t *image = r && r != -ENOTSUP ? cluster_machine_find_image(images, reference) : NULL;
     if (!image)
         return r;
     *err = (struct error){0};

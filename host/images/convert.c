@@ -1,5 +1,6 @@
 #include "host/images/convert.h"
 
+#include <endian.h>
 #include <fcntl.h>
 #include <jansson.h>
 #include <stdbool.h>
@@ -229,6 +230,15 @@ static struct confined_program qemu_img(int box, const char *const *arguments, s
                                      .opaque = c};
 }
 
+// Whether ferry has given this file to qemu-img. An extent can have a descriptor inside, which
+// names any file.
+static bool convert_is_own_file(const char *file)
+{
+    unsigned number;
+    char more;
+    return strcmp(file, "source") == 0 || sscanf(file, CONVERT_EXTENT "%c", &number, &more) == 1;
+}
+
 // Whether any object in `value` has a member that names another file.
 static bool refers_to_files(const json_t *value)
 {
@@ -246,7 +256,7 @@ static bool refers_to_files(const json_t *value)
     // The extents of a VMDK disk.
     json_array_foreach ((json_t *)value, i, member) {
         const char *file = json_string_value(json_object_get(member, "filename"));
-        if (refers_to_files(member) || (file && strcmp(file, "source") != 0))
+        if (refers_to_files(member) || (file && !convert_is_own_file(file)))
             return true;
     }
     return false;
@@ -279,7 +289,7 @@ static int convert_examine(int box, uint64_t limit, struct conversion *c, uint64
     *size = bytes > 0 ? (uint64_t)bytes : 0;
     if (!*size)
         r = error_set(err, EINVAL, "qemu-img finds no disk in the file");
-    else if (!c->request->extent_count && refers_to_files(info))
+    else if (refers_to_files(info))
         r = error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
     else if (json_is_true(json_object_get(info, "encrypted")))
         r = error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
@@ -578,7 +588,24 @@ static int unpack_source(const struct image_work *work, enum image_format *forma
     return r;
 }
 
-// Returns the bytes that a raw disk's partitions or its ext4 file system need, or 0.
+// Returns the size of an XFS file system, or of a Btrfs file system's part on this disk; or 0.
+static uint64_t convert_xfs_or_btrfs_size(int fd)
+{
+    enum { BTRFS_MAGIC = 0x10040, BTRFS_DEVICE_SIZE = 0x100d1 };
+    struct {
+        uint32_t magic, block_size;
+        uint64_t blocks;
+    } xfs;
+    uint8_t btrfs[8];
+    if (convert_has_bytes(fd, 0, "XFSB", 4) && pread(fd, &xfs, sizeof(xfs), 0) == sizeof(xfs))
+        return be64toh(xfs.blocks) * be32toh(xfs.block_size);
+    if (convert_has_bytes(fd, BTRFS_MAGIC, "_BHRfS_M", 8) &&
+        pread(fd, btrfs, sizeof(btrfs), BTRFS_DEVICE_SIZE) == sizeof(btrfs))
+        return bytes_get_u64(btrfs);
+    return 0;
+}
+
+// Returns the bytes that a raw disk's partitions or its file system need, or 0.
 static uint64_t convert_needed_size(int fd)
 {
     enum { EXT_SUPERBLOCK = 1024, EXT_BLOCKS = 4, EXT_BLOCK_SHIFT = 24, EXT_MAGIC = 56 };
@@ -588,7 +615,7 @@ static uint64_t convert_needed_size(int fd)
         return disk.cdrom ? 0 : disk.used_sectors * disk.sector_size;
     if (pread(fd, ext, sizeof(ext), EXT_SUPERBLOCK) != sizeof(ext) ||
         bytes_get_u16(ext + EXT_MAGIC) != 0xef53 || bytes_get_u32(ext + EXT_BLOCK_SHIFT) > 6)
-        return 0;
+        return convert_xfs_or_btrfs_size(fd);
     return (uint64_t)bytes_get_u32(ext + EXT_BLOCKS) << (10 + ext[EXT_BLOCK_SHIFT]);
 }
 

@@ -51,7 +51,7 @@ static const struct magic magics[] = {
 static const struct {
     size_t offset, length;
     const char *bytes;
-} dirty_map[] = {
+} disk_signatures[] = {
     {510, 2, "\x55\xaa"},           // MBR, and the boot sectors of FAT and NTFS
     {512, 8, "EFI PART"},           // GPT, sectors of 512 bytes
     {4096, 8, "EFI PART"},          // GPT, sectors of 4 KiB
@@ -69,9 +69,10 @@ static bool is_disk(const uint8_t *bytes, size_t length)
 {
     if (length >= 512 && bytes[0] == 0 && memcmp(bytes, bytes + 1, length - 1) == 0)
         return true;
-    for (size_t i = 0; i < sizeof(dirty_map) / sizeof(dirty_map[0]); i++)
-        if (length >= dirty_map[i].offset + dirty_map[i].length &&
-            memcmp(bytes + dirty_map[i].offset, dirty_map[i].bytes, dirty_map[i].length) == 0)
+    for (size_t i = 0; i < sizeof(disk_signatures) / sizeof(disk_signatures[0]); i++)
+        if (length >= disk_signatures[i].offset + disk_signatures[i].length &&
+            memcmp(bytes + disk_signatures[i].offset, disk_signatures[i].bytes,
+                   disk_signatures[i].length) == 0)
             return true;
     return false;
 }

@@ -315,12 +315,23 @@ int image_store_find_version(const struct image_store *store, const char *refere
     catalogue_free(&catalogue);
     if (!r || image_store_find(store, reference, &image, NULL) != 0)
         return r;
+    image_release(&image);
+    if (*image.machine && image_store_has_parts(store, image.name))
+        return error_set(err, ENOTSUP,
+                         "the imported machine '%s' also has further disks, a kernel or UEFI "
+                         "variables, but a cluster's image is one disk: start the machine with "
+                         "`ferry run %s`, or use the image %.12s, which is only its boot disk",
+                         image.name, image.name, image.digest);
+    if (*image.machine)
+        image_report_note(&(struct image_report){.options = options},
+                          "a cluster uses only the disk of the imported machine '%s': choose its "
+                          "hardware with --cpus, --memory and --net",
+                          reference);
     err->code = 0;
     snprintf(version->name, sizeof(version->name), "%s", *image.name ? image.name : reference);
     snprintf(version->checksum, sizeof(version->checksum), "sha256:%s", image.digest);
     snprintf(version->user, sizeof(version->user), "%s", image.user);
     version->firmware = image.firmware;
-    image_release(&image);
     return 0;
 }
 

@@ -37,7 +37,8 @@ void image_set_machine(struct image *image, const json_t *machine);
 // Version 0.2.0 kept the hardware in image.json. Moves it to the name under which it was imported.
 int image_store_upgrade_machine(const struct image_store *store, struct image *image,
                                 struct error *err);
-// Removes a name if its image has another one. Returns whether it has done so.
+// Removes a name if its image has another name, or is a part of an imported machine. Returns
+// whether the name was removed.
 bool image_store_remove_alias(const struct image_store *store, const char *name);
 // Finds the first name of an image, or "" if it has none. Names of imported machines come last.
 void image_store_find_name(const struct image_store *store, const char *digest, char *name);
@@ -110,3 +111,10 @@ bool image_store_has_source(const struct image_store *store, const char *source)
 int image_store_import_file(const struct image_store *store, int fd, const char *name,
                             uint64_t limit, struct image_report *report,
                             struct image_record *record, struct image *image, struct error *err);
+
+// The *parts* of an imported machine are the images of its further disks, its kernel, its initrd
+// and its UEFI variables. Whether the name stands for a machine that has parts:
+bool image_store_has_parts(const struct image_store *store, const char *name);
+// Whether the image is a part of a machine with another boot disk. `name` returns the name of that
+// machine, and has IMAGE_NAME_SIZE bytes.
+bool image_store_is_part(const struct image_store *store, const char *digest, char *name);

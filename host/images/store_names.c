@@ -172,7 +172,9 @@ bool image_store_remove_alias(const struct image_store *store, const char *name)
     struct name_link link;
     auto_free char **names =
         name_link_read(store, name, &link) ? image_store_list_names(store, link.digest) : NULL;
-    return names && names[0] && names[1] && unlinkat(store->fd, link.path, 0) == 0;
+    char machine[IMAGE_NAME_SIZE];
+    return names && names[0] && (names[1] || image_store_is_part(store, link.digest, machine)) &&
+           unlinkat(store->fd, link.path, 0) == 0;
 }
 
 // ---- the hardware of imported machines ----
@@ -217,6 +219,44 @@ int image_store_apply_name(const struct image_store *store, const char *name, st
                          name);
     image_set_machine(image, machine);
     return 0;
+}
+
+// Returns a new array with the digests of the parts of the machine that has this name.
+static json_t *store_names_list_parts(const struct image_store *store, const struct name_link *link)
+{
+    static const char *const files[] = {"kernel", "initrd", "uefi-variables"};
+    char path[LINK_SIZE + 16];
+    snprintf(path, sizeof(path), "images/%s/machines/%s.json", link->digest, basename(link->path));
+    json_auto_t *machine = link->has_machine ? store_names_read_json(store->fd, path) : NULL;
+    json_t *parts = json_array();
+    json_array_extend(parts, json_object_get(machine, "disks"));
+    for (size_t i = 0; i < sizeof(files) / sizeof(files[0]); i++)
+        json_array_append(parts, json_object_get(machine, files[i]));
+    return parts;
+}
+
+bool image_store_has_parts(const struct image_store *store, const char *name)
+{
+    struct name_link link;
+    json_auto_t *parts =
+        name_link_read(store, name, &link) ? store_names_list_parts(store, &link) : NULL;
+    return json_array_size(parts) != 0;
+}
+
+bool image_store_is_part(const struct image_store *store, const char *digest, char *name)
+{
+    auto_free char **names = directory_names(store->fd, "names");
+    struct name_link link;
+    for (char **at = names; at && *at; at++) {
+        if (!name_link_read(store, *at, &link) || strcmp(link.digest, digest) == 0)
+            continue;
+        json_auto_t *parts = store_names_list_parts(store, &link);
+        if (json_list_has(parts, digest)) {
+            snprintf(name, IMAGE_NAME_SIZE, "%s", *at);
+            return true;
+        }
+    }
+    return false;
 }
 
 // Version 0.2.0 didn't record the import's name, but made its link right after image.json. A name

@@ -40,6 +40,11 @@ static int refuse_used(const struct image_store *store, const struct image *imag
     char user[NAME_MAX + 1] = "", path[PATH_MAX + IMAGE_DIGEST_SIZE + 16];
     unsigned users = image_store_count_users(store, image->digest, user);
     snprintf(path, sizeof(path), "%s/images/%s/disk", store->path, image->digest);
+    if (!users && image_store_is_part(store, image->digest, user))
+        return error_set(err, EBUSY,
+                         "image '%.12s' belongs to the imported machine '%s': remove that image "
+                         "first (ferry image rm %s)",
+                         image->digest, user, user);
     if (!users)
         return store->check_unneeded ? store->check_unneeded(store->opaque, path, err) : 0;
     if (user[0] == '/')
@@ -85,11 +90,12 @@ struct pruning {
     const struct image_store *store;
     void (*removed)(const struct image *image, void *opaque);
     void *opaque;
+    bool has_removed;
 };
 
 static int prune_image(const char *entry, void *opaque)
 {
-    const struct pruning *pruning = opaque;
+    struct pruning *pruning = opaque;
     struct image image;
     if (!image_digest_is_valid(entry) ||
         image_store_open_image(pruning->store, entry, &image, NULL, NULL) != 0)
@@ -98,7 +104,10 @@ static int prune_image(const char *entry, void *opaque)
         image_release(&image);
         return 0;
     }
-    if (remove_image(pruning->store, &image, NULL) == 0 && pruning->removed)
+    if (remove_image(pruning->store, &image, NULL) != 0)
+        return 0;
+    pruning->has_removed = true;
+    if (pruning->removed)
         pruning->removed(&image, pruning->opaque);
     return 0;
 }
@@ -133,11 +142,15 @@ int image_store_prune(const struct image_store *store,
                       void (*removed)(const struct image *image, void *opaque), void *opaque,
                       struct error *err)
 {
-    struct pruning pruning = {store, removed, opaque};
+    struct pruning pruning = {store, removed, opaque, false};
     auto_close int lock = image_store_lock(store, err);
     if (lock < 0)
         return lock;
-    int r = image_store_each(store->fd, "images", prune_image, &pruning);
+    int r;
+    do { // removing an imported machine frees its parts
+        pruning.has_removed = false;
+        r = image_store_each(store->fd, "images", prune_image, &pruning);
+    } while (!r && pruning.has_removed);
     if (!r)
         r = image_store_each(store->fd, "work", prune_work, &pruning);
     return r ? error_set_errno(err, -r, "reading '%s'", store->path) : 0;

@@ -77,7 +77,7 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
     for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++)
         if (members[i].is_decided)
             json_object_del(settings, members[i].key);
-    if (agent && machine->options.agent == AGENT_AUTO)
+    if ((agent || machine->from_export) && machine->options.agent == AGENT_AUTO)
         machine->options.agent = json_is_true(agent) ? AGENT_ON : AGENT_OFF;
     return machine_config_from_json(config, settings, err);
 }
@@ -120,6 +120,13 @@ int imported_machine_describe(struct new_machine *machine, struct machine_config
         config->cpus = cpus < MACHINE_CPUS_LIMIT ? (unsigned)cpus : MACHINE_CPUS_LIMIT;
     if (!config->memory)
         config->memory = json_field_number(machine->imported, "memory") >> 20 << 20;
+    const uint64_t position = json_field_number(machine->imported, "position");
+    if (!r && machine->options.disk_size && position < hardware.disk_count &&
+        hardware.disks[position].read_only)
+        return error_set(
+            err, EINVAL,
+            "--disk-size can't enlarge disk%u of the imported machine, which is read-only",
+            hardware.disks[position].number);
     if (!machine->options.disk_size)
         machine->options.disk_size = machine->image.size;
     if (!machine->options.login.user && seed_user_is_valid(user))

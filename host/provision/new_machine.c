@@ -301,7 +301,7 @@ void new_machine_choose_name(struct new_machine *machine, struct machine_config 
     const char *exported = json_field_text(json_object_get(machine->imported, "export"), "name");
     if (name_is_free(exported))
         base = exported;
-    snprintf(config->name, sizeof(config->name), "%.30s", base);
+    snprintf(config->name, sizeof(config->name), "%.*s", (int)sizeof(config->name) - 1, base);
     for (unsigned i = 2; saved_machine_has_directory(machine->runtime_dir, config->name); i++)
         snprintf(config->name, sizeof(config->name), "%.30s-%u", base, i);
     machine->chose_name = true;

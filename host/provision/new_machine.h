@@ -54,7 +54,8 @@ struct new_machine_options {
                            "missing (lost when the machine ends)"),                                \
         MEMBER_CALL_OPTION(                                                                        \
             "boot", "DISK[,DISK]...", new_machine_option_boot, type, config,                       \
-            "disks that firmware tries first, such as disk1,disk0 (in their order)"),              \
+            "disks that firmware tries first, such as disk1,disk0 (in their order)",               \
+            .excludes = "kernel"),                                                                 \
         CHOICE_OPTION("agent", "auto|on|off", new_machine_agent_names, type, options.agent,        \
                       "a port for the QEMU guest agent, for `ferry exec` and others (auto: on if " \
                       "the machine starts from a disk)")

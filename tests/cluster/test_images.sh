@@ -81,6 +81,15 @@ image_import 2 "$work/a.ova" stranger
 check "an archive doesn't take the name of an image of the cluster" await holders_are trusted "h1 h2"
 on 1 image rm trusted --cluster >/dev/null
 
+image_make "$work/first" 1
+echo '{"provider": "libvirt", "disks": [{"path": "first"}, {"path": "first"}]}' >"$work/metadata.json"
+tar -C "$work" -cf "$work/pair.box" metadata.json first
+image_import 2 "$work/pair.box" pair
+first_digest=$(basename "$(image_path 2 "$work/first")")
+check "the boot disk of a machine with two disks is an image of the cluster" await spread "$first_digest" --host h2
+check "but doesn't have the machine's name" not spread pair --host h2
+on 1 image rm "$first_digest" --cluster >/dev/null
+
 # ---- a client host that gives its image the checksum of another one ----
 image_make "$work/false" 1
 image_import 9 "$work/false" false # no host has this store

@@ -30,8 +30,8 @@ static int split_vmdk_add_extent(const struct import_files *files, const char *p
     char type[16] = "", name[1024] = "";
     uint64_t sectors = 0, offset = 0;
     sscanf(line, "%*s %15" SCNu64 " %15s \"%1023[^\"]\" %15" SCNu64, &sectors, type, name, &offset);
-    const bool is_zero = strcmp(type, "ZERO") == 0, is_sparse = strcmp(type, "SPARSE") == 0;
-    const bool is_flat = strcmp(type, "FLAT") == 0 || strcmp(type, "VMFS") == 0;
+    const bool is_zero = strcasecmp(type, "ZERO") == 0, is_sparse = strcasecmp(type, "SPARSE") == 0;
+    const bool is_flat = strcasecmp(type, "FLAT") == 0 || strcasecmp(type, "VMFS") == 0;
     if (!sectors || !(is_zero || ((is_sparse || is_flat) && *name)))
         return error_set(err, EINVAL, "the VMDK extent '%.100s' is damaged or not supported", line);
     if (vmdk->count == EXTENTS_LIMIT)
@@ -64,13 +64,16 @@ static int split_vmdk_read(struct import_files *files, const char *path, struct 
         unsigned parent = UINT32_MAX;
         sscanf(line, " %31[^ \t=.] = %8x", word, &parent);
         is_complete |= strcmp(word, "ddb") == 0; // these entries follow the extents
-        if (strcmp(word, "RW") == 0 || strcmp(word, "RDONLY") == 0 || strcmp(word, "NOACCESS") == 0)
+        if (strcasecmp(word, "RW") == 0 || strcasecmp(word, "RDONLY") == 0 ||
+            strcasecmp(word, "NOACCESS") == 0)
             r = split_vmdk_add_extent(files, path, line, vmdk, err);
         else if (strcasecmp(word, "parentFileNameHint") == 0 ||
                  (strcasecmp(word, "parentCID") == 0 && parent != UINT32_MAX))
             r = error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
         else if (strcasecmp(word, "encryption") == 0)
             r = error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
+        else if (*word && *word != '#' && !is_complete && !strchr(line, '='))
+            r = error_set(err, EINVAL, "the line '%.100s' of the VMDK descriptor is damaged", line);
     }
     text_list_add(vmdk->descriptor, sizeof(vmdk->descriptor), "", "\n");
     return r || (vmdk->count && is_complete)

@@ -22,6 +22,8 @@ for format in raw qcow2 "qcow2 -c" vmdk "vmdk -o subformat=streamOptimized" vdi 
         says "$format without its last $cut" 1 "*importing 'part': *" imports part
     done
 done
+{ printf 'XFSB\0\0\20\0\0\0\0\0\0\0\0\2' && head -c 4K /dev/zero; } >part
+says "half of an XFS file system" 1 "*cut off*8192*" imports part
 
 # ---- VHD ----
 qemu-img convert -f raw -O vpc -o subformat=fixed,force_size disk.raw fixed.vhd
@@ -52,7 +54,7 @@ mkdir split
 head -c 1M disk.raw >first
 qemu-img convert -f raw -O vmdk -o subformat=twoGbMaxExtentSparse first split/d.vmdk
 cp disk.raw "split/the rest"
-sed -i '/^RW/a RW 2048 FLAT "the rest" 2048' split/d.vmdk
+sed -i '/^RW/a rw 2048 flat "the rest" 2048' split/d.vmdk
 says "extents need consent" 1 "*d-s001.vmdk*the rest*--allow-file*" imports split/d.vmdk
 says "which doesn't include subdirectories" 1 "*--allow-file*" imports split/d.vmdk --allow-file .
 check "a sparse and a flat extent" gives split/d.vmdk --allow-file split/
@@ -64,6 +66,11 @@ says "an extent that is cut off" 1 "*cut off*" imports split/d.vmdk --allow-file
 sed -i "s|the rest|$work/disk.raw|" split/d.vmdk
 tar -cf split.tar split
 says "an archive can't name the host's files" 1 "*the archive lacks*" imports split.tar
+descriptor() { printf '# Disk DescriptorFile\nCID=1\nparentCID=ffffffff\ncreateType="monolithicFlat"\n%s\nddb.a="1"\n' "$1"; }
+descriptor 'RW 1 SPARSE "inner"' >outer
+{ printf 'KDMV\1' && head -c 507 /dev/zero && descriptor 'RW 1 FLAT "/etc/ld.so.cache" 0'; } >inner
+poke inner 28 '\01'
+says "nor can a descriptor inside an extent" 1 "*only the changes*" imports outer --allow-file inner
 
 # ---- archives and compression ----
 echo text >README
@@ -93,6 +100,10 @@ says "a Vagrant box" 0 '*not imported: "colour"*' gives a.box
 box '"disks": [{"path": "box.img"}, {"path": "secret"}]'
 check "with a second disk of any content" gives a.box
 says "which is kept" 0 1 sh -c 'ferry image inspect it | jq ".machine.disks | length"'
+says "and can't be removed alone" 1 "*imported machine 'it'*" ferry image rm "$(ferry image inspect it | jq -r '.machine.disks[0]')"
+says "a cluster would lose the second disk" 1 "*further disks*" ferry vm create it --image it --pool /srv --dry-run
+ferry image prune >/dev/null
+check "pruning removes the machine with its disks" [ -z "$(ls "$FERRY_IMAGE_DIR/images")" ]
 box '"architecture": "arm64"'
 says "for another processor" 1 "*arm64*" imports a.box
 

@@ -16,7 +16,7 @@ from pathlib import Path
 FERRY = Path(__file__).resolve().parents[3] / "build/ferry"
 NOWHERE = "/dev/null/nowhere"
 VALUES = {"TIME": "1s", "SIZE": "1G", "N": "1", "PERCENT": "1", "FILE": "./empty.json",
-          "DISK": "web/disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
+          "DISK": "web/disk0", "DISK[,DISK]...": "disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
 # Arguments of the commands whose usage line doesn't say enough.
 ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2", "device add": "web --net user", "device set": "web disk0 iops=1",
              "type": "web a", "api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
@@ -117,6 +117,7 @@ def check_forms():
         ("vm ls --cluster . --certificates .", "needs --cluster tls")]])
     refusals("neither a dot nor a file changes what a word means", [(line.split(), pattern) for line, pattern in [
         ("snapshot web v1.2", "not a name for a snapshot.*--file"), ("vm restore web v1.2", "not a name for a snapshot"),
+        ("vm snapshot import web.ova", "on this host"),
         ("restore web first", "no machine named 'web'"), ("run debian --cpus 1 --boot disk7", "disk7")]])
 
 

@@ -32,6 +32,7 @@ says "the name is the default" 0 "*web" ferry snapshot import "$work/web.ova" --
 says "options come first" 0 "restart test=idle" field web '"\(.on_reboot) \(.append)"'
 
 ferry image import -q "$work/wide" --name empty >/dev/null
+says "an image is no archive" 1 "*No such file*" ferry snapshot import empty --no-wait
 require "a machine from an image" run seeded idle empty --no-wait --user anna --net none --disk-size 2M
 ferry kill seeded >/dev/null
 require "gets a disk after its seed" ferry set seeded --disk "$work/later,size=1M"
@@ -41,13 +42,14 @@ check "and a seed for the same user" grep -qa anna "$(content seeded-2 1)"
 # The guest needn't boot for this.
 end_machine() { ferry kill "$1"; ferry wait "$1"; await ferry inspect "$1"; } >/dev/null 2>&1
 ferry run -d --name efi --firmware uefi --firmware-vars "$work/vars" --force --memory 128M --disk "$work/a,size=1M" \
-    --disk "$work/b,size=1M" --boot disk1 >/dev/null
+    --disk "$work/b,size=1M" --boot disk1 --agent off >/dev/null
 end_machine efi
 printf changed | dd of="$work/vars" bs=1 seek=262200 conv=notrunc status=none # OVMF leaves this block alone
 ferry snapshot efi now >/dev/null && ferry snapshot export efi now "$work/efi.ova" >/dev/null
 check "a machine with UEFI" ferry snapshot import "$work/efi.ova" --name efi-2 --force
 end_machine efi-2
 check "has its variables" grep -qa changed "$(field efi-2 .firmware_vars)"
+says "no guest agent" 0 null field efi-2 .guest_agent
 says "and its boot order" 0 disk1 field efi-2 '.boot[]'
 
 mkdir "$work/forged"
