@@ -46,7 +46,8 @@ void network_ports_forget(const char *directory, const char *tap)
     unlink(network_port_path(directory, tap, path));
 }
 
-// The file is one line, "MAC,[ADDRESS,]HOST-NAME # MACHINE RULES". Version 0.2.0 wrote no rules.
+// The file is one line, "MAC,tag:BRIDGE,[ADDRESS,]HOST-NAME # MACHINE RULES". Version 0.2.0 wrote
+// no tag and no rules.
 static json_t *network_port_read(const char *directory, const char *tap)
 {
     char line[1024], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
@@ -59,7 +60,9 @@ static json_t *network_port_read(const char *directory, const char *tap)
     return port;
 }
 
-static int network_port_write(const char *directory, const char *tap,
+// ferryd writes a second entry for a cluster's machine, which has only its name. dnsmasq prefers
+// the entry with a tag, and tags each request with the name of its interface.
+static int network_port_write(const struct network *network, const char *directory, const char *tap,
                               const struct network_card *card, struct error *err)
 {
     char path[PORT_PATH_SIZE], host[NAME_LIMIT + 1];
@@ -69,8 +72,9 @@ static int network_port_write(const char *directory, const char *tap,
     network_write_host_name(card->machine, host);
     FILE *file = fopen(network_port_path(directory, tap, path), "we");
     bool written = text && file && fchmod(fileno(file), 0644) == 0 &&
-                   fprintf(file, "%s,%s%s%s # %s %s\n", card->mac, json_field_text(rules, "ip"),
-                           card->rules.address ? "," : "", host, card->machine, text) > 0;
+                   fprintf(file, "%s,tag:%s,%s%s%s # %s %s\n", card->mac, network->bridge,
+                           json_field_text(rules, "ip"), card->rules.address ? "," : "", host,
+                           card->machine, text) > 0;
     if (file && fclose(file) != 0)
         written = false;
     return written ? 0 : error_set_errno(err, errno, "writing '%s'", path);
@@ -172,5 +176,5 @@ int network_ports_add(const struct network *network, const char *directory, cons
         saved.rules = (struct card_rules){0};
     else if (!r && network->filters && network->dhcp && !card->rules.address)
         r = network_port_choose_address(network, directory, ports, &saved, err);
-    return r ? r : network_port_write(directory, tap, &saved, err);
+    return r ? r : network_port_write(network, directory, tap, &saved, err);
 }

@@ -36,7 +36,10 @@ guest client "mode=rtt peer=web seconds=1 lost=1000" --host h1
 check "a machine of the other host reaches it by name" await prints_there 1 client "test=net .*result=pass"
 guest near "mode=rtt peer=web seconds=1 lost=1000" --host h2
 check "and one of the same host" await prints_there 2 near "test=net .*result=pass"
-on 1 vm delete web near client --wait >/dev/null
+check "it returns to the host that gives the addresses" on 1 vm migrate web --to h1 --wait
+guest late "mode=rtt peer=web seconds=1 lost=1000" --host h2
+check "whose filter accepts its address" await prints_there 2 late "test=net .* count=[1-9].*result=pass"
+on 1 vm delete web near client late --wait >/dev/null
 is_removed() { net 1 rm lan 2>/dev/null; }
 check "without machines, the network is removed" await is_removed
 finish
