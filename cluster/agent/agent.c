@@ -574,6 +574,17 @@ static enum agent_action step_started(struct step *s)
 
 // ---- machines that another host owns ----
 
+// A receiver whose deadline has passed is left from an earlier migration, or it has the guest and
+// the view is outdated. Only in the first case does the store accept the unchanged record.
+static enum agent_action step_expired_receiver(struct step *s)
+{
+    if (s->machine->never_switched)
+        return AGENT_DESTROY;
+    agent_change_owner(s);
+    s->machine->committing_check = true;
+    return agent_commit(s);
+}
+
 static enum agent_action step_target(struct step *s)
 {
     const struct migration_record *migration = &s->owner->migration;
@@ -589,6 +600,8 @@ static enum agent_action step_target(struct step *s)
         (local->process == LOCAL_LOST && migration->stage != MIGRATION_RESERVED);
     if (may_have_run && local->epoch == s->owner->epoch + 1)
         return AGENT_WAIT;
+    if (local->process == LOCAL_LOST && local->epoch == s->owner->epoch + 1)
+        return step_expired_receiver(s);
     // A source in another cluster would ask this cluster to take a machine whose memory is gone.
     if (local->process == LOCAL_NONE &&
         (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
@@ -749,6 +762,8 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
     };
     if (local->process != LOCAL_NONE)
         machine->not_started = 0;
+    if (local->process != LOCAL_LOST)
+        machine->never_switched = false;
     if (local->process != LOCAL_NONE || self->over)
         machine->unseen_at = 0;
     if ((local->process != LOCAL_NONE && local->process != LOCAL_LOST) ||
@@ -764,7 +779,8 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
 
 void agent_machine_outcome(struct agent_machine *machine, enum change_outcome outcome)
 {
-    machine->committing = false;
+    machine->never_switched = machine->committing_check && outcome == CHANGE_COMMITTED;
+    machine->committing = machine->committing_check = false;
     machine->to_start = machine->to_continue = 0;
     if (outcome == CHANGE_COMMITTED)
         machine->not_started = 0;

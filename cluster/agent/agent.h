@@ -88,8 +88,9 @@ struct agent_machine {
     uint64_t not_before; // earliest time for the next start
     uint64_t unseen_at;  // when agent_machine_is_out_of_sight() first held, or 0
     uint32_t failures;   // consecutive failures
+    bool never_switched; // the store has confirmed that the LOCAL_LOST receiver never got the guest
     // The change that is being committed.
-    bool committing;
+    bool committing, committing_check;
     uint64_t committing_epoch, committing_continue;
 };
 

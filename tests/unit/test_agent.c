@@ -204,6 +204,13 @@ START_TEST(test_a_migration_that_cant_be_received_is_aborted)
     const struct owner_record *after = &f.change.puts[0].value.owner;
     ck_assert(after->copied);
     end_commit(&f, CHANGE_REFUSED);
+    // A receiver whose deadline has passed may have the guest, unless the view is current.
+    f.local = (struct local_view){.process = LOCAL_LOST, .epoch = 6};
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    end_commit(&f, CHANGE_REFUSED);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+    end_commit(&f, CHANGE_COMMITTED);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_DESTROY);
     f.local = (struct local_view){.migration_id = "one"}; // its receiver has failed
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
     ck_assert_uint_eq(f.change.put_count, 1);
