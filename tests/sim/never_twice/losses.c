@@ -317,6 +317,16 @@ bool losses_refuse_fence(const struct world *world)
             world->events.now < world->losses->lost_at + world->settings.lease_ns / 1000);
 }
 
+bool losses_excuse_fence(const struct host *sender, const struct process *process)
+{
+    const struct world *world = process->world;
+    if (!sender || !losses_happened(world) || world->losses->hosts[sender->index].branch)
+        return false;
+    const uint64_t since_loss_ns = (world->events.now - world->losses->lost_at) * 1000;
+    return process->deadline + world->settings.stop_ns + since_loss_ns <=
+           host_clock(&world->hosts[process->host]) + world->settings.lease_ns;
+}
+
 // The host takes a machine only if nothing has spoken against it up to this change.
 static void judge_taking(struct host *host, struct request *request)
 {

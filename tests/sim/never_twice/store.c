@@ -188,17 +188,20 @@ static void judge_forgotten(struct world *world, const char *uuid)
 }
 
 // A host may only be fenced when its machines with a deadline have stopped.
-static void judge_fence(struct world *world, const char *host)
+static void judge_fence(struct world *world, const char *host, const struct host *sender)
 {
     for (int i = 0; i < PROCESSES; i++) {
         const struct process *process = &world->processes[i];
         if (process->phase != PROCESS_FREE && process->in_guest && !process->paused &&
-            !process->unbounded && strcmp(world->hosts[process->host].name, host) == 0)
+            !process->unbounded && strcmp(world->hosts[process->host].name, host) == 0 &&
+            !losses_excuse_fence(sender, process))
             world_fail(world, "%s is fenced while machine %d runs there", host, process->machine);
     }
 }
 
-static enum change_outcome commit(struct world *world, const struct change *change)
+// `sender` is NULL for an operator.
+static enum change_outcome commit(struct world *world, const struct change *change,
+                                  const struct host *sender)
 {
     bool holds = true;
     for (unsigned i = 0; i < change->compare_count; i++)
@@ -215,7 +218,8 @@ static enum change_outcome commit(struct world *world, const struct change *chan
             put->value.host_status.incarnation == host->status.incarnation)
             continue; // a revocation, or its end
         world->fences += put->value.host_status.fenced;
-        judge_fence(world, put->key.name); // a registration ends the last incarnation, too
+        // A registration ends the last incarnation, too.
+        judge_fence(world, put->key.name, sender);
     }
     for (unsigned i = 0; i < change->put_count; i++)
         if (change->puts[i].key.kind == RECORD_TOMBSTONE && change->puts[i].remove)
@@ -232,7 +236,7 @@ static enum change_outcome commit(struct world *world, const struct change *chan
 
 void store_client_change(struct world *world, const struct change *change)
 {
-    commit(world, change);
+    commit(world, change, NULL);
 }
 
 static sim_time delay(struct world *world, const struct host *host, enum request_kind kind,
@@ -318,7 +322,7 @@ static void execute(void *owner, uint64_t argument)
     if (!losses_send(host, request))
         outcome = CHANGE_UNKNOWN;
     else if (!request->reads)
-        outcome = commit(world, &request->change);
+        outcome = commit(world, &request->change, host);
     request->executed = true;
     if (request->done) {
         forget(request);
