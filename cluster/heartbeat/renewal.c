@@ -176,10 +176,10 @@ static int await_lease(struct registration *registration, const struct renewal_r
         return refuse_copy(registration, "runs", err);
     if (now >= registration->renewed_at + settings->lease_ns)
         return 0;
-    return error_set(
-        err, EAGAIN,
-        "this host has rebooted, and waits until the lease of its last boot is over (%lu s)",
-        settings->lease_ns / 1000000000);
+    return error_set(err, EAGAIN,
+                     "this host has rebooted or its data directory was moved, so it waits until "
+                     "its last lease is over (%lu s)",
+                     settings->lease_ns / 1000000000);
 }
 
 bool renewal_needs_peers(const struct registration *registration,
