@@ -25,5 +25,5 @@ const json_t *why_find(const json_t *list, const json_t *like);
 void why_check_cpu(struct why *why);
 void why_check_devices(struct why *why);
 void why_check_memory(struct why *why);
-// For a machine without any finding: says what its CPUs do.
+// Adds the fallback finding that nothing slows the machine down, with its CPU usage.
 void why_add_nothing(struct why *why);

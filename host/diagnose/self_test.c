@@ -81,7 +81,8 @@ static int self_test_check_clock(struct self_test_guest *guest, const struct sel
     }
 }
 
-// Waits until the guest has checked all of its pattern in this process.
+// Waits until the guest has completed a full check of its memory pattern in this machine process.
+// The pass in progress doesn't count: it may have begun before the restore or migration.
 static int self_test_check_memory(struct self_test_guest *guest, struct error *err)
 {
     int r = self_test_guest_await(guest, PATTERN_LINE, err);

@@ -53,7 +53,7 @@ static int self_test_guest_describe(const struct self_test_guest *guest,
     return r ? r : machine_config_check(config, err);
 }
 
-// Becomes the machine. Returns only after an error.
+// Runs the machine in the calling process. Returns only after an error.
 static void self_test_guest_become(const struct self_test_guest *guest, struct error *err)
 {
     struct machine_config config;

@@ -20,10 +20,10 @@ struct self_test_host {
 struct self_test_guest {
     const struct self_test_host *host;
     const char *name;
-    // One of these three says where the machine comes from.
+    // Set one of the next three members, to boot, restore or receive the machine.
     const char *append;     // the test guest's command line
-    const char *snapshot;   // a file
-    bool receives;          // a migration; it prints "listening at ADDRESS" and "token TOKEN"
+    const char *snapshot;   // the snapshot file to restore
+    bool receives;          // wait for a migration; prints "listening at ADDRESS" and "token TOKEN"
     const char *disk, *net; // with `append`: as for --disk and --net, or NULL
     unsigned cpus;          // with `append`
 

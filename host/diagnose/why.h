@@ -4,11 +4,10 @@
 // share it. A measurement is a JSON object:
 //
 //   time_ns   when it was made (CLOCK_MONOTONIC)
-//   host      cpus: their number; busy_ns, steal_ns: sums over all CPUs since the boot. Can be
-//   missing machines  by name: the result of the control socket's `stats`
-//   (docs/reference/control.md), with fresh
-//             statistics of the balloon, "major_faults" of its process, and "title" if people know
-//             it by another name
+//   host      optional. cpus: their number; busy_ns, steal_ns: sums over all CPUs since the boot
+//   machines  for each machine's name, the result of `stats` (docs/reference/control.md). Added to
+//             it are fresh balloon statistics, the process's "major_faults", and a "title" if
+//             users know the machine by another name
 //
 // Measurements come from hosts and contain names that users have chosen. Missing or wrong values
 // count as 0.

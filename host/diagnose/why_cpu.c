@@ -15,7 +15,7 @@
 struct use {
     double used, waited;
     double most;   // usage of the busiest vCPU
-    double cap;    // the smallest limit that is reached; 0: none
+    double cap;    // a CPU cap that the machine or a vCPU has reached; 0: none
     double weight; // the largest weight of its vCPUs
     const char *affinity;
     unsigned vcpus;
@@ -105,8 +105,8 @@ static void explain_wait(struct why *why, const struct use *use)
     char because[200], action[160], times[24];
     double share = use->waited / (use->used + use->waited);
     double ratio = use->weight > 0 ? others.weight / use->weight : 0;
-    // With an idle CPU there is no contention, except between machines that are pinned to busy
-    // CPUs.
+    // Blame other machines if they use more CPU time than the host's other programs. Also blame
+    // them if a CPU is idle, because then only machines pinned to the same CPUs compete.
     bool machines = others.name && (others.idle > 0.5 || others.machines >= others.programs);
     snprintf(action, sizeof(action), "ferry cpu %s --cpu-weight %.0f", why->name,
              2 * (use->weight > 0 ? use->weight : 100));

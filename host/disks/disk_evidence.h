@@ -25,7 +25,7 @@ void disk_expectation_from_json(struct disk_expectation *expected, const json_t 
 
 enum disk_verdict {
     DISK_VERDICT_CONTINUES,   // the machine last used this image, or the image is new
-    DISK_VERDICT_FORKS,       // a person has chosen the image, which may lack later writes
+    DISK_VERDICT_FORKS,       // an operator has chosen the image, which may lack later writes
     DISK_VERDICT_UNCLAIMABLE, // disk_epoch_claim() refuses the image, and says why
     // The machine must not start:
     DISK_VERDICT_UNPROVEN,  // no disk here, and the restored record doesn't say where it is
@@ -46,14 +46,14 @@ enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
                                             const struct disk_expectation *expected,
                                             struct disk_slot slot);
 
-// Returns the facts about a file on a host other than the holder, at the path of the disk `number`.
-// The caller adds who needs the file, and whether a user has asked to delete it.
+// Returns the deletion facts for the file at the path of disk `number`, on a host other than the
+// holder. The caller fills in `is_needed` and `is_requested`.
 struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
                                            const struct disk_expectation *expected,
                                            unsigned number);
-// Whether an agent deletes such a file by itself.
+// Whether the agent deletes this copy without a user's request.
 bool disk_evidence_is_stale_copy(const struct disk_evidence *found, const struct disk_facts *facts);
-// Returns the state of a file, on any host, at the path of a disk that a deleted machine had last.
+// Returns the state of a file that is at the last disk path of a deleted machine, on any host.
 enum disk_state disk_evidence_judge_deleted(const struct disk_evidence *found,
                                             const struct disk_expectation *expected);
 bool disk_evidence_is_made_by_ferry(const struct disk_evidence *found);

@@ -29,13 +29,13 @@ int disk_files_copy_access(const char *path, const char *staged);
 // files, and for confined paths.
 char *disk_files_link_target(const char *path);
 // Replaces the image `path` with the complete image `staged` and its map. If `path` is a symbolic
-// link, its target is replaced, and `staged` lies beside the target. `has_map`: the new image has a
-// map. The caller has checked the rules, and has recorded its decision: after a crash it calls this
-// again if `staged` still exists. Returns 0 or -errno with a message.
+// link, its target is replaced, and `staged` must be next to the target. `has_map`: the new image
+// has a map. The caller has checked the rules, and has recorded its decision: after a crash it
+// calls this again if `staged` still exists. Returns 0 or -errno with a message.
 int disk_files_replace(const char *staged, const char *path, bool has_map, struct error *err);
 // Opens an image that is about to get new contents, deletes its map, and sets its size in bytes.
-// Without `keeps_contents`, it then reads as zeroes. The caller has checked the rules, and has
-// recorded the image as incomplete. Returns a descriptor, or -errno with a message.
+// Without `keeps_contents`, the image then reads as zeroes. The caller has checked the rules, and
+// has recorded the image as incomplete. Returns a descriptor, or -errno with a message.
 int disk_files_open_in_place(const char *path, uint64_t size, bool keeps_contents,
                              struct error *err);
 // Deletes the map of an image whose contents are about to be overwritten. Returns 0 or -errno.
@@ -46,7 +46,7 @@ int disk_files_delete_map(const char *path);
 // several hard links is overwritten. Returns 0, even if it has been done before, or -errno with a
 // message.
 int disk_files_restore(const char *staged, const char *path, bool keep_links, struct error *err);
-// Checks that there is space for overwriting such a file.
+// Checks that there is enough free space to overwrite `path`, if it has several hard links.
 int disk_files_check_restore(const char *staged, const char *path, struct error *err);
 // Call this before disk_files_restore(). Returns a descriptor that keeps the current contents of
 // `path`, which is open as `fd`, or -errno. The contents have no file name afterwards, so a crash

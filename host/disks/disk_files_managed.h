@@ -8,8 +8,8 @@
 int disk_files_delete_managed(const char *path, const struct disk_facts *facts, struct error *err);
 // Deletes the file PATH + SUFFIX, if it exists. The caller knows that the image no longer needs it.
 int disk_files_delete_side_file(const char *path, const char *suffix, struct error *err);
-// Gives a complete new file its name, unless another host was faster. `unfinished` is gone
-// afterwards.
+// Renames the completed file `unfinished` to `path`, unless another host has already created
+// `path`. In both cases `unfinished` no longer exists afterwards.
 int disk_files_publish(const char *unfinished, const char *path, struct error *err);
 // Renames the data file of a disk that was filled in the background to the disk's final name
 // (devices/block/block_incomplete.h).

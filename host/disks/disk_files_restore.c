@@ -64,7 +64,8 @@ int disk_files_restore(const char *staged, const char *path, bool keep_links, st
     bool exists = lstat(path, &st) == 0;
     int r = keep_links && exists && st.st_nlink > 1 ? disk_files_overwrite(staged, path)
                                                     : path_rename(staged, path);
-    // If neither file is there, their storage is missing.
+    // ENOENT means that an earlier attempt has moved `staged`, provided that `path` exists. If both
+    // files are missing, their storage is unavailable.
     if (!r || (r == -ENOENT && exists))
         r = sync_directory_of(path);
     return r ? error_set_errno(err, -r, "moving '%s' into place", staged) : 0;

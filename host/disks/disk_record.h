@@ -9,7 +9,7 @@
 #include "base/ids.h"
 
 enum { DISK_RECORD_LIMIT = 16, DISK_RECORD_RESTORES_LIMIT = 7 };
-// For a text with the IDs of 32 removed snapshots, the latest first, separated by spaces.
+// The size of a string with the IDs of 32 removed snapshots, newest first, separated by spaces.
 enum { REMOVED_SNAPSHOTS_SIZE = 32 * 20 + 1 };
 
 struct recorded_disk {
@@ -25,13 +25,13 @@ struct recorded_disks {
 };
 
 struct disk_record {
-    // The state of the disks: the machine has claimed all of them under this epoch. 0: not known.
+    // The last epoch under which the machine has claimed all of its disks. 0: unknown.
     uint64_t epoch;
     // The cluster was restored from a backup, so it doesn't know what happened to the disks from
     // this epoch until the generation of `epoch`. 0: nothing was forgotten.
     uint64_t forgotten_from;
-    // The exceptions, from further restores, the latest first: the generation of each of these
-    // epochs is known up to that epoch. 0: unused.
+    // After repeated restores, parts of the forgotten range are known. Each entry is an epoch up to
+    // which the history of that epoch's generation is known. Newest first; 0: unused.
     uint64_t known_until[DISK_RECORD_RESTORES_LIMIT];
     bool is_forced; // an operator has told the next start to use the disks that it finds
     struct recorded_disks list;

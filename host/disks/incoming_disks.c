@@ -20,8 +20,9 @@ static uint64_t incoming_disks_time_ns(const struct statx_timestamp *time)
     return (uint64_t)time->tv_sec * NSEC_PER_SEC + time->tv_nsec;
 }
 
-// The migration record was last modified when the machine left. If it was modified right after its
-// creation, the file is a copy and has lost that timestamp.
+// Whether the stamped file was last changed before the machine left. The migration record's mtime
+// is the time at which the machine left. But if that mtime is just after the record's creation
+// time, the record has been copied and has lost its original mtime.
 static bool incoming_disks_predates_outgoing(const struct inventory_machine *machine,
                                              const struct disk_stamp *stamp)
 {
@@ -47,7 +48,8 @@ struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, 
     return identity;
 }
 
-// ferry's own files don't count: their paths are the same on all hosts, and are reused.
+// Skips files that ferry has made. Their paths are the same on all hosts and are reused, so an
+// identity derived from such a path isn't unique.
 void incoming_disks_recognise(struct inventory_machine *machine,
                               const struct machine_config *config)
 {
@@ -243,7 +245,8 @@ int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *
     return r;
 }
 
-// The copy counts as complete once the saved description has its state (inventory.c).
+// Records one copy as incomplete. The copy counts as complete once the disk's history in the saved
+// description reaches `next_state` (inventory_merge_identity()).
 static int incoming_disks_begin_one(const struct incoming_disks *incoming,
                                     struct inventory_machine *machine,
                                     const struct machine_config *config, unsigned index,

@@ -19,15 +19,15 @@ enum incoming_way {
 // The arrays are indexed by the disk's position in the description.
 struct incoming_disks {
     enum incoming_way ways[MACHINE_DISKS_LIMIT];
-    struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // of the old copies that are replaced
+    struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // the stamps of the old copies to replace
 };
 
 // ferry 0.2.0 sends no UUIDs. Derives an identity for the copy of such a disk from values that the
 // source also knows: the machine's UUID, and the disk's number and path there.
 struct disk_identity incoming_disks_derive_identity(const struct uuid *machine, unsigned number,
                                                     const char *path);
-// If the machine has left with ferry 0.2.0, finds the user's files from which the disks of `config`
-// come, and gives them identities and states. Changes no file.
+// For a returning machine that left under ferry 0.2.0: finds the user's files from which the disks
+// of `config` were copied, and sets their identities and states in `machine`. Changes no file.
 void incoming_disks_recognise(struct inventory_machine *machine,
                               const struct machine_config *config);
 // Checks that the returning machine may overwrite the user's file with its UEFI variables.
@@ -60,8 +60,8 @@ int incoming_disks_begin(const struct incoming_disks *incoming, const struct inv
 // number, even on failure.
 int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *fd,
                          struct error *err);
-// The same for all old copies that the commit replaces. Closing `fds` frees the space of replaced
-// files, which can take a long time.
+// Calls incoming_disks_claim() for all old copies that the commit replaces. Closing `fds` frees the
+// space of replaced files, which can take a long time.
 int incoming_disks_claim_old(const struct incoming_disks *incoming,
                              const struct machine_config *config, int fds[MACHINE_DISKS_LIMIT],
                              struct error *err);
@@ -71,8 +71,8 @@ int incoming_disks_commit(const struct incoming_disks *incoming,
 // Deletes the new files of a migration that has failed before its commit.
 void incoming_disks_abort(const struct incoming_disks *incoming, const char *root,
                           const struct machine_config *config);
-// Records the outcome after the commit, so that disks.json no longer calls the copies incomplete.
-// `are_old`: the machine has not started, and keeps running at the source. `config` and the saved
-// description then have the source's states.
+// Records the outcome after the commit, so that disks.json no longer lists the copies as
+// incomplete. `are_old`: the machine has not started, and keeps running at the source. `config` and
+// the saved description then have the source's states.
 int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
                        const struct machine_config *config, bool are_old, struct error *err);

@@ -162,7 +162,7 @@ static bool inventory_is_list_of_disks(const json_t *disks)
 }
 
 // Reads a document with "disks", or with a "description" that has them. Returns 0, -ENOENT, or
-// another -errno after it has noted the damage.
+// another -errno with the error in machine->damage.
 static int inventory_read_document(const struct inventory *inventory,
                                    struct inventory_machine *machine, const char *file,
                                    json_t **document)
@@ -229,8 +229,9 @@ static int inventory_add_need(struct inventory_machine *machine, const json_t *o
                : 0;
 }
 
-// A migration to this host ends with a description that has a newer state than disks.json. A
-// description with an older state comes from a snapshot.
+// Merges a disk's identity from the description into its entry from disks.json. A newer state in
+// the description means that an incoming migration has completed. An older state comes from a
+// restored snapshot, and is ignored.
 static void inventory_merge_identity(const struct inventory_machine *machine,
                                      struct inventory_disk *disk,
                                      const struct disk_identity *described)
@@ -293,7 +294,7 @@ static int inventory_read_description(const struct inventory *inventory,
     return r;
 }
 
-// A snapshot has no copy of bases and of read-only disks.
+// Records the bases and read-only disks that a snapshot needs, because it has no copies of them.
 static int inventory_read_snapshot(const struct inventory *inventory,
                                    struct inventory_machine *machine, const char *name)
 {
@@ -380,7 +381,7 @@ static enum disk_state inventory_find_state(const struct inventory_machine *mach
                                             struct inventory_disk *disk)
 {
     bool is_described = disk->number >= 0;
-    // `ferry device add` doesn't change the description.
+    // A disk that the description lacks may have been hot-plugged with `ferry device add`.
     bool may_be_plugged = disk->state == DISK_STATE_CURRENT || disk->state == DISK_STATE_DETACHED;
     if (disk->state == DISK_STATE_INCOMPLETE || (!is_described && !may_be_plugged))
         return disk->state;
@@ -403,7 +404,8 @@ static void inventory_settle_states(struct inventory_machine *machine)
         disk->is_touched = change == DISK_TOUCHED;
         if (change != DISK_UNCHANGED)
             disk->state = disk_rules_state_of_copy(change);
-        // Other missing files may be on a file system that isn't mounted.
+        // Forget a missing file only if it was incomplete or in the machine's directory. Any other
+        // file may be on a file system that isn't mounted.
         if (disk->is_missing && disk->number < 0 &&
             (disk->state == DISK_STATE_INCOMPLETE ||
              inventory_is_directly_in(machine->directory, disk->path)))
@@ -412,7 +414,8 @@ static void inventory_settle_states(struct inventory_machine *machine)
             disk->is_forgotten = disk->is_outdated = false;
         if (disk->number < 0 || !disk->identity.state_count)
             continue;
-        // After a crash, a complete copy may still need to be renamed.
+        // After a crash, a complete staged copy may still await its rename. The unknown state keeps
+        // it from being deleted as incomplete.
         struct inventory_disk *staged =
             inventory_find_file(machine, inventory_staging_path(disk->path, &disk->identity, path));
         if (staged && !staged->is_missing)

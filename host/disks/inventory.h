@@ -27,15 +27,15 @@ struct inventory_disk {
     struct disk_identity identity;
     char *path;
     char *base; // NULL: none
-    int number; // in the machine's description; -1 if it isn't there
+    int number; // the N of "diskN"; -1 if the description doesn't list the disk
     enum disk_state state;
     struct disk_stamp stamp; // taken when the machine left, or detached the disk
     bool made_by_ferry, read_only;
-    uint32_t next_state; // the state that an incoming migration brings; 0: none
+    uint32_t next_state; // the history state of an incoming migration's copy; 0: none
     bool is_missing;
     bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
     bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
-    bool is_forgotten; // by `ferry disk rm`, although the description still names it
+    bool is_forgotten; // removed by `ferry disk rm`, but perhaps still in the description
 };
 
 struct inventory_machine {
@@ -46,7 +46,7 @@ struct inventory_machine {
     struct inventory_disk *disks;
     size_t disk_count, disk_capacity;
     json_t *snapshots;      // the snapshots' names
-    json_t *needs;          // files besides `disks` and their bases: [{"path", "user"}]
+    json_t *needs;          // other needed files, such as the kernel: [{"path", "user"}]
     struct error damage;    // the error from an unreadable file; code 0 if there is none
     bool has_unknown_needs; // the unreadable file is the description or a snapshot's record
 };
@@ -54,7 +54,7 @@ struct inventory_machine {
 // Initialise with {0}. The struct owns everything that it points to.
 struct inventory {
     char *root;
-    int lock; // 0: not locked
+    int lock; // the descriptor that holds the lock; 0: not locked
     struct inventory_machine *machines;
     size_t machine_count, machine_capacity;
 };
@@ -75,16 +75,17 @@ int inventory_open(struct inventory *inventory, const char *root, const char *na
                    struct error *err);
 void inventory_unlock(struct inventory *inventory);
 void inventory_close(struct inventory *inventory);
-// These return NULL if there is none. `machine` may be NULL.
+// These two return NULL if nothing matches. `machine` may be NULL.
 struct inventory_machine *inventory_find_machine(const struct inventory *inventory,
                                                  const char *name);
 struct inventory_disk *inventory_find_file(const struct inventory_machine *machine,
                                            const char *path);
-// Finds a file's entry, or adds one for a current disk of the user, and sets its base, which may be
-// NULL. Other entries may move. Returns NULL if out of memory.
+// Returns the entry for `path`, and sets its base, which may be NULL. A missing entry is added as a
+// current disk that the user has made, which invalidates pointers to other entries. Returns NULL if
+// out of memory.
 struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
                                           const char *base);
-// Writes the machine's disks.json durably. The inventory is locked.
+// Writes the machine's disks.json durably. The inventory must be locked.
 int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
                    struct error *err);
 
@@ -94,8 +95,8 @@ bool inventory_is_same_file(const char *path, const char *other);
 bool inventory_is_disk_name(const char *name);
 // Whether a path leads into the machine's directory, or names a link there.
 bool inventory_is_inside(const struct inventory_machine *machine, const char *path);
-// Writes the path at which the copy with this identity arrives before it replaces `path`. Returns
-// `out`, which is empty if the path is too long.
+// Writes the temporary path for an incoming copy with this identity, which will later replace
+// `path`. Returns `out`, which is empty if the path is too long.
 const char *inventory_staging_path(const char *path, const struct disk_identity *identity,
                                    char out[PATH_MAX]);
 
@@ -126,7 +127,7 @@ bool inventory_is_plugged(const struct inventory_machine *machine,
                           const struct inventory_disk *disk);
 // The check_unneeded() callback for struct image_store, with the inventory as `opaque`.
 int inventory_check_image(const void *opaque, const char *path, struct error *err);
-// Return new JSON: a disk, all disks, and all problems as [{"name", "problem"}].
+// These return new JSON values: one disk, all disks, and all problems as [{"name", "problem"}].
 json_t *inventory_describe(const struct inventory *inventory,
                            const struct inventory_machine *machine,
                            const struct inventory_disk *disk);
@@ -140,7 +141,8 @@ json_t *inventory_list_problems(const struct inventory *inventory);
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
                            struct error *err);
 // Before a saved machine starts: makes its files the current copies, and gives `config` their
-// identities as far as they are known. If the machine was away, its disks begin a new state.
+// identities as far as they are known. If the machine had migrated away, a new state is added to
+// each disk's history.
 int inventory_take(const char *root, struct machine_config *config, struct error *err);
 // Gives identities to the disks that a user adds to the machine `name`. A detached disk keeps its
 // identity.
@@ -167,6 +169,6 @@ int inventory_outdate(const struct inventory *inventory, const struct inventory_
 // Checks that all disks which ferry has made for a machine can be deleted with the machine.
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err);
-// Deletes those disks, and the machine's directory.
+// Deletes the disks that ferry has made for the machine, and the machine's directory.
 int inventory_remove_machine(const struct inventory *inventory,
                              const struct inventory_machine *machine, struct error *err);

@@ -46,7 +46,7 @@ int inventory_check_usable(const char *root, const struct machine_config *config
     auto_inventory struct inventory inventory = {0};
     char own[PATH_MAX];
     bool has_others = false;
-    // Most machines have only disks of their own. Their start doesn't depend on other machines.
+    // Most machines only use disks in their own directory. Other machines needn't be read then.
     snprintf(own, sizeof(own), "%s/%s/", root, config->name);
     for (unsigned i = 0; i < config->disk_count; i++)
         has_others |= strncmp(config->disks[i].path, own, strlen(own)) != 0;
@@ -75,7 +75,8 @@ static int inventory_finish_return(const struct inventory_disk *disk, struct err
     return disk_files_replace(staged, disk->path, disk->base, err);
 }
 
-// The copies on the other host stay as they are, so the local copies diverge from them.
+// Makes the local copies current for a machine that starts here although it has migrated away. Each
+// disk gets a new history state, because it now diverges from the copy on the other host.
 static int inventory_take_back(const char *root, const char *name, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
@@ -206,7 +207,8 @@ int inventory_detach_others(const char *root, const struct machine_config *confi
 
 // ---- deletions ----
 
-// A user's overlay leaves the inventory, and still needs its base. The image store remembers that.
+// A user's overlay still needs its base after it is removed from the inventory, so register the
+// overlay with the image store as a user of that base.
 static int inventory_keep_base(const struct inventory_disk *disk, struct error *err)
 {
     struct image_store store;
@@ -291,7 +293,8 @@ static bool inventory_is_own_name(const char *name)
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
 
-// Without a description, the directory only contains files left by an interrupted command.
+// Fails if the machine's directory has a file that ferry hasn't made. A directory without a
+// description passes, because it only contains files left by an interrupted command.
 static int inventory_check_strays(const struct inventory_machine *machine, struct error *err)
 {
     auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);

@@ -88,7 +88,7 @@ static bool inventory_is_attached(const struct inventory_machine *machine,
            machine->migration != SAVED_ARRIVING;
 }
 
-// Returns [{"path", "user"}] for all machines but one, or NULL if out of memory.
+// Returns [{"path", "user"}] for all machines other than `except`, or NULL if out of memory.
 static json_t *inventory_list_needs(const struct inventory *inventory,
                                     const struct inventory_machine *except)
 {
@@ -178,8 +178,8 @@ int inventory_check_independent(const struct inventory *inventory,
     return inventory_check_needs(inventory, machine, inventory_matches_machine, machine, err);
 }
 
-// After a move of the data directory, the record of a snapshot still has the image's old path. Both
-// end with "/DIGEST/disk".
+// After a move of the data directory, the record of a snapshot still has the image's old path. The
+// old and the new path both end with "/DIGEST/disk".
 static bool inventory_matches_image(const void *image, const char *path)
 {
     const char *end = memrchr(image, '/', (size_t)(strrchr(image, '/') - (const char *)image));

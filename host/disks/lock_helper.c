@@ -33,7 +33,7 @@ static const struct lock_helper_kind *lock_helper_find_kind(const struct disk_co
 
 struct task {
     unsigned kind;               // index into kinds[]
-    uint8_t key[DISK_RIGHT_KEY]; // for lock_helper_nbd: the same as the disk's other helper has
+    uint8_t key[DISK_RIGHT_KEY]; // for lock_helper_nbd: the key shared with the disk's I/O helper
     char path[PATH_MAX];
 };
 
@@ -69,7 +69,8 @@ int lock_helper_run(void *arguments, struct error *err)
     disk_right_set_key(task->key);
     while (lock_helper_receive(HELPER_SOCKET, &request)) {
         if (request.action == LOCK_HELPER_CLAIM) {
-            // The machine may not have waited for the answer to an earlier claim.
+            // An earlier claim may have succeeded after the machine stopped waiting for the answer,
+            // so also accept the epoch of that claim.
             request.most = disk_epoch_most(request.epoch, request.most, claimed);
             has_disk = answer_claim(HELPER_SOCKET, task, &helper, &request);
             if (has_disk)

@@ -1,12 +1,13 @@
-// Disk lock helpers: the second barrier for disks that have no epoch file beside them, such as
-// block devices and the disks of servers.
+// Disk lock helpers keep a former owner from writing to disks that have no epoch file next to them,
+// such as block devices and network disks. They are the second barrier, after the machine deadline.
 //
 // A managed machine claims each disk that it writes to for its epoch (vmm/disks/disk_epoch.h). For
 // an image file, it does so in the file IMAGE.epoch. For other disks it asks a lock helper: a small
-// process of its own outside the machine's sandbox, which speaks with the storage. There is one
-// lock helper for each disk. It is started before the machine enters its sandbox, or by the command
-// that adds the disk to a running machine. The socket to it takes the place of the epoch file's
-// descriptor, so a start, a migration, hot-plug and a lost lease work in the same way for both.
+// separate process outside the machine's sandbox, which talks to the storage. There is one lock
+// helper for each disk. It is started before the machine enters its sandbox, or by the command that
+// adds the disk to a running machine. The helper's socket replaces the epoch file's descriptor, so
+// a start, a migration, hot-plug and a lost lease work in the same way with an epoch file and with
+// a helper.
 //
 //   machine -> helper   claim {uuid, epoch, most, create}   before the first I/O
 //   helper -> machine   0, or an error
@@ -14,11 +15,11 @@
 //   (socket closed)    release, once the last I/O has ended
 //
 // To add a kind of storage, write one file with a struct lock_helper_kind, and name it in the table
-// of lock_helper.c. **A lock helper must be safe alone**: if it dies, hangs or loses its right, the
+// of lock_helper.c. **A lock helper must be fail-safe**: if it dies, hangs or loses its lock, the
 // machine must not be able to write to a disk that the next owner already has. Each kind says in a
 // comment why that holds.
 //
-// A Ceph image needs no process besides the one that serves it, which is its lock helper as well
+// A Ceph image needs no separate lock helper: the helper that serves the image also locks it
 // (vmm/helpers/helper_rbd.c).
 #pragma once
 
@@ -40,8 +41,8 @@ struct lock_helper {
 };
 
 struct lock_helper_kind {
-    const struct helper_kind *helper; // with lock_helper_run() as its task
-    // Whether this kind guards the disk.
+    const struct helper_kind *helper; // the helper process; its `run` must be lock_helper_run()
+    // Whether this kind of lock helper is responsible for the disk.
     bool (*serves)(const struct disk_config *disk);
     // Only the process that will run the machine can call prepare(), so such a disk can't be added
     // to a running machine.
@@ -51,7 +52,7 @@ struct lock_helper_kind {
     int (*prepare)(struct lock_helper *helper, struct error *err);
 
     // The following callbacks run in the lock helper's process. They may block, but only for a
-    // limited time: meanwhile the machine asks again, and in the end gets the answer.
+    // limited time: the machine repeats its request until it gets an answer.
     //
     // Implements disk_epoch_claim(), with the same errors. -EAGAIN: another owner still has the
     // disk. Also called when the machine has the disk already, perhaps with a larger epoch.
@@ -78,20 +79,19 @@ int lock_helpers_open(const struct machine_config *config, unsigned new_disks,
 // Writes the path of the epoch file for a block device that only this host can reach. The file is
 // in this host's data directory, as epochs/dev.group.volume.epoch. The result omits ".epoch".
 int lock_helper_name_local(const char *disk, char path[PATH_MAX], struct error *err);
-// For kinds: the task of the lock helper's process.
+// The main function of every lock helper process: serves the machine's claims and releases.
 int lock_helper_run(void *arguments, struct error *err);
-// For kinds: waits for the last I/O of a machine that has ended, or has removed the disk. The
-// kernel keeps the machine's lock on a file or device until then, even after SIGKILL.
+// Waits for the last I/O of a machine that has ended, or has removed the disk. The kernel keeps the
+// machine's lock on a file or device until then, even after SIGKILL.
 void lock_helper_await_last_io(const char *path);
 
 extern const struct lock_helper_kind lock_helper_sanlock;
 // For disks of `ferry serve-disks`.
 extern const struct lock_helper_kind lock_helper_nbd;
-// Fails if a machine without a cluster would write to such a disk, because that machine can't claim
-// the disk.
+// Fails if a machine outside a cluster has a writable ferry:// disk, which it couldn't claim.
 int lock_helper_nbd_check_unmanaged(const struct machine_config *config, struct error *err);
-// For tests: guards every disk if the environment has FERRY_TEST_LOCK_HELPER=DIRECTORY. The lock
-// and the epoch are files in that directory.
+// For tests: locks every disk if the environment has FERRY_TEST_LOCK_HELPER=DIRECTORY. The lock and
+// the epoch are files in that directory.
 extern const struct lock_helper_kind lock_helper_test;
-// Whether a lock helper keeps the epoch of this writable disk, and not a file beside its image.
+// Whether this writable disk is claimed through a lock helper instead of an epoch file.
 bool lock_helper_is_needed(const struct disk_config *disk);

@@ -1,8 +1,8 @@
 // The lock helper of disks that `ferry serve-disks` serves (ferry://).
 //
-// A machine whose lock helper has died or hangs keeps its right only until another machine claims
-// the disk. Then the server ends the old connection, waits for its last write, and lets the old
-// machine connect only for reading.
+// A machine whose lock helper has died or hangs keeps write access only until another machine
+// claims the disk. Then the server ends the old connection, waits for its last write, and lets the
+// old machine connect only for reading.
 #include <errno.h>
 
 #include "base/clock.h"

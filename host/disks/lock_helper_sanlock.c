@@ -1,12 +1,12 @@
-// Guards disks that several hosts reach, such as LVM on a shared LUN, with leases of sanlock
+// Locks disks that several hosts reach, such as LVM on a shared LUN, with sanlock leases
 // (host/disks/sanlock_lease.h). The lease of a disk is in DISK.epoch, together with its epoch.
 //
 // The lease belongs to the machine's process, and lasts as long as the socket with which that
 // process was registered. The machine itself must not have this socket: a guest that has broken out
-// could command sanlock's daemon with it. So the lock helper has it, and a second process, which
-// only holds it.
+// could use it to control sanlock's daemon. So the lock helper has the socket, and a second process
+// (ferry-lease) keeps a copy of it open.
 //
-// The lock helper is safe alone:
+// This lock helper is fail-safe:
 // - It dies: the second process keeps the lease until the machine has ended. The machine runs on,
 //   but can't claim the disk again.
 // - It hangs: the lease is not given up, and the next owner waits.
@@ -70,7 +70,7 @@ static int name_file(const struct lock_helper *helper, char file[PATH_MAX], stru
                : error_set(err, ENAMETOOLONG, "disk '%s'", helper->path);
 }
 
-// Another host may have written the epoch since this host last read it.
+// Drops the block device's cached pages first, because another host may have written the epoch.
 static int claim_epoch(const char *file, const struct lock_helper *helper,
                        const struct lock_helper_request *request, struct error *err)
 {

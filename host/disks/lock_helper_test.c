@@ -1,7 +1,7 @@
 // A disk lock helper whose storage is a directory. It has an epoch file for each disk, and the lock
 // on that file is the right to write. A machine whose lock helper is killed could still write, so
 // this is for tests only. If the directory has a script `last-io`, it runs before each claim
-// succeeds, in place of the previous owner.
+// succeeds, to simulate the previous owner's last write.
 #include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>

@@ -106,7 +106,7 @@ static int managed_disk_write_label(const char *path, struct disk_identity ident
     return r ? r : disk_epoch_write_label(path, &label, err);
 }
 
-// Somebody may have deleted an earlier copy at this path, and left its epoch file.
+// Labels a new image. First deletes any epoch file that remains from a deleted copy at this path.
 static int managed_disk_label_new(const char *path, struct error *err)
 {
     struct disk_evidence found;

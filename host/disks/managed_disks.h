@@ -23,7 +23,7 @@ int managed_disks_identify(struct machine_config *config, const struct disk_expe
                            unsigned new_disks, uint64_t epoch, struct error *err);
 // Only reads the identities into `config`.
 void managed_disks_read_identities(struct machine_config *config);
-// Labels the images that ferry has just made, one bit for each, as new disks.
+// Labels the images that ferry has just made as new disks. `created` has one bit for each.
 int managed_disks_label_created(const struct machine_config *config, unsigned created,
                                 struct error *err);
 // Labels the copy that a migration brings, with the identity that `disk` has on the source.
@@ -33,8 +33,9 @@ int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, 
 int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_copy copy,
                       uint64_t epoch, struct error *err);
 
-// The target of a migration can't lock its images before the switch. So it holds their open epoch
-// files with this shared lock, until it ends.
+// Takes a shared lock on an open epoch file, which keeps the image from being deleted until the
+// process ends. A migration's target needs this, because it can't lock the image itself before the
+// switchover.
 int managed_disk_hold(int epoch_fd, const char *path, struct error *err);
 // Locks out migration targets, and then reads the evidence for a deletion. The caller closes *lock
 // after the deletion; it is negative without an epoch file. -EBUSY: a machine has the image.

@@ -38,7 +38,8 @@ static void relocation_change_path(json_t *object, const char *key, const char *
     }
 }
 
-// In a snapshot, the paths of the copied files are labels that tie its layers together.
+// `keep_labels` is for a snapshot's description. There the paths of the copied files only serve to
+// match files across layers, so they must not change.
 static void relocation_change_description(json_t *description, bool keep_labels, const char *then,
                                           const char *now)
 {

@@ -78,8 +78,8 @@ bool sanlock_protects(const char *path)
 
 enum { HOSTS_LIMIT = 2000, JOIN_MS = 60000, JOIN_CHECK_MS = 500 };
 
-// Hosts have no numbers, so derive one from the host's name. If another host has the same number,
-// sanlock detects the conflict, and the next number is tried.
+// sanlock needs a numeric host ID, so derive one from the host's name. If another host has the same
+// number, sanlock detects the conflict, and the next number is tried.
 static uint64_t sanlock_lease_number_of(const char *host)
 {
     uint32_t hash = 2166136261u;
@@ -172,7 +172,7 @@ int sanlock_lease_register(struct error *err)
     int r = sanlock_lease_load(err), socket = r ? r : library.sanlock_register();
     if (!r && socket < 0)
         return sanlock_lease_fail(socket, "registering this process for", "its disks", err);
-    // A machine treats SIGTERM as a press of its power button.
+    // Make sanlock send SIGKILL at once: a machine treats SIGTERM as a press of its power button.
     if (socket >= 0 && (r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM)) < 0) {
         close(socket);
         return sanlock_lease_fail(r, "registering this process for", "its disks", err);

@@ -17,10 +17,10 @@
 #include "base/error.h"
 
 #define SANLOCK_LOCKSPACE    "ferry-lockspace"
-#define SANLOCK_LEASE_OFFSET (UINT64_C(8) << 20)  // of the lease in its file
-#define SANLOCK_LEASE_SIZE   (UINT64_C(16) << 20) // of the whole file
+#define SANLOCK_LEASE_OFFSET (UINT64_C(8) << 20)  // the offset of the lease in its file
+#define SANLOCK_LEASE_SIZE   (UINT64_C(16) << 20) // the size of the whole file
 
-// Whether the disk at `path` is beside a lockspace.
+// Whether the directory of the disk at `path` contains a lockspace.
 bool sanlock_protects(const char *path);
 // Makes this host a member of the lockspace in this directory, if it isn't yet. That takes half a
 // minute. Returns 0, -EINPROGRESS if it isn't done after a minute, or another -errno.

@@ -100,8 +100,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     int fds[BLOCK_FILE_ROLES + 1], epoch_fd = -1;
     unsigned count = 0;
     int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
-    // The machine locks files itself, and knows whether it has them already. A Ceph image is locked
-    // by its helper process.
+    // The machine locks image files itself, because it may already hold their locks. Only a Ceph
+    // image is locked here, by its helper process.
     bool lock = !managed && rbd_address_is(disk->path);
     if (r == 0)
         r = machine_files_open_disk(disk, lock, &files, err);

@@ -9,24 +9,24 @@
 
 #define DEVICE_REMOVE_NS (30 * NSEC_PER_SEC)
 
-// Checks the disks that a user adds (host/machines/image_check.h), and creates the missing ones.
-// Returns what machine_files_create_disks() returns: -EPERM if one of the disks belongs to a
-// cluster's machine. The disks get their identities, and can be opened. `config` has the machine's
-// name.
+// Checks the disks that a user adds (host/machines/image_check.h), gives them identities, creates
+// the missing images, and checks that they can be opened. `config` must have the machine's name.
+// Returns the result of machine_files_create_disks(), or -errno with a message: -EPERM if a disk
+// belongs to a cluster's machine.
 int device_create_disks(const char *runtime_dir, struct machine_config *config, struct error *err);
 // Records in the inventory that these disks are attached to the machine. Returns 0 or -errno with a
 // message.
 int device_record_disks(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
-// Add a disk or network of `config`. The disk's image exists. `keep_id`: the device keeps its ID
-// from `config`, instead of getting the lowest free one. *result has the "id". `config` has the
-// machine's name. Return 0 or -errno with a message. `managed`: a cluster manages the machine, and
-// its record has the disk.
+// These hot-plug the disk or network `index` of `config`, which must have the machine's name. A
+// disk's image must exist. `keep_id`: the device keeps its ID from `config`, instead of getting the
+// lowest free one. `managed`: a cluster manages the machine, and its record has the disk. *result
+// has the "id". They return 0 or -errno with a message.
 int device_call_add_disk(struct control_client *client, const struct machine_config *config,
                          unsigned index, bool keep_id, bool managed, json_t **result,
                          struct error *err);
 int device_call_add_net(struct control_client *client, const struct machine_config *config,
                         unsigned index, bool keep_id, json_t **result, struct error *err);
-// Asks the guest to release the device, and waits until it has. `force`: doesn't ask.
+// Asks the guest to release the device, and waits until it has. `force` removes it without asking.
 int device_call_remove(struct control_client *client, const char *id, bool force,
                        uint64_t timeout_ns, struct error *err);

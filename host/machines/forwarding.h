@@ -10,14 +10,15 @@
 #include "vmm/helpers/port_forward.h"
 
 // Returns a new list of objects with "name", "cluster_name", "uuid", "card", "target", "forwards",
-// "allow", "ports" (a list), "login_port" and "connections". The machine has chosen "cluster_name",
-// "uuid", "card" and "target". A `name` other than NULL selects one machine.
+// "allow", "ports" (a list), "login_port" and "connections". The values of "cluster_name", "uuid",
+// "card" and "target" come from the machine's process. A `name` other than NULL selects one
+// machine.
 json_t *forwarding_list(const char *directory, const char *name);
 // Ends the forwarding for a machine, and waits until its ports are free. Returns 0, also if there
 // was none, or -errno with a message.
 int forwarding_end(const char *directory, const char *name, struct error *err);
-// Makes each present forwarding end `limit_ns` after it first got a limit; 0 removes the limits.
-// Doesn't wait.
+// Sets a time limit on every existing forwarding, counted from when that forwarding first got a
+// limit. 0 removes the limits. Doesn't wait for the helpers.
 void forwarding_limit(const char *directory, uint64_t limit_ns);
 
 // ---- a machine returns ----
@@ -27,8 +28,9 @@ uint16_t forwarding_login_port(const char *directory, const struct machine_confi
 // Whether this host's forwarding to the machine has all ports of `wanted`.
 bool forwarding_holds(const char *directory, const struct machine_config *config,
                       const struct port_forward *wanted, bool tcp);
-// Returns a socket like that of helper_passt_start(), to the card's former helper. Returns -1 if
-// there is none with the same ports and rule. If the card's ports are taken then, ends the
-// forwarding that the machine doesn't take back. `machine_path` is DIRECTORY/NAME.
+// Reconnects a returning machine's card to its former helper, and returns a socket like that of
+// helper_passt_start(). Returns -1 if no helper has the same ports and `allow` rule. In that case,
+// if the card's ports are in use, ends the machine's forwardings that match none of its cards.
+// `machine_path` is DIRECTORY/NAME.
 int forwarding_take_back(const char *machine_path, const struct machine_config *config,
                          const struct net_config *net);

@@ -15,6 +15,6 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
 // own contents, and could destroy them. Sets each disk's sector size to match its partition table,
 // unless the description specifies a size. Returns 0 or -EINVAL with a message.
 int image_check_disks(struct machine_config *config, struct error *err);
-// For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so a
-// writable file gets the size that completes its last sector. Logs a warning for a read-only file.
+// For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so the size
+// of a writable disk is rounded up to a whole sector. Logs a warning for a read-only file.
 void image_check_sizes(struct machine_config *config);

@@ -64,8 +64,8 @@ static bool incoming_check_is_forwarded(const char *runtime_dir,
 }
 
 // Lists all ports of a card that can't be published. `held` has the forwards that the machine
-// itself occupies until it has migrated, or is NULL. `login_port` is replaced if it is taken, or is
-// 0.
+// itself occupies until it has migrated, or is NULL. `login_port` (0: none) may be in use too,
+// because the receiver then chooses another port.
 static int incoming_check_forwards(const char *runtime_dir, const struct machine_config *config,
                                    const struct net_config *net, const char *held,
                                    uint16_t login_port, struct error *err)
@@ -173,7 +173,7 @@ static void preview_check_connections(const struct preview *p)
 
 // ---- disks ----
 
-// For a disk that isn't copied.
+// Checks that this host can open a disk that isn't copied, and that it is the source's file.
 static int preview_check_shared_disk(const struct preview *p, unsigned index, struct error *err)
 {
     const struct disk_config *chosen = &p->description.config.disks[index];
@@ -193,7 +193,7 @@ static int preview_check_shared_disk(const struct preview *p, unsigned index, st
     int r = machine_files_open_disk(&disk, false, &files, err);
     if (r)
         return r;
-    // The migration compares the contents of read-only disks and of block devices.
+    // Read-only disks and block devices are checked later, when the migration compares contents.
     if (offered->probe && !disk.read_only &&
         !block_image_has_probe(files.fds[BLOCK_IN_IMAGE], false, offered->probe))
         r = error_set(err, EXDEV,
@@ -259,7 +259,7 @@ static int preview_check_name(struct preview *p, struct error *err)
         return r;
     const bool runs = runtime_dir_is_alive(&dir, name) == 1;
     runtime_dir_close(&dir);
-    // The process of an old copy may just be ending.
+    // If the same machine was here before, ignore `runs`: its old process may still be exiting.
     if (saved_machine_read_same(runtime_dir, &p->description.config, &old)) {
         machine_config_free(&old);
         return incoming_check_return(name, saved_migration_read(runtime_dir, name), err);

@@ -1,12 +1,13 @@
-// Checks whether this host can take a machine from another one, and changes nothing
+// Checks whether this host can receive a machine from another host, and changes nothing
 // (docs/internals/migration-by-ssh.md). Functions that return an int return 0, or -errno with a
 // message.
 #pragma once
 
 #include "host/machines/start_request.h"
 
-// Tries a migration by SSH with the preview that `ferry migrate` has sent. Returns the plan with
-// all obstacles as a new object. It uses up `request`, which can't start a machine afterwards.
+// Does a dry run of a migration by SSH, with the preview that `ferry migrate` has sent. Returns the
+// plan with all obstacles as a new object. Modifies `request`, which can't start a machine
+// afterwards.
 json_t *incoming_check_preview(struct start_request *request, const json_t *preview);
 // Checks that the machine can publish its ports.
 int incoming_check_ports(const char *runtime_dir, const struct machine_config *config,
@@ -14,7 +15,8 @@ int incoming_check_ports(const char *runtime_dir, const struct machine_config *c
 // Checks that a machine may replace its old copy, whose record says `migration` (enum
 // saved_migration).
 int incoming_check_return(const char *name, int migration, struct error *err);
-// Returns a new string that is equal for processes which share their ports.
+// Returns a new JSON string that identifies this boot and network namespace. Processes with equal
+// strings compete for the same ports.
 json_t *incoming_check_network_stack(void);
-// Appends an error's message to a list of a plan.
+// Appends an error's message to a plan's list of obstacles or notes.
 void incoming_check_append(json_t *list, const struct error *err);

@@ -45,7 +45,8 @@ static bool find_marked(const struct disk_config *disk, struct claim claimed, ui
     return length > 0;
 }
 
-// The path of a disk that comes back was chosen on this host, so it may have symbolic links.
+// Sets the path of a shared disk. Symbolic links are forbidden in it, unless a returning machine
+// has used the same path here before: that path was chosen on this host, so it is trusted.
 static int incoming_files_use_shared(struct disk_config *disk, struct claim claimed,
                                      const char *path, const struct disk_config *old,
                                      struct error *err)
@@ -55,9 +56,9 @@ static int incoming_files_use_shared(struct disk_config *disk, struct claim clai
     return machine_option_set_text(&disk->path, is_old ? old->path : path, err);
 }
 
-// Searches this host's store for the image that a disk was made from. The disk can be made from it
-// here too, because the source compares the contents. An overlay needs a map with a bit for each
-// block that can arrive.
+// Searches this host's store for the image that a disk was made from. The local image is safe to
+// use as the base, because the source compares the contents. The overlay's map must use the same
+// block size as the migration.
 static bool find_image(struct claim base, uint64_t size, struct image *image)
 {
     struct image_store store;
@@ -73,7 +74,8 @@ static bool find_image(struct claim base, uint64_t size, struct image *image)
     return false;
 }
 
-// The name must not come from the source: the directory also has files that ssh reads.
+// Chooses the path of a new disk. The file name must not come from the source, because the
+// directory also has files that ssh reads.
 static int choose_path(const struct incoming_files *incoming, const char *runtime_dir,
                        const char *name, const struct disk_config *disk, char path[PATH_MAX],
                        struct error *err)
@@ -119,8 +121,8 @@ static bool incoming_files_can_reuse(const struct inventory_disk *copy,
            disk_stamp_compare(&copy->stamp, copy->path) == DISK_UNCHANGED;
 }
 
-// Gives the new disk a base of this host, or none. A map has to lie beside the image, so a symbolic
-// link gets no base.
+// Chooses a local base for the new disk, if there is one. A disk whose path is a symbolic link gets
+// no base, because an overlay's map must be next to its image.
 static int incoming_files_choose_base(const struct choice *c, unsigned index, const char *path,
                                       const struct inventory_disk *copy, struct error *err)
 {
@@ -179,7 +181,8 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
         return 0;
     if (!has_base && incoming_files_can_reuse(copy, disk, offered))
         return machine_option_set_text(&disk->path, copy->path, err);
-    // The end of a temporary machine would delete the only current copy of a user's file.
+    // Make the machine permanent. A temporary machine's disks are deleted when it ends, and this
+    // disk will be the only current copy of a user's file.
     if (!disk->read_only && !incoming_files_is_own_disk(claimed->path))
         config->temporary = false;
     if (!disk_identity_is_set(&disk->identity))
@@ -255,8 +258,8 @@ static void incoming_files_find_directory(const char *path, char directory[PATH_
     }
 }
 
-// Checks the space before the copy begins. What an image has is shared with it, or a hole.
-// `reclaimable` bytes will be freed before.
+// Checks the free space before the copy begins. Data that the base already has needs no space, nor
+// does data that overwrites an old copy in place. `reclaimable` bytes will be freed first.
 static int incoming_files_check_space(const struct incoming_files *incoming,
                                       const struct migrate_description *description,
                                       uint64_t reclaimable, struct error *err)
@@ -295,7 +298,7 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
     return 0;
 }
 
-// Returns `result`, or 0 if a preview has listed the error.
+// In a preview, adds the error to the obstacles and returns 0. Otherwise returns `result`.
 static int incoming_files_list_obstacle(const struct incoming_files *incoming, int result,
                                         const struct error *err)
 {
@@ -324,7 +327,7 @@ static int incoming_files_preview_new_file(const struct choice *c, const struct 
                                    : 0;
 }
 
-// Finds the obstacles of incoming_files_create_disks().
+// Checks for the errors that incoming_files_create_disks() would hit, without creating anything.
 static int incoming_files_preview_disks(const struct choice *c, struct error *err)
 {
     const struct machine_config *config = &c->description->config;
@@ -447,7 +450,7 @@ static int incoming_files_prepare_path(struct incoming_files *incoming,
 {
     const struct disk_config *disk = &config->disks[index];
     const struct machine_lease_params *lease = incoming->lease;
-    // A seed never changes, and the source has it.
+    // An old cloud-init seed may be deleted: seeds never change, and the source has a copy.
     const struct disk_facts seed = {
         .state = DISK_STATE_OLD, .made_by_ferry = true, .relation = DISK_SAME};
     char directory[PATH_MAX];
@@ -561,7 +564,8 @@ static int incoming_files_create_pool_disk(struct incoming_files *incoming,
     char buffer[PATH_MAX];
     if (block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED)
         before.base = NULL;
-    bool has_old = open_old_disk(&before, &old); // an incomplete copy is about to be deleted
+    // Open it now: the next call deletes an incomplete copy.
+    bool has_old = open_old_disk(&before, &old);
     int r = incoming_files_prepare_path(incoming, config, index, err);
     const char *path = incoming_disks_path(&incoming->disks, config, index, buffer);
     const bool is_in_place = incoming->disks.ways[index] == INCOMING_IN_PLACE;
@@ -665,7 +669,8 @@ static int incoming_files_create_host_disks(const struct incoming_files *incomin
         r = incoming_disks_begin(&incoming->disks, &inventory, machine, config, err);
     if (r)
         return r;
-    // The lock of the machine's record protects the new files. Reading a base can take a long time.
+    // Unlock now, because reading a base can take a long time. The lock on the machine's migration
+    // record still protects the new files.
     inventory_unlock(&inventory);
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (incoming->new_disks & 1u << i)

@@ -14,20 +14,22 @@
 #include "vmm/machine_lease.h"
 
 struct incoming_files {
-    bool may_bring_disks;  // else only what `grants` or the source's probe locks allow
+    bool may_bring_disks;  // false: only disks in `grants` or with the source's probe lock
     bool may_use_images;   // use local images and old disk copies, which the source can then read
     const char *directory; // for new disks; NULL: the machine's data directory
     uint64_t size_limit;   // for all new disks together; 0: no limit
     const json_t *login;   // how ferry logs in (login_export()); NULL: unknown
-    // Sent by an SSH user (snapshot_transfer_list_removed()); NULL: unknown.
+    // The machine's removed snapshots (snapshot_transfer_list_removed()), which a migration by SSH
+    // sends. NULL: unknown.
     const json_t *removed_snapshots;
     unsigned new_disks;    // out: one bit for each disk that the source will send
     unsigned probed_disks; // out: disks that the source has open, at the same path here
-    // In a cluster, the start request names these disks, and they go to storage pools. Else NULL.
+    // The lease parameters of a cluster's machine, otherwise NULL. With a lease, `new_disks` comes
+    // from the start request, and the disks are created in storage pools.
     const struct machine_lease_params *lease;
     const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
-    unsigned based_disks;                    // in a cluster: those whose description has a base
-    struct incoming_disks disks;             // out: how the new disks are copied
+    unsigned based_disks;        // in a cluster: one bit for each disk whose description has a base
+    struct incoming_disks disks; // out: how the new disks are copied
     // For a preview, else NULL: incoming_files_choose() adds the message of each error about a file
     // to this list, and goes on. It also checks that the new disks could be created.
     json_t *obstacles;
@@ -46,9 +48,10 @@ int incoming_files_check_disks(const struct incoming_files *incoming,
                                struct migration_target *target, const struct machine_files *files,
                                struct error *err);
 // Creates the new disks, and gives them to the target. The process must hold the machine's name,
-// and its description must be saved. If this host has older copies of them, and the machine may use
-// them or belongs to a cluster, the target reuses their unchanged data. In a pool, the copy can't
-// be used before machine_disks_complete(). On failure no new disk is left.
+// and its description must be saved. If this host has older copies of the disks, and
+// `may_use_images` is set or the machine belongs to a cluster, the target reuses their unchanged
+// data. In a pool, the copy can't be used before machine_disks_complete(). On failure no new disk
+// is left.
 int incoming_files_create_disks(struct incoming_files *incoming, struct migration_target *target,
                                 const char *runtime_dir, struct error *err);
 // Like machine_files_open_incoming(), for new disks that may not have their final paths yet.

@@ -128,7 +128,7 @@ static int login_add_port(struct machine_config *config, uint16_t port, struct e
 
 struct login_files {
     const char *directory;
-    char *host_key, *public_host_key; // contents
+    char *host_key, *public_host_key; // the contents of the key files
 };
 
 // Writes the path of a file in the machine's data directory to `out`, which has PATH_MAX bytes.
@@ -213,8 +213,8 @@ static int login_write_file(const char *directory, const char *name, const char 
     return whole_file_end(&file, 0, err);
 }
 
-// ssh interprets quotes, and treats %-signs as placeholders. Other special characters can't be
-// escaped.
+// Escapes a directory for ssh_config, in which % starts a placeholder. Fails for quotes and other
+// special characters that can't be escaped.
 static int quote_directory(const char *directory, char *out, size_t size, struct error *err)
 {
     size_t used = 0;
@@ -407,7 +407,7 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
     uint16_t port = login_find_port(config);
     char user[LOGIN_USER_SIZE];
     int r = login_read_user(directory, user, err);
-    if (r == -ENOENT) { // no user logs in with ferry's key
+    if (r == -ENOENT) { // the machine has no login files
         *err = (struct error){0};
         return 0;
     }

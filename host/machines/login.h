@@ -70,7 +70,7 @@ int login_create(struct machine_config *config, const char *directory,
 // ports their descriptions name. Returns 0 or -errno with a message.
 // A *port other than 0 is used instead of a new one.
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
-// Reads who logs in to the machine with this data directory.
+// Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
 // Call this before the machine starts again. If another program uses the forwarded port now,
 // chooses another one. Does nothing for machines without login files.
@@ -79,9 +79,9 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
 // For a migration, returns the files with which ferry logs in, as an object. Returns NULL if the
 // machine has none.
 json_t *login_export(const char *directory);
-// Creates these files on the new host, and chooses another port if the machine's is taken here.
-// `login` may come from an attacker. Returns 0 or -errno with a message.
-// `former_port` is that of forwarding_login_port().
+// Creates the files from login_export() on the new host, and chooses another port if the machine's
+// SSH port is in use here. `login` may come from an attacker. Returns 0 or -errno with a message.
+// `former_port` is the result of forwarding_login_port().
 int login_import(struct machine_config *config, const char *directory, const json_t *login,
                  uint16_t former_port, struct error *err);
 

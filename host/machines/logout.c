@@ -17,8 +17,8 @@ enum { BUS_TIMEOUT_MS = 5000, CGROUP_SIZE = 512 };
 #define OWN_SCOPE    "ferry-machine-"
 #define SAFE_SESSION "safe-session"
 
-// Reads this process's control group from the user's ID on, as in "1000.slice/session-4.scope".
-// Returns false if the process belongs to no login.
+// Reads this process's cgroup path, starting at the user ID: "1000.slice/session-4.scope". Returns
+// false if the process isn't in a user's slice.
 static bool logout_read_cgroup(char out[CGROUP_SIZE])
 {
     char text[4096];
@@ -65,7 +65,7 @@ static bool logout_ends_cgroup(const struct runtime_dir *dir, const char *cgroup
     char safe[CGROUP_SIZE];
     if (!strstr(cgroup, ".slice/session-")) // a desktop's application or terminal
         return strstr(cgroup, "/app-") || strstr(cgroup, "-spawn-");
-    // Asking logind takes as long as starting a machine, so it happens once in a session.
+    // Asking logind takes as long as starting a machine, so remember a session that is safe.
     if (runtime_dir_recall(dir, SAFE_SESSION, safe, sizeof(safe)) && strcmp(safe, cgroup) == 0)
         return false;
     int ends = logout_ask_logind(user);
@@ -74,8 +74,8 @@ static bool logout_ends_cgroup(const struct runtime_dir *dir, const char *cgroup
     return ends > 0;
 }
 
-// Does what `systemd-run --scope` does, and updates `cgroup`. Root, as under sudo, leaves the login
-// altogether. Returns 0 or -errno with a message.
+// Does what `systemd-run --scope` does, and updates `cgroup`. Root (under sudo, for example) gets a
+// system scope, outside the user's slice. Returns 0 or -errno with a message.
 static int logout_enter_scope(char cgroup[CGROUP_SIZE], struct error *err)
 {
     char unit[80], pid[16];

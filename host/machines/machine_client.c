@@ -137,7 +137,7 @@ bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name
     if (r ? r == -ENOENT || r == -ETIMEDOUT
           : strcmp(json_field_text(summary, "state"), "stopped") != 0)
         return false;
-    // A process that no longer answers has written its exit status.
+    // A process that still answers may not have written its exit status yet, so wait for it.
     if (!r)
         machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS);
     json_auto_t *end = runtime_dir_read_exit(dir, name);

@@ -14,9 +14,9 @@ enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers 
 // there is no such machine, -ESRCH if it isn't running.
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
                            struct control_client **client, struct error *err);
-// Connects to the agent of a running machine. Waits up to `timeout_ms` while other clients use it.
-// With `thaw`, the machine thaws the guest's file systems when this connection closes, even if this
-// process is killed. Returns 0 or an error with a message.
+// Connects to the guest agent of a running machine. Waits up to `timeout_ms` while other clients
+// use it. With `thaw`, the machine thaws the guest's file systems when this connection closes, even
+// if this process is killed. Returns 0 or an error with a message.
 int machine_client_connect_agent(const struct runtime_dir *dir, const char *name, bool thaw,
                                  int timeout_ms, struct agent_client **client, struct error *err);
 // Connects, calls one method and closes the connection.
@@ -30,8 +30,8 @@ int machine_client_open_process(const struct runtime_dir *dir, const char *name,
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
 // Whether a migration of the machine to another host is under way.
 bool machine_client_is_migrating(struct control_client *client);
-// For commands that have lost a machine: returns whether its process has ended by a migration. Only
-// then it sets `note`, whose message names the new host.
+// For commands that have lost their connection to a machine: returns whether the machine has
+// migrated away. If so, sets `note` to a message that names the new host.
 bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
                                  struct error *note);
 // Changes CPU time settings. `changes` has the format of a description's "cpu_time". If it is NULL,

@@ -5,14 +5,14 @@
 
 // Creates the disk images that are missing, and enlarges those that are smaller than their
 // description says. Afterwards the description has no sizes, and a base only where the image needs
-// it. For the start of a machine that isn't restored and doesn't come from another host. `create`
-// has one bit for each disk; without its bit, a missing image stays missing. Returns one bit for
-// each disk that was created, or -errno with a message.
+// it. Don't call this for a restored or incoming machine. `create` has one bit for each disk;
+// without its bit, a missing image stays missing. Returns one bit for each disk that was created,
+// or -errno with a message.
 int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err);
 // Removes the disks that machine_files_create_disks() has created, after a start that failed.
 void machine_files_undo_disks(const struct machine_config *config, unsigned created);
 // Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named
-// network. Not for a machine that comes from another host, which may still run there.
+// network. Don't call this for an incoming machine, whose source may still be using the addresses.
 int machine_files_check_macs(const struct machine_config *config, struct error *err);
 // The same for one card.
 int machine_files_check_card(const struct machine_config *config, unsigned index,
@@ -30,11 +30,11 @@ int machine_files_open(struct machine_files *files, const struct machine_config 
                        const char *machine_path, struct error *err);
 // Like machine_files_open(), but without locks on the disks, because another process may still use
 // them for a while. With `at_once`, the host's ports must be free now. Refuses shared folders,
-// which other hosts and earlier processes cannot pass on.
+// whose state can't be taken over from another process.
 int machine_files_open_unlocked(struct machine_files *files, const struct machine_config *config,
                                 const char *machine_path, bool at_once, struct error *err);
-// Like machine_files_open(), for a machine that comes from another host: without images, and disks
-// are not locked yet.
+// Like machine_files_open(), for an incoming machine. Opens no kernel, initrd or firmware image,
+// and doesn't lock the disks yet.
 int machine_files_open_incoming(struct machine_files *files, const struct machine_config *config,
                                 const char *machine_path, struct error *err);
 // Returns -EPERM if a disk of an unmanaged machine has an epoch file, because the disk then belongs
@@ -48,6 +48,7 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
 // them.
 int machine_files_open_net(const struct net_config *net, const char *machine_path, bool at_once,
                            int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err);
-// Then connects the card to its named network, and finds its MTU (0: unknown). `fd` is fds[0].
+// Call this after machine_files_open_net(), with fds[0] as `fd`. Connects the card to its named
+// network, if any, and finds its MTU (0: unknown).
 int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
                              uint16_t *mtu, struct error *err);

@@ -7,9 +7,9 @@
 #include "vmm/runtime_dir.h"
 
 struct machine_log_request {
-    bool vmm;      // ferry's own log about the machine, and not its console
-    bool follow;   // until the machine ends
-    uint64_t tail; // the number of last lines; UINT64_MAX: all
+    bool vmm;      // read ferry's own log instead of the console log
+    bool follow;   // keep printing until the machine ends
+    uint64_t tail; // print only this many lines from the end; UINT64_MAX: all
     // Gets the bytes as the guest has written them. Returns 0 or -errno.
     int (*print)(void *opaque, const char *bytes, size_t length);
     void *opaque;

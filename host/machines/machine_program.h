@@ -1,7 +1,7 @@
 // ferry-machine: the program that runs one machine. The commands (machine_spawn.h), ferryd and
 // supervisors start it. Users never do.
 //
-// It reads one start request, a document, from standard input. If its first arguments are
+// It reads one start request, a JSON document, from standard input. If its first arguments are
 // `--request FD`, it reads from that descriptor. All other arguments only name the machine, for
 // `ps` and for cluster/agent/process_search.h.
 //
@@ -24,8 +24,8 @@
 // And how it runs:
 //
 //   lease        {uuid, name, host, boot_id, epoch, deadline_ns, unbounded, begin_until_ns,
-//                new_disks, trace}, as in struct machine_lease_params. `unbounded`: the
-//                machine has no deadline, and the one here, if any, is for its start.
+//                new_disks, trace}, as in struct machine_lease_params. `unbounded`: the machine has
+//                no deadline, and `deadline_ns`, if set, only limits its start.
 //   runtime_dir, command, foreground, boot_files, name, load_whole, keep_clock, force, save, again,
 //   offline, record, expected, sandbox_off
 //                as in struct start_request
@@ -33,13 +33,13 @@
 // A member that is missing is treated like an option that wasn't given. An unknown member is
 // ignored: an update can replace the program while its callers run.
 //
-// With `command`, the program has replaced that command. It becomes the machine, prints errors as
-// the command does, and ends with the machine's exit status.
+// With `command`, a ferry command has called exec() on this program. The same process then runs the
+// machine, prints errors as that command does, and exits with the machine's exit status.
 //
 // Otherwise the program ends when the machine runs in the background, or the receiver listens. Its
 // standard output is the answer: {code, text, status, name, address, token}. `code` is 0 or an
-// errno, `text` says what is wrong, and `status` is the exit status. `name` is that of a machine
-// that runs. A receiver has the address and the token for the source.
+// errno, `text` says what is wrong, and `status` is the exit status. `name` is the started
+// machine's name. A receiver reports the `address` and `token` that the source needs.
 #pragma once
 
 #include <limits.h>

@@ -27,12 +27,12 @@ const char *const sandbox_choice_names[] = {"on", "off", NULL};
 // its meaning.
 struct spawn_document {
     json_t *object;
-    int failure; // the exit status of an error
-    bool by_ssh; // the login ends as soon as the machine has arrived
+    int failure; // the exit status to return after an error
+    bool by_ssh; // started over SSH: the session ends as soon as the machine has arrived
     struct error err;
 };
 
-// Takes ownership of `value`, and adds it to a member of the document, or to the document itself.
+// Sets `key` in `object`, which is the document or a part of it. Takes ownership of `value`.
 static void spawn_set(struct spawn_document *d, json_t *object, const char *key, json_t *value)
 {
     if (json_object_set_new(object, key, value) != 0 && !d->err.code)
@@ -253,7 +253,8 @@ static int spawn_in_background(const struct spawn_call *call, const struct start
     return status;
 }
 
-// A user can still act on a warning, unless the logout follows at once.
+// Protects the machine from the user's logout. A failure is only a warning, which the user can act
+// on. Over SSH it is an error, because the logout follows at once.
 static void spawn_prepare_for_logout(struct spawn_document *d, const struct start_request *request)
 {
     struct error why = {0};

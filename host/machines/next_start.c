@@ -49,8 +49,8 @@ json_t *next_start_find_disk(const json_t *description, const json_t *disk)
                           json_field_text(disk, "path"));
 }
 
-// The target saves exactly the disks that arrive, because its inventory goes by the description.
-// Returns whether `saved` has each of them.
+// The target saves exactly the disks that arrive, because its inventory is derived from the
+// description. Returns whether `saved` has each of them.
 static bool next_start_merge_disks(json_t *next, const json_t *running, const json_t *saved)
 {
     json_t *disks = json_object_get(next, "disks"), *boot = json_object_get(next, "boot"), *disk;
@@ -101,7 +101,8 @@ static void next_start_apply(json_t *next, const json_t *running, const json_t *
 {
     next_start_merge_members(next, running, saved, MACHINE_HOST_KEYS);
     next_start_merge_cards(next, running, saved);
-    // Another device may need the present PCI slot of an added disk at the next start.
+    // A hot-plugged disk's PCI slot may belong to another device in the saved description, so let
+    // the next start choose all slots again.
     if (!next_start_merge_disks(next, running, saved))
         next_start_drop_from_devices(next, "slot");
 }
@@ -126,7 +127,8 @@ void next_start_list_changes(const json_t *running, const json_t *saved, char *l
     const char *key;
     json_t *value;
     next_start_apply(next, running, saved);
-    // The process chooses the slots, and a disk's size only matters until its image has that size.
+    // Ignore slots, which the machine's process chooses, and disk sizes, which only matter until
+    // the image has been created or enlarged.
     for (int i = 0; i < 2; i++) {
         next_start_drop_from_devices(i ? next : now, "slot");
         next_start_drop_from_devices(i ? next : now, "size");

@@ -1,6 +1,6 @@
-// Takes a machine's saved settings along when it migrates by SSH. The saved description differs
-// from the running machine by what `ferry set` has promised for the next start, and by changes that
-// only last until the machine ends (docs/internals/migration-by-ssh.md).
+// Transfers a machine's saved settings when it migrates by SSH. The saved description can differ
+// from the running machine: `ferry set` only takes effect at the next start, and some changes only
+// last until the machine ends (docs/internals/migration-by-ssh.md).
 //
 // `running` and `saved` are the two descriptions of the source, as JSON.
 #pragma once

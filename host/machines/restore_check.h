@@ -1,5 +1,5 @@
-// Checks that a machine could continue from saved memory on this host, while the machine that it
-// replaces may still run.
+// Checks that this host could restore a machine from a memory snapshot. The machine that the
+// restore replaces may still be running.
 #pragma once
 
 #include "vmm/config/machine_config.h"

@@ -19,7 +19,8 @@
 
 // ---- the file ----
 
-// The file never shrinks, so that a change is one write. A record needn't outlast the host's boot.
+// Overwrites the record with a single write, without truncating the file: readers ignore trailing
+// bytes. There is no fsync(), because a record needn't survive a reboot.
 static int run_record_write(int fd, const json_t *record, struct error *err)
 {
     auto_free char *text = json_dumps(record, JSON_COMPACT);
@@ -85,7 +86,8 @@ static json_t *run_record_open(struct control_client *machine, int lock, int *fd
     while (flock(*fd, lock) != 0 && errno == EINTR)
         continue;
     json_auto_t *record = json_file_read(*fd, JSON_DISABLE_EOF_CHECK, NULL);
-    // ferry 0.2.0 leaves the record of an earlier process with this name.
+    // A process of ferry 0.2.0 writes no record, so the file may belong to an earlier process with
+    // the same name. PIDs can only be compared within one PID namespace.
     bool is_current =
         json_field_number(record, "pid") == (uint64_t)control_client_peer_pid(machine) ||
         json_field_number(record, "pid_namespace") != run_record_pid_namespace();
@@ -174,11 +176,12 @@ static run_record_edit *run_record_find_edit(const char *method)
                                                  : NULL;
 }
 
-// For a process that has written no description. `record` may be NULL.
+// Appends the request to "requests", for a process of ferry 0.2.0, which has written no
+// description. `record` may be NULL.
 static int run_record_append(int fd, pid_t process, const json_t *record, const char *method,
                              const json_t *request, struct error *err)
 {
-    // After the end of the process, the file may be the record of its successor.
+    // If the process has ended, the file may already belong to the machine's next process.
     if (fd < 0 || process <= 0 || kill(process, 0) != 0)
         return 0;
     json_t *earlier = json_object_get(record, "requests");

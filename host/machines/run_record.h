@@ -20,7 +20,8 @@
 // login_add_own_port(), or 0. Returns 0 or -errno with a message.
 int run_record_create(const struct runtime_dir *dir, const struct machine_config *config,
                       uint16_t ssh_port, struct error *err);
-// Writes the machine's directory, DIR/NAME, to `path` and returns it; NULL through ferryd.
+// Writes the machine's directory, DIR/NAME, to `path` and returns `path`. Returns NULL for a
+// connection through ferryd.
 const char *run_record_machine_path(struct control_client *machine,
                                     char path[LOCAL_SOCKET_PATH_LIMIT]);
 // Returns the record as a new object, or NULL if there is none.

@@ -51,7 +51,8 @@ int running_machine_query(struct control_client *machine, const char *name, int 
 
 // ---- devices ----
 
-// A path with a link, such as one in /proc, could lead to another file later.
+// Whether the process has the file open. Paths with symbolic links, such as those in /proc, are
+// rejected, because they could lead to another file later.
 static bool running_machine_has_open(pid_t process, const char *path, bool for_writing)
 {
     char directory[32];
@@ -73,7 +74,7 @@ static bool running_machine_has_open(pid_t process, const char *path, bool for_w
 }
 
 // ferry 0.2.0 and other clients of the control socket plug in disks without a record. Such a disk
-// counts if the process has its files open. Returns a new object, or NULL.
+// is accepted if the process has its files open. Returns a new object, or NULL.
 static json_t *running_machine_prove_disk(const struct machine_config *record, pid_t process,
                                           const struct guest_disk *seen,
                                           const struct offered_disk *claimed)
@@ -84,7 +85,8 @@ static json_t *running_machine_prove_disk(const struct machine_config *record, p
         return NULL;
     json_t *disk =
         json_pack("{s:s, s:s*, s:b}", "path", path, "base", base, "read_only", seen->read_only);
-    // With the UUID of another disk, a restore would overwrite that disk.
+    // Ignore a claimed UUID that belongs to a recorded disk, or a restore would overwrite that
+    // disk.
     for (unsigned i = 0; i < record->disk_count; i++)
         if (disk_identity_same_disk(&claimed->identity, &record->disks[i].identity))
             return disk;
@@ -93,7 +95,7 @@ static json_t *running_machine_prove_disk(const struct machine_config *record, p
 }
 
 // Returns the recorded disk with the claimed path as a new object, or NULL. A read-only file can be
-// two disks.
+// attached twice, so prefer the disk with the same number.
 static json_t *running_machine_find_disk(const struct machine_config *record,
                                          const struct guest_disk *seen,
                                          const struct offered_disk *claimed)
@@ -141,7 +143,8 @@ static int running_machine_add_disks(struct machine_config *config,
     return r;
 }
 
-// Only the user can say what a card without a record may be connected to.
+// Adds unrecorded cards to `record` from the user's `options`. The machine's process isn't trusted
+// to say what a card is connected to.
 static int running_machine_complete_cards(struct machine_config *record,
                                           const struct machine_config *options,
                                           const struct guest_hardware *hardware,
@@ -195,9 +198,9 @@ static int running_machine_add_cards(struct machine_config *config,
 
 // ---- the description ----
 
-// A saved description may have been changed for the next start, so only the process knows the
-// guest's current settings. A run record lacks only the boot order, which changes when a disk is
-// removed.
+// Takes the settings from `record`, with two exceptions that the process reports. One is the boot
+// order, which changes when a disk is removed. The other applies if `is_saved`: the guest's
+// hardware settings, which may have been changed in the saved description for the next start.
 static int running_machine_add_settings(struct machine_config *config,
                                         const struct machine_config *record, bool is_saved,
                                         const struct guest_hardware *hardware, struct error *err)

@@ -18,7 +18,7 @@ int running_machine_query(struct control_client *machine, const char *name, int 
 
 // Devices that the process reports, and of which this host has no evidence.
 struct unknown_devices {
-    struct error disk, card; // each is set if the description lacks such a device
+    struct error disk, card; // each holds an error if such a device was left out
 };
 
 // Fills `config`, which the caller frees even after a failure. Without a run record, the saved
@@ -26,8 +26,8 @@ struct unknown_devices {
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err);
-// The same for `ferry migrate`. A network card without a record is connected like the card with its
-// number in `options`.
+// Like running_machine_describe(), for `ferry migrate`. A network card without a record is
+// connected like the card with its number in `options`.
 int running_machine_describe_with(struct control_client *machine, const char *runtime_dir,
                                   const char *name, const struct machine_config *options,
                                   struct machine_config *config, struct unknown_devices *unknown,

@@ -196,8 +196,8 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
     r = machine_config_from_json(config, description, err);
     if (r)
         error_prefix(err, "%s", path);
-    // Somebody has renamed or copied the directory. The machine would replace the machine that its
-    // description names.
+    // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
+    // of the machine that its description names.
     if (!r && strcmp(config->name, name) != 0)
         r = error_set(err, EINVAL, "'%s' describes a machine named '%s': correct the name there",
                       path, config->name);
@@ -206,7 +206,7 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 
 // ---- all files ----
 
-// The images that came with a machine from another host hold no data of the guest.
+// Whether a file may hold guest data. Records, and a kernel or initrd from a migration, don't.
 static bool saved_machine_is_own_file(const char *file)
 {
     static const char *const others[] = {MIGRATION_RECORD, INVENTORY_FILE, "kernel", "initrd"};
@@ -270,7 +270,7 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     r = record >= 0 ? lock_record(record, name, err) : 0;
     if (r)
         return r;
-    flock(dir, LOCK_EX); // a merge makes files (host/snapshots/snapshot_tree.h)
+    flock(dir, LOCK_EX); // wait for a snapshot merge, which creates files here
     auto_inventory struct inventory inventory = {0};
     r = saved_machine_inventory(runtime_dir, name, INVENTORY_LOCK | INVENTORY_EVERYTHING,
                                 &inventory, err);

@@ -13,7 +13,8 @@
 // chosen, and no data directory, it is ".machines" in the runtime directory. So machines of
 // separate runtime directories never share files.
 //
-// The caller holds the machine's name (runtime_machine_claim), unless a function says otherwise.
+// The caller must have claimed the machine's name with runtime_machine_claim(), unless a function's
+// comment says "Needs no claim".
 #pragma once
 
 #include <jansson.h>
@@ -89,7 +90,8 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
 // Calls inventory_open() for this host's machines. Needs no claim.
 int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,
                             struct inventory *inventory, struct error *err);
-// Opens the inventory, and lets the store ask it before an image is removed. Needs no claim.
+// Opens the inventory, and makes the image store consult it before removing an image. Needs no
+// claim.
 int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,
                                  struct image_store *store, struct error *err);
 // Calls inventory_delete(), unless the machine is migrating. Needs no claim.
@@ -106,16 +108,16 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
 // or the host dies in the middle, it isn't known whether the machine runs on the target. Then
 // `ferry start` refuses to start it.
 
-// Opens the record for the machine's process, which can't open files later, and locks it until the
-// descriptor is closed. Names are claimed in a runtime directory, and several runtime directories
-// can share the same data directory. `create`: create the record even if there is no such machine
-// yet. Returns a descriptor or -errno with a message: -EBUSY if the machine runs with another
-// runtime directory.
+// Opens the migration record for the machine's process, which can't open files later, and locks it
+// until the descriptor is closed. Claiming the name isn't enough: a claim only covers one runtime
+// directory, and several runtime directories can share the same data directory. `create`: create
+// the record even if there is no such machine yet. Returns a descriptor or -errno with a message:
+// -EBUSY if the machine runs with another runtime directory.
 int saved_migration_open(const char *runtime_dir, const char *name, bool create, struct error *err);
-// Reads the record. Returns -errno if that fails. Needs no claim.
+// Returns the state in the migration record (enum saved_migration), or -errno. Needs no claim.
 int saved_migration_read(const char *runtime_dir, const char *name);
-// Records that a user has stopped the machine. For a machine that has ended, and is about to be
-// started again. Needs no claim. Returns false if the machine has no restart policy, or runs.
+// Cancels the pending restart of an ended machine, by recording that a user has stopped it. Needs
+// no claim. Returns false if the machine has no restart policy, or runs.
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name);
 // Lets an ended machine start at the next boot as if it hadn't been stopped.
 void saved_machine_forget_stop(const char *runtime_dir, const char *name);

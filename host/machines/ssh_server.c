@@ -137,7 +137,7 @@ int ssh_server_connect(struct control_client *machine, const char *name, const j
                                          : machine_config_from_json(&config, description, err);
     if (r)
         return r;
-    // Another service of this host may be using a port that the record names.
+    // Only use named networks: a forwarded port in the record may belong to another service here.
     for (unsigned i = config.net_count; i-- > 0;)
         if (config.nets[i].kind != NET_NAMED)
             machine_config_remove_net(&config, i);

@@ -24,16 +24,14 @@ struct start_request {
     // Called once the machine runs. May be NULL.
     void (*started)(void *opaque, const char *name);
     void *opaque;
-    // For a machine that comes from another host. The description then belongs to this target. NULL
-    // otherwise.
+    // The migration target of an incoming machine, which then owns the description. Otherwise NULL.
     struct migration_target *incoming;
     // The settings that the SSH user requests for the incoming machine: the description in the
     // source's own record, or JSON's null if the source has none. NULL without SSH.
     const json_t *requested;
     const json_t *next_start; // with `requested`: the saved description of the source, or NULL
     struct incoming_files incoming_files; // the incoming machine's files on this host
-    // For a machine that comes from a snapshot. The description then belongs to the snapshot. NULL
-    // otherwise.
+    // The snapshot of a restored machine, which then owns the description. Otherwise NULL.
     struct snapshot_file *snapshot;
     // For incoming and restored machines: the name that the machine gets (NULL: it keeps its own),
     // and the host resources that it may use.
@@ -54,18 +52,18 @@ struct start_request {
     int record; // the migration record from saved_migration_open(); 0: the process opens it
     // For a machine that a cluster manages. NULL otherwise.
     const struct machine_lease_params *lease;
-    // In the process of such a machine: what the cluster knows of its disks.
+    // With `lease`, in the machine's process: what the cluster knows about the machine's disks.
     const struct disk_expectation *expected;
     bool sandbox_off;
 };
 
-// Gives a machine of a cluster the identity of its lease. Does nothing
-// without a lease. Returns 0, or -errno with a message: -EINVAL if the machine has another UUID.
+// Gives a machine of a cluster the UUID and the network name from its lease. Does nothing without a
+// lease. Returns 0, or -errno with a message: -EINVAL if the machine has another UUID.
 int start_request_manage(struct machine_config *config, const struct machine_lease_params *lease,
                          struct error *err);
 
-// The exit status when ferry itself fails. It depends on debug_exit, where odd statuses belong to
-// the guest.
+// The exit status when ferry itself fails. With debug_exit, odd statuses are reserved for the
+// guest.
 static inline int start_failure_status(const struct machine_config *config)
 {
     return config->debug_exit ? STATUS_USAGE : STATUS_FAILED;

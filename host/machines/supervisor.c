@@ -40,8 +40,8 @@ enum {
     ANSWER_MS = 10000
 };
 #define RESTART_LOCK "restart"
-// `ferry kill` ends a process that doesn't answer with SIGKILL. Then it records that the machine
-// was stopped, which needs a moment.
+// How long to wait before restarting a machine that died without a report. `ferry kill` may have
+// sent SIGKILL, and needs a moment afterwards to record that the machine was stopped.
 enum { KILL_MS = 1000 };
 
 // ---- programs ----
@@ -192,8 +192,8 @@ static void leave_directory(const struct supervisor_task *task)
         return;
 }
 
-// The command that has created the machine, or its process that has just died, may still hold the
-// record's lock for a moment.
+// Retries while the migration record is locked. The command that created the machine, or the
+// machine's exiting process, may hold that lock for a moment longer.
 static void remove_data(const struct supervisor_task *task)
 {
     for (unsigned tries = 0;
@@ -256,7 +256,7 @@ static void supervisor_end_incoming(const struct supervisor_task *task, bool are
         syslog(LOG_DAEMON | LOG_ERR, "%s", err.message);
 }
 
-// The process was killed, so it has left its runtime directory behind, too.
+// Removes a temporary machine whose process was killed, including its runtime directory.
 static void remove_dead(const struct supervisor_task *task)
 {
     struct runtime_dir dir;
@@ -301,7 +301,8 @@ static void supervisor_run(int socket, const void *opaque)
     task.runtime_dir = NULL; // now in the environment
     uint64_t start = clock_monotonic_ns();
     report = supervisor_receive(socket);
-    // The machine's process holds its locks until its end. It waits only for a removal.
+    // Wait for the machine's process to exit, which releases its locks. The exception is a
+    // temporary machine that has reported its end: its process is waiting for the removal below.
     if (!report || !temporary)
         poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, -1);
     if (temporary && !report) {

@@ -25,7 +25,7 @@ struct supervisor_task {
     unsigned new_disks;      // one bit for each disk of `config` that this start has created
     bool new_description;    // this start has saved the description
     bool new_files;          // all other files in the machine's data directory are new too
-    bool is_next;            // the description is that of saved_machine_write_next()
+    bool is_next;            // the description was saved by saved_machine_write_next()
     const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
     bool restarts;                               // the machine's restart policy applies
     bool sandbox_off;
@@ -35,7 +35,7 @@ struct supervisor_task {
 enum supervisor_report {
     // The guest is about to run. If the process then dies, its new disks stay: they may contain the
     // guest's writes, and the migration's source may have given up its copy. With `is_next`, the
-    // supervisor answers once they are the current copies.
+    // supervisor answers once the new disks are the current copies.
     SUPERVISOR_STARTING = 1,
     // The cluster may give the machine to this host from now on. Only the cluster's record shows
     // the decision, so the new disks stay. If they replace old copies, the supervisor answers after
@@ -58,8 +58,8 @@ bool supervisor_is_restarting(const struct runtime_dir *dir, const char *name);
 // Starts the supervisor if it has a task. Call this before the sandbox. *supervisor is the
 // machine's end of its socket, or -1. Returns 0 or -errno with a message.
 int supervisor_start(const struct supervisor_task *task, int *supervisor, struct error *err);
-// Reports to the supervisor; does nothing if `supervisor` is -1. After the end, the machine's
-// process still holds the machine's name, and has closed its disks.
+// Reports to the supervisor; does nothing if `supervisor` is -1. When the machine's process reports
+// that the guest has ended, it must have closed its disks, and must still hold the machine's name.
 void supervisor_notify(int supervisor, enum supervisor_report report);
 // Waits for the supervisor's answer to SUPERVISOR_STARTING or SUPERVISOR_UNDECIDED. Returns 0 or
 // -errno with a message.

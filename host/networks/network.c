@@ -208,7 +208,7 @@ int network_write(const struct network *network, const char *directory, struct e
     return r ? error_set_errno(err, -r, "writing '%s'", directory) : 0;
 }
 
-// ferryd has written the names of the cluster's machines.
+// Removes the directory "cluster", in which ferryd writes the names of the cluster's machines.
 static int remove_cluster_names(int directory)
 {
     auto_close int fd = openat(directory, "cluster", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -289,7 +289,8 @@ int network_make_links(const struct network *network, const char *directory, str
     int r = network_links_make(network, plan, err);
     if (!r)
         r = network_rules_set(network, directory, err);
-    // Machines may have outlived the bridge. Each of them can end at any time.
+    // If the bridge was recreated, reattach the taps of running machines. Ignore errors, because a
+    // machine can end at any time.
     for (size_t i = 0; !r && i < json_array_size(loose); i++)
         network_links_attach(network, json_field_text(json_array_get(loose, i), "interface"), NULL);
     return r ? r : network_links_enable(network, err);
@@ -448,7 +449,8 @@ int network_settle(struct network *network, struct error *err)
 {
     network->own_bridge = !*network->bridge;
     if (!network->own_bridge) {
-        // An existing bridge may lead to a network that has a DHCP server.
+        // An existing bridge may lead to another DHCP server, so only serve DHCP if a subnet was
+        // given.
         network->dhcp = network->dhcp && network->subnet.prefix;
         return network->nat && !network->subnet.prefix
                    ? error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet")
@@ -512,7 +514,8 @@ int network_remove(const char *name, struct error *err)
     return lock < 0 ? lock : network_destroy(&network, directory, err);
 }
 
-// A cluster's machine that has migrated has its lease on another host.
+// In a cluster, a machine's address comes from the plan, because after a migration its DHCP lease
+// is on another host.
 static json_t *network_list_machines(const struct network *network, const char *directory)
 {
     json_auto_t *leases = network_dns_leases(directory);

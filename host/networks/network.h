@@ -7,7 +7,7 @@
 //   DIR/NAME/description.json   the settings from `ferry net create`
 //   DIR/NAME/hosts/TAP          which machine is at this tap (network_ports.h)
 //   DIR/NAME/cluster/UUID       the same for a cluster's machines on all hosts, which ferryd writes
-//   DIR/NAME/plan.json          of a cluster's network (network_cluster.h)
+//   DIR/NAME/plan.json          the plan of a cluster's network (network_cluster.h)
 //   DIR/NAME/addresses, names   the cards of that plan, for dnsmasq
 //   DIR/NAME/leases, dnsmasq.pid
 //
@@ -16,8 +16,8 @@
 // recreates them.
 //
 // A tap lives as long as the machine's process has it open. So no tap is left behind, however the
-// machine ends. DIR/.lock is held while a function changes something. All functions need
-// CAP_NET_ADMIN, and return 0 or -errno with a message.
+// machine ends. DIR itself is locked with flock() while a function changes something. All functions
+// need CAP_NET_ADMIN, and return 0 or -errno with a message.
 #pragma once
 
 #include <jansson.h>
@@ -34,22 +34,22 @@
 
 enum { NETWORK_PEERS_LIMIT = 32, NETWORK_PEER_SIZE = 64 };
 
-// What only a cluster's network has.
+// The additional settings of a cluster's network.
 struct network_in_cluster {
-    uint32_t id; // also the number of its tunnel; 0: the network belongs to this host alone
-    char host[NAME_LIMIT + 1]; // whose ferryd has set it up
-    char uplink[IFNAMSIZ];     // "": a tunnel connects the hosts
-    unsigned vlan;             // on the uplink; 0: none
+    uint32_t id;               // also the VXLAN ID; 0: not a cluster's network
+    char host[NAME_LIMIT + 1]; // the host whose ferryd has set the network up
+    char uplink[IFNAMSIZ];     // a host interface; "": a tunnel connects the hosts
+    unsigned vlan;             // the VLAN ID on the uplink; 0: none
     unsigned mtu;
     bool is_encrypted;
-    bool is_isolated; // it is a tenant's, whose machines must not reach the hosts
+    bool is_isolated; // a tenant's network, whose machines must not reach the hosts
 };
 
 struct network {
     char name[NETWORK_NAME_LIMIT + 1];
     char bridge[IFNAMSIZ];
     bool own_bridge;      // ferry creates and removes the bridge
-    struct subnet subnet; // of DHCP and NAT; prefix 0: none
+    struct subnet subnet; // for DHCP and NAT; prefix 0: none
     bool dhcp, nat;
     uint32_t vxlan;                                     // the VXLAN ID; 0: no tunnel
     char peers[NETWORK_PEERS_LIMIT][NETWORK_PEER_SIZE]; // the other hosts: names or IPv4 addresses
@@ -60,7 +60,7 @@ struct network {
 
 // A machine's card in a network.
 struct network_card {
-    const char *machine; // its name in the network
+    const char *machine; // the machine's name in the network
     char uuid[UUID_TEXT_SIZE];
     char mac[NET_MAC_TEXT_SIZE];
     struct card_rules rules;
@@ -94,5 +94,5 @@ int network_check_card(const char *name, const struct network_card *card, struct
 // Writes a machine's name as a host name, which has only letters, digits and hyphens. The length
 // stays the same.
 void network_write_host_name(const char *machine, char *out);
-// Whether two names of machines become one host name.
+// Whether two machine names map to the same host name.
 bool network_is_same_host_name(const char *machine, const char *other);

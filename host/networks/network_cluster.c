@@ -179,7 +179,7 @@ int network_cluster_apply(const struct network *network, const json_t *plan, boo
     if (r < 0)
         return r;
     json_auto_t *old = network_read_plan(directory);
-    // A tunnel keeps the local address with which it was made.
+    // A tunnel's local address is fixed at its creation, so recreate the links if it has changed.
     r = old && network_plans_differ(old, plan, "local") ? network_links_down(network, err) : 0;
     if (!r && !json_equal(old, plan))
         r = network_cluster_save(network, directory, old, plan, err);
@@ -235,7 +235,7 @@ static int network_cluster_send_probe(const struct network *network, const char 
     const struct sockaddr_ll to = {.sll_family = AF_PACKET,
                                    .sll_protocol = frame->ether_type,
                                    .sll_ifindex = (int)if_nametoindex(link)};
-    // A frame that can't be sent is missed by the receivers, like any other lost frame.
+    // Ignore errors: the receivers notice the missing frame, as with any other loss.
     sendto(fd, frame, length, 0, (const struct sockaddr *)&to, sizeof(to));
     return 0;
 }

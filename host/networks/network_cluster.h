@@ -1,11 +1,12 @@
 // This host's part of a cluster's network. ferryd derives a plan from the records, and these
-// functions make the host follow it. A plan is a JSON object, whose texts ferryd has checked:
+// functions apply the plan to this host. A plan is a JSON object, whose strings ferryd has checked:
 //
 //   local   this host's address in the tunnel
 //   peers   the addresses of the other hosts that have the network now
 //   hosts   the IPv4 addresses of all hosts
 //   reach   what a tenant's machines reach through NAT (vmm/net_reach.h)
-//   cards   of the machines on all hosts: "name", "uuid", "mac", and their struct card_rules
+//   cards   the cards of the machines on all hosts: "name", "uuid", "mac", and their struct
+//           card_rules
 //
 // Functions return 0, or -errno with a message: -EAGAIN while another process changes a network.
 #pragma once
@@ -14,7 +15,7 @@
 
 #include "host/networks/network.h"
 
-// How other hosts reach this one.
+// This host's address and MTU in the network that carries the tunnels.
 struct network_underlay {
     char address[INET6_ADDRSTRLEN];
     unsigned mtu;
@@ -28,7 +29,7 @@ unsigned network_tunnel_overhead(bool is_encrypted);
 
 // Whether the text is empty, or can be the name of an uplink.
 bool network_uplink_is_valid(const char *name);
-// Checks that this host can have the network. Leaves nothing behind.
+// Checks that the network can be set up on this host, without making lasting changes.
 int network_cluster_check(const struct network *network, const struct network_underlay *underlay,
                           struct error *err);
 // Creates the network, adapts it to a new plan, or repairs it. Starts no program if the network is
@@ -41,7 +42,8 @@ int network_cluster_remove(const char *name, struct error *err);
 int network_cluster_await_card(const char *name, const char *mac, struct error *err);
 
 // Sends a small frame and the largest frame to the other hosts. Their source addresses are derived
-// from `sender`. Returns what has arrived from other hosts in *heard, which the caller frees.
+// from `sender`. Returns the source addresses of the probes received from other hosts in *heard,
+// which the caller frees.
 int network_cluster_probe(const char *name, const char *sender, char **heard, struct error *err);
-// Whether one of the two frames of `sender` is among those that have arrived.
+// Whether `heard` includes the small or the largest probe frame of `sender`.
 bool network_cluster_has_heard(const char *heard, const char *sender, bool largest);

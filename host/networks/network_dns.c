@@ -193,7 +193,8 @@ int network_dns_reload(const struct network *network, const char *directory, con
         return 0;
     if (!network_dns_drop_conflicts(leases, cards))
         return send_signal(process, SIGHUP, err);
-    // dnsmasq gives no leased address to another card, and reads its leases only at its start.
+    // dnsmasq never gives a leased address to another card, and reads its lease file only at
+    // startup. So stop it, remove the conflicting leases, and start it again.
     int r = network_dns_stop(directory, err);
     json_auto_t *last = network_dns_leases(directory);
     network_dns_drop_conflicts(last, cards);
@@ -258,8 +259,8 @@ static void add_dhcp(struct arguments *arguments, const struct network *network,
     // A network without outside access must not become the machine's default route.
     add(arguments, "--dhcp-option=option:router%s%s", network->nat ? "," : "",
         network->nat ? own : "");
-    // This host doesn't know the names of machines on other hosts, so guests may supply their own
-    // names. They can't take the name of a machine that this host knows.
+    // With VXLAN, this host doesn't know the names of machines on other hosts, so guests may supply
+    // their own names. They can't take the name of a machine that this host knows.
     if (!network->vxlan)
         add(arguments, "--dhcp-ignore-names");
 }

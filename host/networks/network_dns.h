@@ -13,8 +13,8 @@ bool network_dns_is_current(const char *directory);
 // Replaces a running server.
 int network_dns_start(const struct network *network, const char *directory, struct error *err);
 int network_dns_stop(const char *directory, struct error *err);
-// The server reads the names and addresses again. Leases that give the "ip" of one of the `cards`
-// to another "mac" are ended.
+// Makes dnsmasq reread the names and addresses. Deletes each DHCP lease that gives the "ip" of one
+// of the `cards` to another "mac".
 int network_dns_reload(const struct network *network, const char *directory, const json_t *cards,
                        struct error *err);
 // Returns the leases as a new array of objects with "mac" and "ip".

@@ -20,12 +20,13 @@ int network_write_file(const char *directory, const char *name, const char *text
                        struct error *err);
 // Returns the plan of a cluster's network (network_cluster.h) as a new object, or NULL.
 json_t *network_read_plan(const char *directory);
-// Checks that a new network's subnet and bridge are free, and sets what the caller has left open.
+// Checks that a new network's subnet and bridge are free, and chooses them if the caller hasn't.
 int network_settle(struct network *network, struct error *err);
 bool network_is_up(const struct network *network, const char *directory);
 // Makes the missing interfaces, and replaces the rules. A running DHCP server stays.
 int network_make_links(const struct network *network, const char *directory, struct error *err);
-// Makes what is missing of the interfaces, the rules and the DHCP server, or `all` of them.
+// Creates any missing interfaces, rules and DHCP server. With `all`, also replaces the existing
+// rules and restarts the DHCP server.
 int network_bring_up(const struct network *network, const char *directory, bool all,
                      struct error *err);
 // Removes all of the network. Returns -EBUSY if a machine is connected.

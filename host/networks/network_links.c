@@ -108,9 +108,9 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 
 // ---- the bridge ----
 
-// Without an address of its own, a bridge takes that of one of its taps, and changes it when the
-// tap goes. Then the machines lose their router for a while. In a cluster all hosts use one
-// address, so a machine keeps its router when it migrates.
+// Gives the bridge a fixed MAC address. Otherwise it would borrow a tap's address and change it
+// when that tap disappears, so the machines would lose their router for a while. In a cluster all
+// hosts use the same MAC address, so a machine keeps its router when it migrates.
 static int make_bridge(const struct network *network, struct error *err)
 {
     uint8_t mac[6] = {0x02};
@@ -120,7 +120,7 @@ static int make_bridge(const struct network *network, struct error *err)
         return error_set_errno(err, -r, "random bytes");
     if (network->cluster.id)
         net_mac_derive("gateway", network->cluster.id, mac);
-    // With snooping, a machine that has migrated would miss multicasts until its next report.
+    // With multicast snooping, a migrated machine would miss multicasts until its next IGMP report.
     return RUN_IP(err, "link", "add", network->bridge, "address", net_mac_format(mac, text), "mtu",
                   network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");
 }
@@ -223,7 +223,7 @@ static int network_tunnel_add(const struct network *network, const char *tunnel,
 #define ADD_TUNNEL "link", "add", tunnel, "mtu", mtu, "type", "vxlan", "id", id, "dstport", port
     if (cluster->is_encrypted)
         return RUN_IP(err, ADD_TUNNEL, "local", local, "dev", WIREGUARD_INTERFACE);
-    if (cluster->id) // the receivers' rules ask for a privileged source port
+    if (cluster->id) // the other hosts' filters require a privileged source port
         return RUN_IP(err, ADD_TUNNEL, "local", local, "srcport", "512", "1023");
     return RUN_IP(err, ADD_TUNNEL);
 #undef ADD_TUNNEL
@@ -241,7 +241,8 @@ static int network_tunnel_make(const struct network *network, const char *tunnel
 
 // ---- the uplink ----
 
-// A port of a bridge no longer carries the host's own traffic.
+// Checks the uplink's MTU. Without a VLAN, the host must not be using the uplink itself, because an
+// interface stops carrying the host's own traffic when it joins a bridge.
 static int network_uplink_check_state(const struct network *network, struct error *err)
 {
     const char *uplink = network->cluster.uplink;
@@ -321,7 +322,8 @@ int network_links_make(const struct network *network, const json_t *plan, struct
     return !r && network->nat ? network_write_sysctl("ipv4/ip_forward", "1", err) : r;
 }
 
-// Keeps the host from sending IPv6 solicitations there. A kernel without IPv6 lacks the setting.
+// Disables IPv6 on the interface, so that the host sends no solicitations through it. Errors are
+// ignored, because a kernel without IPv6 lacks the setting.
 static void network_interface_silence(const char *interface)
 {
     char path[64];
@@ -329,8 +331,9 @@ static void network_interface_silence(const char *interface)
     network_write_sysctl(path, "1", NULL);
 }
 
-// A bridge passes frames for switches, such as LLDP, to the host without asking the packet filter,
-// and learns their source address. With `filters_all`, the port treats them like other multicasts.
+// A bridge passes link-local control frames, such as LLDP, to the host without running the packet
+// filter, and learns their source address. With `filters_all`, the port treats them like other
+// multicasts.
 static int network_links_add_port(const struct network *network, const char *port, const char *mtu,
                                   bool filters_all, struct error *err)
 {

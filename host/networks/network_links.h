@@ -17,8 +17,8 @@ enum {
 void network_link_name(const struct network *network, char name[IFNAMSIZ]);
 // Whether the bridge and the link exist and are up.
 bool network_links_are_up(const struct network *network);
-// Makes what is missing. A new bridge stays down until network_links_enable(), so that no frame
-// passes before the rules exist. `plan` is that of a cluster's network, else NULL.
+// Creates the missing interfaces. A new bridge stays down until network_links_enable(), so that no
+// frame passes before the rules exist. `plan` is NULL except for a cluster's network.
 int network_links_make(const struct network *network, const json_t *plan, struct error *err);
 int network_links_enable(const struct network *network, struct error *err);
 // Removes what network_links_make() has made.

@@ -129,7 +129,8 @@ int network_ports_check(const struct network *network, const json_t *ports,
                                             : 0;
 }
 
-// A guest that was restored or has migrated still uses the address of its lease.
+// Prefers the address that the card's MAC address already has, because a restored or migrated guest
+// still uses the address from its DHCP lease.
 static int network_port_choose_address(const struct network *network, const char *directory,
                                        json_t *ports, struct network_card *card, struct error *err)
 {
@@ -146,7 +147,8 @@ static int network_port_choose_address(const struct network *network, const char
     json_array_extend(leases, ports);
     if (*address || subnet_choose_address(&network->subnet, card->mac, leases, address, err) == 0)
         return 0;
-    // Where only this host's machines are connected, the other leases are of ended machines.
+    // No address is free. If only this host's machines are connected, DHCP leases without a port
+    // belong to machines that have ended, so their addresses can be reused.
     return network->own_bridge && !network->vxlan
                ? subnet_choose_address(&network->subnet, card->mac, ports, address, err)
                : -ENOSPC;

@@ -26,7 +26,7 @@ static void rules_begin_hook(FILE *out, const char *name, const char *type, cons
     fprintf(out, "chain %s {\ntype %s hook %s priority %s\n", name, type, hook, priority);
 }
 
-// The first line creates the table if it is missing, so that the second one can't fail.
+// The first nft command creates the table if it is missing, so that the deletion can't fail.
 static void rules_delete_table(FILE *out, const char *family, const struct network *network)
 {
     fprintf(out, "table %s ferry-%s\ndelete table %s ferry-%s\n", family, network->name, family,
@@ -54,7 +54,7 @@ static void rules_check_mac(FILE *out, const char *mac)
                        "udp dport { 68, 546 } drop\n"
                        "icmpv6 type { nd-router-advert, nd-redirect } drop\n",
           out);
-    // A DHCP request must be whole, for Ethernet, not relayed, and for the guest's own card
+    // A DHCP request must be unfragmented, for Ethernet, not relayed, and for the guest's own card
     // (RFC 2131, 2: htype and hlen, giaddr, chaddr).
     fputs("ip frag-off & 0x2000 != 0 udp dport 67 drop\n"
           "udp dport 67 @th,72,16 != 0x0106 drop\n"
@@ -85,7 +85,8 @@ static void rules_check_addresses(FILE *out, const json_t *ports, const char *ma
 
 // ---- what a guest receives ----
 
-// The rules have no state, which a migration would lose. So they let pass what may be an answer.
+// The rules are stateless, because a migration would lose the connection tracking state. So they
+// accept every packet that could be a reply.
 static void rules_limit_ports(FILE *out, const struct card_rules *rules)
 {
     char source[SUBNET_TEXT_SIZE];
@@ -115,7 +116,7 @@ static void rules_limit_ports(FILE *out, const struct card_rules *rules)
 
 // ---- the table `bridge` ----
 
-// Rules name a tap by its index, because the next machine gets the name of a tap that is gone.
+// Rules refer to a tap by its interface index, because tap names are reused for later machines.
 static void rules_write_port(FILE *out, const struct network *network, const json_t *ports,
                              const json_t *port)
 {
@@ -124,7 +125,8 @@ static void rules_write_port(FILE *out, const struct network *network, const jso
     struct card_rules rules;
     if (!tap)
         return;
-    // A cluster may have given the address of a card without a record to another machine.
+    // Drop all traffic of a card that is missing from the cluster's plan, because the cluster may
+    // have given its address to another machine.
     const bool is_known = card_rules_from_json(&rules, port, NULL) == 0 &&
                           (!network->cluster.id || json_object_get(port, "uuid"));
     fprintf(out, "table bridge ferry-%s {\nchain from%u {\n%s", name, tap,
@@ -207,8 +209,9 @@ static int rules_write_bridge(FILE *out, const struct network *network, const ch
 
 // ---- the table `ip` ----
 
-// Only other hosts can send frames through a tunnel without encryption. In a cluster they use
-// privileged source ports, which tells them from their users and their guests with --net user.
+// Lets only the other hosts send frames into an unencrypted tunnel. A cluster's tunnels also use
+// privileged source ports, which ordinary users of those hosts and guests with --net user can't
+// use.
 static void rules_protect_tunnel(FILE *out, const struct network *network)
 {
     rules_begin_hook(out, "tunnel", "filter", "input", "filter");
@@ -260,13 +263,13 @@ static void rules_write_range(void *out, const struct net_range *range, bool is_
     fprintf(out, "ip daddr %s/%d %s\n", address, range->bits - 96, is_allowed ? "accept" : "drop");
 }
 
-// What the machines reach through the host.
+// Writes the chain that decides which destinations the machines may reach through the host.
 static void rules_write_way_out(FILE *out, const struct network *network, const json_t *plan)
 {
     char subnet[SUBNET_TEXT_SIZE];
     struct net_reach reach;
     fprintf(out, "chain way_out {\n%s", network->nat ? "" : "drop\n");
-    // NAT would make such a packet look like one of the host's own tunnels.
+    // After NAT, a guest's VXLAN packet would look like this host's own tunnel traffic.
     fprintf(out, "udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
     if (network->cluster.id)
         fprintf(out, "ip saddr != %s drop\nct state invalid drop\n",
@@ -280,8 +283,8 @@ static void rules_write_way_out(FILE *out, const struct network *network, const 
     fputs("}\n", out);
 }
 
-// Nobody reaches the machines from outside. With br_netfilter, frames within the network pass
-// these hooks, too.
+// Blocks new connections from outside to the machines, unless a DNAT rule forwards them. With
+// br_netfilter, frames within the network pass these hooks, too.
 static void rules_write_routing(FILE *out, const struct network *network, const json_t *plan)
 {
     char subnet[SUBNET_TEXT_SIZE];

@@ -16,7 +16,7 @@ enum { SUBNET_TEXT_SIZE = 20, SUBNET_ADDRESS_SIZE = 16 };
 
 // Parses "10.1.2.0/24". The prefix is from 8 to 29.
 int subnet_parse(const char *text, struct subnet *subnet, struct error *err);
-// Write to `out`, which has SUBNET_TEXT_SIZE or SUBNET_ADDRESS_SIZE bytes. Return `out`.
+// These two write to `out`, which has SUBNET_TEXT_SIZE or SUBNET_ADDRESS_SIZE bytes, and return it.
 char *subnet_format(const struct subnet *subnet, char *out);
 char *subnet_format_address(uint32_t address, char *out);
 uint32_t subnet_mask(const struct subnet *subnet);
@@ -27,7 +27,7 @@ uint32_t subnet_parse_address(const char *text);
 // Checks that a machine can have the address. Returns 0, or -EINVAL with a message.
 int subnet_check_address(const struct subnet *subnet, uint32_t address, struct error *err);
 // Chooses an address that no object in the list `taken` has as "ip", in the upper half of the
-// subnet if possible. A MAC address leads to the same choice each time, if that address is free.
+// subnet if possible. The same MAC address always gets the same IP address, if that is free.
 // Returns 0, or -ENOSPC with a message.
 int subnet_choose_address(const struct subnet *subnet, const char *mac, const json_t *taken,
                           uint32_t *address, struct error *err);

@@ -25,8 +25,9 @@ static int incoming_volumes_refuse(const char *path, const struct disk_facts *fa
                      facts->state == DISK_STATE_DETACHED ? "is another disk" : refusal);
 }
 
-// The source knows its disk better than the record, which can be from before the source's start.
-// Returns an enum incoming_way, which is valid until the caller closes *lock.
+// Judges the local copy against the identity that the source has sent, because the cluster's record
+// may predate the machine's start on the source. Returns an enum incoming_way, which is valid until
+// the caller closes *lock.
 static int incoming_volumes_judge(const struct disk_config *disk, struct disk_expectation expected,
                                   int *lock, struct error *err)
 {
@@ -120,7 +121,8 @@ int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine
 
 // ---- the end ----
 
-// With the old copy's flag, the new file would count as diverged after a crash.
+// Flags each disk as incomplete before it is replaced. Otherwise, after a crash, the new file would
+// be compared with the old copy's stamp and count as diverged.
 int incoming_volumes_commit(const struct incoming_disks *incoming,
                             const struct machine_config *config, uint64_t epoch, struct error *err)
 {

@@ -20,7 +20,8 @@ int incoming_volumes_choose(struct incoming_disks *incoming, const struct machin
 int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine_config *config,
                            unsigned index, const struct disk_expectation *expected, uint64_t epoch,
                            struct error *err);
-// Replaces the old copies, which the caller has claimed. The new files still count as incomplete.
+// Replaces the old copies, which the caller has locked with incoming_disks_claim_old(). The new
+// files still count as incomplete.
 int incoming_volumes_commit(const struct incoming_disks *incoming,
                             const struct machine_config *config, uint64_t epoch, struct error *err);
 // Deletes the incomplete copy that was to replace the old copy `path`, if there is one.

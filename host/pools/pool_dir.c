@@ -42,8 +42,8 @@ static int touch(int directory, const char *name)
     return 0;
 }
 
-// Create the marker file first, so that no volume stays behind after a crash. A volume is never
-// made smaller, so it doesn't matter which of two hosts makes it.
+// Create the marker file first, so that a crash can't leave a volume that belongs to no machine. A
+// volume is never made smaller, so it doesn't matter which of two hosts makes it.
 static int pool_dir_make(int directory, const char *volume, uint64_t size,
                          const struct uuid *machine)
 {
@@ -203,8 +203,8 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
     return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;
 }
 
-// A machine from another cluster can have additional disks: "disk1", "disk2", ... Without an epoch
-// file, such a name is that of a user's file.
+// A machine from another cluster can have additional disks: "disk1", "disk2", ... A file with such
+// a name but no epoch file belongs to a user, and is kept.
 static int pool_dir_remove_disks(const char *directory, const struct pool_removal *removal,
                                  struct error *err)
 {
@@ -231,7 +231,8 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     auto_close int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0)
         return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
-    // A guest that can write to the pool could put a symbolic link in the directory's place.
+    // Use the open descriptor from here on, because a guest that can write to the pool could
+    // replace the directory with a symbolic link.
     snprintf(opened, sizeof(opened), "/proc/self/fd/%d", fd);
     if (!pool_dir_has(opened, mark))
         return error_set(err, EPERM, "'%s' wasn't made for this machine", directory);

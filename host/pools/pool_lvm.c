@@ -1,8 +1,8 @@
 // Pools that are volume groups of LVM. A volume is a logical volume, with a tag that says for which
 // machine it was made. LVM's own programs do the work.
 //
-// A group that several hosts share has leases of sanlock (host/disks/sanlock_lease.h): one for
-// each volume, in the small volume NAME.epoch, and one for the group's metadata, which LVM itself
+// A group that several hosts share has sanlock leases (host/disks/sanlock_lease.h): one for each
+// volume, in the small volume NAME.epoch, and one for the group's metadata, which LVM itself
 // doesn't protect against changes by two hosts at once.
 #include <ctype.h>
 #include <fcntl.h>
@@ -30,7 +30,7 @@ enum {
     SECTOR = 512,
 };
 
-// The names that LVM allows. They can't be options, and need no quotes.
+// Whether LVM allows this name. Such a name can't be mistaken for an option, and needs no quoting.
 static bool pool_lvm_is_name(const char *name)
 {
     size_t length = strlen(name);
@@ -106,8 +106,8 @@ static json_t *list_volumes(const struct pool *pool, struct error *err)
 enum { LOCK_MS = 240000, LOCK_RETRY_MS = 200 };
 #define EPOCH ".epoch"
 
-// Takes the lease in a file, and waits for it for four minutes: sanlock needs two and a half to be
-// sure that a lost host is dead. Returns the socket that holds it. Keep the socket open until the
+// Takes the lease in `file`. Waits up to four minutes, because sanlock needs two and a half to
+// declare a lost host dead. Returns the socket that holds the lease. Keep the socket open until the
 // process ends, because sanlock kills the process when it is closed.
 static int pool_lvm_take_lease(const char *file, struct error *err)
 {
@@ -260,7 +260,7 @@ static int create_one(const struct pool *pool, const char *name, uint64_t size,
 }
 
 // In a shared group, the volume's own lease makes sure that only one host clears the volume, and
-// not while a machine uses it already.
+// never while a machine is using it.
 static int create_shared(const struct pool *pool, const char *name, uint64_t size,
                          const struct uuid *machine, struct error *err)
 {
@@ -294,8 +294,8 @@ static bool is_epoch(const char *name)
     return length > end && strcmp(name + length - end, EPOCH) == 0;
 }
 
-// A host that is lost may still have writes to the volume in flight. Its lease ends after them, and
-// only then can the space be reused.
+// In a shared group, first waits for the volume's lease. A lost host may still have writes in
+// flight until its lease expires, and the space must not be reused before that.
 static int pool_lvm_remove_volume(const struct pool *pool, const char *name,
                                   const struct pool_removal *removal, struct error *err)
 {
@@ -364,7 +364,8 @@ static int pool_lvm_space(const struct pool *pool, struct pool_space *out, struc
 
 // ---- using ----
 
-// Another host may have made or enlarged the volume. A path names a volume if LVM knows its group.
+// Activates and refreshes the volume, which another host may have created or enlarged. Ignores
+// paths other than /dev/GROUP/NAME with a group that LVM knows.
 static int activate(const char *path, struct error *err)
 {
     char group[NAME_SIZE] = "", name[NAME_SIZE] = "", end;

@@ -74,7 +74,7 @@ static int pool_nbd_create(const struct pool *pool, const char *volume, uint64_t
     return r;
 }
 
-// The server checks itself whether a volume can be removed.
+// The server does its own check before a removal, so removal->check() isn't called.
 static int pool_nbd_remove_marked(const struct pool *pool, const struct pool_removal *removal,
                                   struct error *err)
 {

@@ -2,7 +2,7 @@
 // machine it was made. Ceph's own program `rbd` does the work.
 //
 // Ceph locks each image while a machine writes to it (devices/block/rbd_image.h), so such pools
-// need no other guard.
+// need no other locking.
 #include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -78,7 +78,7 @@ static int pool_rbd_run(const struct pool *pool, const char *const *words, const
     return pool_run(call.words, PACKAGE, output, err);
 }
 
-// The same with JSON as its output; NULL with a message after an error.
+// Like pool_rbd_run(), but returns the output as JSON, or NULL with a message.
 static json_t *pool_rbd_ask(const struct pool *pool, const char *const *words, const char *volume,
                             struct error *err)
 {
@@ -110,7 +110,8 @@ static int set_mark(const struct pool *pool, const char *volume, const struct uu
     return pool_rbd_run(pool, set, volume, mark, NULL, err);
 }
 
-// Another host may make the same volume at the same time. Then one of them finds that it exists.
+// Another host may create the same volume concurrently. So a failed `rbd create` is ignored if the
+// volume exists afterwards.
 static int pool_rbd_create(const struct pool *pool, const char *volume, uint64_t size,
                            const struct uuid *machine, struct error *err)
 {
@@ -133,7 +134,7 @@ static int pool_rbd_create(const struct pool *pool, const char *volume, uint64_t
     return r || present >= size ? r : pool_rbd_run(pool, resize, volume, with_size, NULL, err);
 }
 
-// Returns NULL if the volume has none, or is gone.
+// Returns NULL if the volume has no metadata, or doesn't exist.
 static json_t *pool_rbd_read_metadata(const struct pool *pool, const char *volume)
 {
     static const char *const list[] = {"image-meta", "ls", NULL};

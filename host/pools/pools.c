@@ -128,8 +128,7 @@ size_t pool_name_length(const char *path)
 {
     const char *colon = strchr(path, ':');
     char name[NAME_LIMIT + 1];
-    // The address of a server has no pool. rbd:POOL/IMAGE is a Ceph image, and any host may have
-    // it.
+    // Server URLs and Ceph images (rbd:POOL/IMAGE) contain a colon, but don't name a pool of ferry.
     if (!colon || colon - path > NAME_LIMIT || strncmp(colon, "://", 3) == 0 ||
         strncmp(path, "rbd:", 4) == 0)
         return 0;

@@ -6,8 +6,8 @@
 //
 // To add a type of storage, write one file with a struct pool_type, and name it in the table of
 // pools.c. Storage can hang. So everything except find() runs only in short-lived processes that
-// ferryd starts (cluster/worker/worker_program.h), and never on ferryd's own threads. Programs of
-// the storage run with pool_run(), which limits their time.
+// ferryd starts (cluster/worker/worker_program.h), and never on ferryd's own threads. Storage tools
+// run with pool_run(), which limits their time.
 #pragma once
 
 #include <jansson.h>
@@ -37,7 +37,7 @@ struct pool_space {
 // Selects which of the volumes that ferry has made for a deleted machine are removed.
 struct pool_removal {
     struct uuid machine;
-    const char *keys; // of the volumes (pool_volume_key()), separated by spaces; "": all volumes
+    const char *keys; // volume keys (pool_volume_key()), separated by spaces; "": all volumes
     // Checks that the volume at `path` can be removed. Returns 0 or -errno with a message.
     int (*check)(const struct pool_removal *removal, const char *path, struct error *err);
     const void *opaque; // for check()
@@ -51,14 +51,14 @@ struct pool_volume {
 };
 
 struct pool_visitor {
-    // Optional. Spares the storage the questions about volumes that aren't of interest.
+    // Optional. Filters by name, so that list() needn't query the storage about other volumes.
     bool (*wants)(void *opaque, const char *name);
     void (*visit)(void *opaque, const struct pool_volume *volume);
     void *opaque;
 };
 
 struct pool_type {
-    const char *name;   // in --host-pool
+    const char *name;   // the TYPE in --host-pool
     const char *syntax; // for messages, as "lvm:GROUP"
     // Checks WHERE, and writes the path of the pool. Doesn't touch the storage.
     int (*find)(const char *where, char path[PATH_MAX], struct error *err);
@@ -70,7 +70,7 @@ struct pool_type {
     // Removes volumes that create() has made for a machine. An error doesn't keep the other volumes
     // from being removed.
     int (*remove)(const struct pool *pool, const struct pool_removal *removal, struct error *err);
-    // Visits the marked volumes for which pool_visitor_wants() is true.
+    // Visits each volume that is tagged with a machine, if pool_visitor_wants() accepts it.
     int (*list)(const struct pool *pool, const struct pool_visitor *visitor, struct error *err);
     int (*space)(const struct pool *pool, struct pool_space *space, struct error *err);
     // Optional. Joins the lock service that protects the pool's disks. Called repeatedly.
@@ -103,8 +103,8 @@ int pool_make_directory_of(const char *path, const struct uuid *machine, struct 
 bool pool_is_seed(const char *path, const struct uuid *uuid);
 #define POOL_DIRECTORY_PREFIX "machine-"
 #define POOL_VOLUME_INFIX     ".machine-"
-// Removes ferry's files from such a directory after the machine's deletion, and the directory if
-// it is empty then. Returns 0 or -errno with a message.
+// Removes ferry's files from a directory made by pool_make_directory_of() after the machine's
+// deletion, and the directory if it is empty then. Returns 0 or -errno with a message.
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,
                           struct error *err);
 // Whether a marker file says that ferry has made the file for this machine.

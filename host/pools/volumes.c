@@ -102,8 +102,8 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
     return r;
 }
 
-// For storage other than files, a lock helper keeps the epoch. A copy left by a migration keeps its
-// flag, because the machine's disk is on another host.
+// Skips storage other than files, which has no epoch file next to it. Also skips a copy left by a
+// migration, whose epoch file must keep showing that the current disk is on another host.
 int volumes_give_up(const char *path, const struct uuid *machine, struct error *err)
 {
     struct stat st;
@@ -122,7 +122,7 @@ static int volumes_remove_stale_copy(const char *path, unsigned number,
     struct disk_evidence found;
     auto_close int lock = -1;
     int r = incoming_volumes_abort(path, &expected->machine, err);
-    // The process of an old copy may still be ending, and hold the lock.
+    // Old copies are always kept, so don't try the lock: the migration's source may still hold it.
     if (r || disk_epoch_find_copy(path, &expected->machine) == DISK_COPY_OLD)
         return r;
     r = managed_disk_examine_locked(path, &lock, &found, err);
@@ -201,7 +201,7 @@ int volumes_remove_one(const json_t *object, const char *name, const struct uuid
         r = pool_activate(path, err);
     if (!r)
         r = pool.type->remove(&pool, &removal, err);
-    if (!r) // some storage skips such a volume without an error
+    if (!r) // Ceph silently skips a volume that another machine has used, so check the result
         r = pool.type->list(&pool, &visitor, err);
     return r || !search.is_found ? r
                                  : error_set(err, EPERM,

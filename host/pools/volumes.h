@@ -22,7 +22,7 @@ int volumes_remove(const json_t *pools, const struct pool_removal *removal, stru
 // Prints a line for each pool of a host's facts, as soon as it is known:
 // {"name", "size", "free"} or {"name", "error"}.
 void volumes_print_space(const json_t *facts);
-// Whether a deleted machine's disk can be removed: no process uses it, and no other machine has
+// Checks that a deleted machine's disk can be removed: no process uses it, and no other machine has
 // used it since. If so, removes this host's record of the disk's epoch.
 int volumes_may_remove(const char *path, const struct uuid *machine, struct error *err);
 // Removes the epoch file of a deleted machine's disk, so that other machines can use the disk. A

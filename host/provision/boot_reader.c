@@ -33,8 +33,8 @@ static int boot_reader_describe(struct machine_config *config,
     return r ? r : machine_option_add_disk_path(config, reader->output, "", false, err);
 }
 
-// Becomes the helper machine. It isn't in the list of `ferry ps`, because it has a runtime
-// directory of its own.
+// Runs the helper machine in this process. It isn't in the list of `ferry ps`, because it has a
+// runtime directory of its own.
 static int run_helper(const struct image_boot_reader *reader, const struct image *image)
 {
     struct machine_config config;

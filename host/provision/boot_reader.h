@@ -6,7 +6,7 @@
 
 #include "host/images/image_store.h"
 
-// Starts the extraction, unless the image already has its boot files. `start_ns` is how long a
-// machine from the image has needed until users could log in: a helper machine that needs much
-// longer is killed.
+// Starts the extraction, unless the image already has its boot files. `start_ns` is the time that a
+// machine from this image took to boot until login. The helper machine is killed if it takes much
+// longer.
 void boot_reader_start(const struct image *image, uint64_t start_ns);

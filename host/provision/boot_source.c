@@ -10,7 +10,8 @@
 
 #include "host/images/image_format.h"
 
-// A block device is the user's choice, whatever it contains. Other files could be anything.
+// A block device with unrecognised contents counts as a raw disk. Such a regular file is refused,
+// because it may not be a disk at all.
 static int recognise_content(int fd, bool is_device, const char *path, enum boot_source *source,
                              struct error *err)
 {

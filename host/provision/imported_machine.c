@@ -10,7 +10,7 @@
 #include "host/machines/saved_machine.h"
 #include "vmm/config/guest_hardware.h"
 
-// Stands for the path of a file until the machine has its directory.
+// A placeholder for a file's path, until the machine's directory exists.
 #define IMPORTED_FILE "/(imported)"
 
 // The records of version 0.2.0 have no "hardware".
@@ -82,8 +82,8 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
     return machine_config_from_json(config, settings, err);
 }
 
-// Each card has a passt of its own, so several machines can have the same MAC address. A guest that
-// had no network stays without one.
+// Keeps the imported MAC addresses. Duplicates are harmless, because each card has its own passt. A
+// guest that had no network stays without one.
 static int imported_add_cards(const struct new_machine *machine, struct machine_config *config,
                               const struct guest_hardware *hardware, struct error *err)
 {
@@ -143,7 +143,7 @@ static int imported_create_file(const struct new_machine *machine, const char *n
     if (image_store_find(&machine->store, json_field_text(machine->imported, name), &image, err))
         return error_prefix(err, "the %s of the imported machine", name);
     int r = stored_file_unpack(image.path, path);
-    // The next machine from the same name needs the image, too.
+    // Keep this image in the store, because further machines from the same import need it.
     r = r ? error_set_errno(err, -r, "writing '%s'", path)
           : image_store_use(&machine->store, &image, machine->directory, err);
     image_release(&image);
@@ -188,7 +188,7 @@ static void imported_restore_disk(struct disk_config *disk, const struct guest_d
         disk->sector_size = original->sector_size;
     if (!original->read_only || !disk->base)
         return;
-    // The guest reads the image itself.
+    // A read-only disk needs no overlay, so attach the base image directly.
     free(disk->path);
     disk->path = disk->base;
     disk->base = NULL;

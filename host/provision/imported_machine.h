@@ -1,5 +1,5 @@
-// Gives a new machine what the import of its image has recorded in machine->imported
-// (docs/internals/imports.md). The user's options come first.
+// Applies the settings that the import of an image has recorded (machine->imported) to a new
+// machine (docs/internals/imports.md). The user's options take precedence.
 //
 // The functions return 0, or -errno with a message.
 #pragma once
@@ -12,7 +12,7 @@ int imported_machine_describe(struct new_machine *machine, struct machine_config
 // Creates the kernel, the initrd and the UEFI variables in the machine's directory.
 int imported_machine_create_files(const struct new_machine *machine, struct machine_config *config,
                                   struct error *err);
-// Gives the disks their original order and properties. Before, `config` has the image's disk, the
-// user's disks, the further imported disks, and the seed if `has_seed` is set.
+// Gives the disks their original order and properties. On entry, `config` has, in this order: the
+// image's disk, the user's disks, the further imported disks, and the seed if `has_seed` is set.
 int imported_machine_arrange_disks(const struct new_machine *machine, struct machine_config *config,
                                    bool has_seed, struct error *err);

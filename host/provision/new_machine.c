@@ -110,7 +110,7 @@ static int check_catalogue(const char *what, struct error *err)
     return r == -ENOENT ? error_prefix(err, "'%s' is not a local file", what) : r;
 }
 
-// The rest of the description comes from the image.
+// Checks the description before the image is known, with placeholders for what the image provides.
 static int check_description(struct machine_config *config, bool is_file, struct error *err)
 {
     int r = image_check_disks(config, err);
@@ -169,8 +169,9 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
                : image_store_pull(&machine->store, what, &machine->transfer, &machine->image, err);
 }
 
-// A user who chooses how the machine boots wants to see firmware. Only firmware sets up the plain
-// framebuffer of a screen. An empty file says that the image has no boot files.
+// Uses the image's boot files to skip the firmware, if possible. A boot order or a file for UEFI
+// variables needs firmware, and so does a screen, whose framebuffer only firmware sets up. An empty
+// file means that the image has no boot files.
 static int find_boot_files(struct new_machine *machine, const struct machine_config *config,
                            struct error *err)
 {
@@ -193,7 +194,8 @@ static int new_machine_add_installer(struct new_machine *machine, struct machine
     return machine_option_add_disk_path(config, path, ",ro", false, err);
 }
 
-// A torrent can bring an installer into the store. The inventory of disks protects that image.
+// For an installer ISO in the image store, such as one from a torrent. The image needn't stay held,
+// because the disk inventory prevents its removal while a machine uses it.
 static int new_machine_use_installer_image(struct new_machine *machine,
                                            struct machine_config *config, struct error *err)
 {
@@ -235,7 +237,8 @@ static int new_machine_prepare_image(struct new_machine *machine, struct machine
     return find_boot_files(machine, config, err);
 }
 
-// The name of a known image means that image, whatever files the current directory has.
+// Whether `what` names an image in the catalogue or the store. Such an image takes precedence over
+// a file of the same name in the current directory.
 static bool new_machine_names_image(const char *what)
 {
     struct error ignored = {0};

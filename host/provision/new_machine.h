@@ -18,8 +18,8 @@
 #define NEW_MACHINE_IMAGE_MEMORY (UINT64_C(1) << 30)
 #define NEW_MACHINE_DISK_SIZE    (UINT64_C(10) << 30)
 
-// The port of the guest agent. Without the option, machines that boot from a disk have one. A
-// machine with a kernel of its own stays as small as possible.
+// Whether a machine gets a guest agent port. With AGENT_AUTO, machines that boot from a disk get
+// one. Machines with --kernel don't, so that they stay minimal.
 enum agent_choice { AGENT_AUTO, AGENT_ON, AGENT_OFF };
 extern const char *const new_machine_agent_names[];
 
@@ -27,9 +27,9 @@ extern const char *const new_machine_agent_names[];
 struct new_machine_options {
     const char *ports[PORT_FORWARDS_LIMIT]; // --publish
     unsigned port_count;
-    uint64_t disk_size; // of a machine from an image; 0: 10 GiB, or more if the image needs it
+    uint64_t disk_size; // for a machine from an image; 0: 10 GiB, or more if the image needs it
     int agent;          // enum agent_choice
-    bool no_screen;     // not even for an ISO image
+    bool no_screen;     // add no screen, even for an ISO image
     struct login_options login;
 };
 
@@ -70,7 +70,7 @@ int new_machine_publish(const struct new_machine_options *options, struct machin
 void new_machine_set_agent(const struct new_machine_options *options,
                            struct machine_config *config);
 
-// The settings that options have chosen, although they may have their default values.
+// Which settings the user has given explicitly, even if with their default values.
 struct new_machine_choices {
     bool nets, cpu, on_reboot, on_triple_fault, on_panic;
 };
@@ -89,9 +89,10 @@ struct new_machine {
     json_t *imported;          // the record of an imported machine, or NULL
     char boot_files[PATH_MAX]; // for a boot without firmware; "" for none
     char directory[PATH_MAX];
-    bool created;    // this command has created `directory`
-    int record;      // locked, so that `ferry rm` leaves the directory alone; the machine's process
-                     // inherits it. 0 for none.
+    bool created; // this command has created `directory`
+    // The descriptor of the migration record, or 0. Its lock keeps `ferry rm` from removing the
+    // directory, and the machine's process inherits it.
+    int record;
     bool chose_name; // ferry chose the name, and may choose another
 };
 

@@ -39,7 +39,7 @@ static int disk_export_publish(const char *complete, const char *file, struct er
     auto_close int fd = open(complete, O_RDONLY | O_CLOEXEC);
     if (fd >= 0)
         fchmod(fd, 0600); // not every file system has modes
-    // NFS has no flags for a rename.
+    // NFS doesn't support RENAME_NOREPLACE, so fall back to link().
     bool failed = fd < 0 || fsync(fd) != 0 ||
                   (renameat2(AT_FDCWD, complete, AT_FDCWD, file, RENAME_NOREPLACE) != 0 &&
                    (errno != EINVAL || link(complete, file) != 0));
@@ -54,7 +54,7 @@ int disk_export_written(disk_export_writer *write_raw, void *opaque, const char 
     char folder[PATH_MAX], raw[PATH_MAX + 16], converted[PATH_MAX + 16];
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
-    // qemu-img would take the beginning of a relative path for an option or a protocol.
+    // Prefix a relative path with "./", or qemu-img could mistake it for an option or a protocol.
     if (snprintf(folder, sizeof(folder), "%s%s.XXXXXX", *file == '/' ? "" : "./", file) >= PATH_MAX)
         return error_set(err, ENAMETOOLONG, "'%s' is too long", file);
     if (!mkdtemp(folder))

@@ -23,7 +23,7 @@ int disk_export_reader(const struct block_reader *disk, const char *file, struct
 typedef int disk_export_sink(void *opaque, struct block_reader *disk, struct error *err);
 int disk_export_open(const struct snapshot_home *home, const char *snapshot, const char *id,
                      disk_export_sink *sink, void *opaque, struct error *err);
-// The same for a disk to which nobody writes.
+// Like disk_export_open(), for a disk that no process is writing to.
 int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sink, void *opaque,
                            struct error *err);
 // Creates `file` from the new raw image that `write_raw` creates at the path `raw`.

@@ -1,4 +1,4 @@
-// Writes the files and the record of one snapshot that arrives. All input is hostile.
+// Writes the files and the record of one incoming snapshot. All input is untrusted.
 #include <fcntl.h>
 #include <string.h>
 #include <sys/param.h>
@@ -15,10 +15,11 @@
 #include "host/snapshots/transfer_internal.h"
 #include "vmm/config/guest_hardware.h"
 
-// The label of a file that the machine no longer has. No file can have such a path.
+// The placeholder path for a file that the machine no longer has. No real file can have this path.
 #define DETACHED "/dev/null/detached-"
 
-// Machines pause on a full file system. So 1/RESERVE_DIVISOR of it stays free, up to RESERVE_BYTES.
+// Machines pause when their file system is full. So leave 1/RESERVE_DIVISOR of the file system
+// free, but at most RESERVE_BYTES.
 enum { RESERVE_DIVISOR = 50, RESERVE_BYTES = 1 << 30 };
 
 // ---- the record ----
@@ -79,7 +80,8 @@ static int receive_describe(const struct receive_files *f, struct machine_config
         r = guest_hardware_put_settings(&hardware, description, err);
     if (!r)
         r = machine_config_from_json(then, description, err);
-    // A cluster compares the cards with the current ones, before it uses the snapshot's memory.
+    // Record no more cards than the snapshot had. A cluster compares the recorded cards with the
+    // current ones before it restores the snapshot's memory.
     while (!r && then->net_count > hardware.card_count + hardware.has_net_none)
         machine_config_remove_net(then, then->net_count - 1);
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
@@ -90,7 +92,8 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     return r;
 }
 
-// A record that can't be read again would make all disks of the machine look needed.
+// Checks that the new record's description can be parsed. With an unreadable record, the inventory
+// must assume that the snapshot needs every disk.
 static int receive_check_description(const struct receive_files *f, const json_t *record)
 {
     auto_config struct machine_config again;
@@ -179,7 +182,8 @@ static int receive_explain(const struct arriving_file *file, int result)
     return result ? error_set_errno(err, -result, "writing its files") : 0;
 }
 
-// A layer can't be based on the parent's file if that file is an overlay, or has another label.
+// Creates the file as a layer over the parent's file. Makes a whole copy of the parent's contents
+// instead if the parent's file is an overlay, has another path, or has too many layers.
 static int receive_create_from_parent(struct arriving_file *file, const struct disk_config *disk,
                                       unsigned number, const char *name)
 {

@@ -18,7 +18,7 @@
 
 struct clone {
     const char *runtime_dir, *machine, *name;
-    char directory[PATH_MAX]; // of the new machine
+    char directory[PATH_MAX]; // the new machine's data directory
     struct snapshot_source source;
     struct machine_config config;
     bool had_seed;
@@ -117,7 +117,7 @@ static int clone_describe(struct clone *c, struct error *err)
     return r ? r : machine_option_set_text(&config->append, then->append, err);
 }
 
-// Copies an image that came with the original machine from another host.
+// Copies the kernel or initrd, if a migration has put it into the original machine's directory.
 static int clone_take_image(struct clone *c, char **path, const char *file, struct error *err)
 {
     char from[PATH_MAX], to[PATH_MAX];
@@ -167,7 +167,7 @@ static int clone_renew_login(struct clone *c, struct error *err)
                                                                                           : NULL};
     if (r || (!c->had_seed && !options.user))
         return r;
-    machine_config_clear_oem_strings(&c->config); // with the original machine's keys
+    machine_config_clear_oem_strings(&c->config); // they contain the original machine's keys
     r = login_create(&c->config, c->directory, &options, err);
     login_keys_free(&options.keys);
     return r;

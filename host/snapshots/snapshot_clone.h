@@ -8,7 +8,7 @@
 
 #include "base/error.h"
 
-// The new machine is saved, and doesn't run. Returns 0, or -errno with a message and without a
-// machine.
+// Saves the new machine without starting it. Returns 0, or -errno with a message, in which case no
+// new machine is left.
 int snapshot_clone(const char *runtime_dir, const char *machine, const char *snapshot,
                    const char *name, struct error *err);

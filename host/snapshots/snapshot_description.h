@@ -11,7 +11,7 @@
 
 struct restore_plan {
     struct machine_config config; // the machine after the restore
-    // For each of its disks: the snapshot's disk whose contents it gets. NULL: it stays as it is.
+    // For each disk of `config`: the snapshot's disk to restore it from, or NULL to leave it as is.
     const struct disk_config *from[MACHINE_DISKS_LIMIT];
 };
 
@@ -24,7 +24,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err);
 // Snapshots of ferry 0.2.0 identify a read-only disk only by its modification time, which a
-// migration changes. Returns what snapshot_seal_read_only_disk() returns, if the disk is still as
-// the guest has seen it.
+// migration changes. Returns what snapshot_seal_read_only_disk() returns, if the disk is still
+// unchanged since the snapshot, and otherwise NULL.
 json_t *snapshot_describe_read_only(const struct snapshot_source *source,
                                     const struct disk_config *then);

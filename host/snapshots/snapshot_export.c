@@ -61,8 +61,8 @@ static int export_write_disk(void *opaque, struct block_reader *disk, struct err
     return disk_export_reader(disk, export_add_file(e, name, disk->size), err);
 }
 
-// Snapshots don't contain read-only disks, so these come from the machine. The seed has the guest's
-// private SSH key, and the importer makes a new one.
+// Snapshots don't contain read-only disks, so these come from the machine. The seed is left out,
+// because it contains the guest's private SSH key. The importer makes a new seed.
 static int export_disk(struct snapshot_archive *e, unsigned index, struct error *err)
 {
     const struct disk_config *then = &e->source.then.disks[index];
@@ -122,7 +122,7 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
 
 // ---- the description ----
 
-// An importer takes nothing from an archive that a host gives to a machine.
+// Adds the host-specific settings to e->omitted. An importer never takes those from an archive.
 static void export_list_host_settings(const struct snapshot_archive *e, const json_t *description)
 {
     const struct machine_config *then = &e->source.then;
@@ -191,7 +191,7 @@ static void export_add_login(struct snapshot_archive *e, const char *runtime_dir
         json_object_set_new(e->settings, "user", json_string(user));
     if (!has_user && !has_seed)
         return;
-    machine_config_clear_oem_strings(&e->source.then); // they have the keys, too
+    machine_config_clear_oem_strings(&e->source.then); // they contain the SSH keys, too
     text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ",
                   "the SSH keys and user data of the seed");
 }

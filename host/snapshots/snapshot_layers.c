@@ -28,7 +28,8 @@ char *snapshot_layers_name(unsigned number, const char *suffix, char out[SNAPSHO
     return out;
 }
 
-// Another user could link a file that only ferry's user may read.
+// Hard links are only accepted in a directory that no other user can write to. Elsewhere, another
+// user could plant a link to a file that only ferry's user may read.
 static bool layers_may_have_links(int dir)
 {
     struct stat st;
@@ -40,7 +41,7 @@ static bool layers_may_have_links(int dir)
 static int layers_unshare(int dir, const char *name, int linked)
 {
     static const char copy[] = "unshared";
-    unlinkat(dir, copy, 0); // of an interrupted merge
+    unlinkat(dir, copy, 0); // left by an interrupted merge
     int fd = openat(dir, copy, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
@@ -62,7 +63,7 @@ static int layers_open(int dir, unsigned number, const char *suffix, int flags)
     struct stat st;
     if (fd < 0)
         return -errno;
-    // A guest may have put a device into a pool.
+    // Only accept regular files: a guest with access to the pool may have created a device node.
     const bool is_allowed = fstat(fd, &st) == 0 && S_ISREG(st.st_mode) &&
                             (st.st_nlink <= 1 || layers_may_have_links(dir));
     if (is_allowed && (st.st_nlink <= 1 || (flags & O_ACCMODE) == O_RDONLY))
@@ -144,7 +145,7 @@ int snapshot_layers_add_warning(const struct block_layer *layer)
 
 // ---- reading and writing ----
 
-// file_range_zero() would do the same, but most ranges are empty.
+// Skips the call of file_range_zero() for empty ranges, which are the common case.
 static int layers_zero(int fd, uint64_t length, uint64_t offset)
 {
     return length ? file_range_zero(fd, length, offset) : 0;
@@ -170,7 +171,7 @@ struct layers_copy {
     struct block_reader *from;
     int to;                         // -1: the data is only read
     const struct block_map *except; // blocks set in this map are skipped; may be NULL
-    struct snapshot_sums *sums;     // gets the data, too; may be NULL
+    struct snapshot_sums *sums;     // accumulates the data's checksums; may be NULL
     uint64_t done;                  // the offset up to which `to` is written
 };
 
@@ -310,12 +311,13 @@ static int layers_fill(struct snapshot_layers *layers)
     struct block_layer *top = layers->reader.layers, *below = top + 1;
     struct block_reader rest = block_reader_below(&layers->reader);
     const struct layers_copy copy = {.from = &rest, .to = top->fd, .except = &top->map};
-    // On NFS, a process whose host has lost its locks can't write to a file that it had locked.
+    // Lock the file, so that on NFS the writes fail if this host loses its locks during the merge.
     fcntl(top->fd, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK});
     int r = layers_copy(copy, below->is_whole ? NULL : &below->map);
     if (!r && fsync(top->fd) != 0)
         r = -errno;
-    // After other errors, this process may have lost its lock, and the map may be outdated.
+    // Only free blocks when space has run out. After other errors this process may have lost its
+    // lock, so its map may be outdated, and the holes could destroy valid data.
     for (uint64_t at = 0, run; (r == -ENOSPC || r == -EDQUOT) && at < layers->reader.size;
          at += run) {
         bool marked;
@@ -341,7 +343,8 @@ static int layers_add_bits(struct snapshot_layers *layers, int dir)
     return r || fsync(fd) == 0 ? r : -errno;
 }
 
-// Writes the first layer into the whole copy below it. This changes only what that layer hides.
+// Writes the top layer into the whole copy below it. This only changes blocks that the top layer
+// hides, so the top snapshot's contents stay the same.
 static int layers_sink(struct snapshot_layers *layers)
 {
     struct block_layer *top = layers->reader.layers, *below = top + 1;
@@ -364,8 +367,8 @@ int snapshot_layers_merge(struct snapshot_layers *layers, int dir, int below_dir
 {
     const struct block_layer *top = layers->reader.layers, *below = top + 1;
     char name[SNAPSHOT_FILE_NAME_SIZE];
-    // Otherwise the oldest snapshot could only be removed if there were space for a second whole
-    // disk.
+    // Merge downwards into the whole copy if possible. Filling the top layer instead needs space
+    // for a second whole disk.
     bool sinks = below->is_whole && is_last;
     if (!below->is_whole && below->map.block_shift != top->map.block_shift)
         return -EBADMSG;

@@ -5,7 +5,7 @@
 //   N.layer, N.map     the blocks that are set in the map, each at its offset. A hole there is zero
 //   N.sums             the checksums of the contents (snapshot_sums.h)
 //
-// N is the file's number in its snapshot. A layer has the size of what is below it.
+// N is the file's number in its snapshot. A layer has the same size as the file below it.
 #pragma once
 
 #include <stdbool.h>
@@ -36,10 +36,11 @@ int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number
 void snapshot_layers_close(struct snapshot_layers *layers);
 #define auto_layers __attribute__((cleanup(snapshot_layers_close)))
 
-// The following functions take complete layers, and return 0 or -errno.
+// The following functions need a complete chain of layers, down to a whole copy. They return 0 or
+// -errno.
 
-// Writes the contents to the empty file `to`, and checks them. With -1, it only checks them. Fails
-// with a message; -EBADMSG if a checksum is wrong.
+// Writes the contents to the empty file `to`, and checks them. If `to` is -1, it only checks them.
+// Fails with a message; -EBADMSG if a checksum is wrong.
 int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error *err);
 // Creates the files of an empty layer in `dir`, for a disk of `size` bytes.
 int snapshot_layers_create(int dir, unsigned number, uint64_t size);

@@ -9,7 +9,7 @@
 struct snapshot_ovf {
     const struct machine_config *config;
     const char *settings; // JSON
-    const char *omitted;  // a list for users; "" if nothing is omitted
+    const char *omitted;  // a human-readable list; "" if nothing is omitted
     unsigned file_count;
     struct snapshot_ovf_file {
         char name[24];

@@ -13,7 +13,7 @@
 
 enum { MARK_TIMEOUT_MS = 60000 };
 
-// Whether a copy would share its blocks with the file. Then it needs nearly no space.
+// Whether the snapshot can be a reflink copy of the file, which needs almost no space.
 static bool plan_can_share(const struct snapshot_copy *copy, int from)
 {
     const struct file_clone_range start = {.src_fd = from, .src_length = 64 << 10};

@@ -23,7 +23,7 @@ struct snapshot_receiver {
     const json_t *removed;
     uint64_t allowance;
     int snapshots, layers; // the two locks (snapshot_tree.h)
-    json_t *offered;       // the ID of each name
+    json_t *offered;       // maps each offered snapshot's name to its ID
     char present[NAME_LIMIT + 1];
     // The changes to undo if the migration fails:
     json_t *renames; // {"from", "to"}; a new snapshot comes from SNAPSHOT_PARTIAL
@@ -82,7 +82,7 @@ static bool receive_is_taken(const struct snapshot_receiver *s, const char *name
     return faccessat(s->snapshots, name, F_OK, AT_SYMLINK_NOFOLLOW) == 0;
 }
 
-// The kernel never replaces a directory that has files.
+// This can't overwrite a snapshot, because rename() never replaces a non-empty directory.
 static int receive_rename(struct snapshot_receiver *s, const char *from, const char *to)
 {
     int r = renameat(s->snapshots, from, s->snapshots, to) != 0 ? -errno : 0;
@@ -113,7 +113,8 @@ static int receive_give_name(struct snapshot_receiver *s, const char *from, cons
 
 // ---- the directory ----
 
-// A copy that can't be removed is set aside later.
+// Removes this host's copies of the snapshots in s->removed. Errors are ignored: a copy that
+// remains is renamed later by receive_set_aside().
 static void receive_apply_removals(const struct snapshot_receiver *s)
 {
     json_auto_t *records = receive_read_records(s->snapshots);
@@ -131,7 +132,7 @@ static int receive_lock(struct snapshot_receiver *s)
     if (r)
         return s->snapshots < 0 ? r : error_set_errno(&s->link.err, -r, "renaming a snapshot");
     receive_apply_removals(s);
-    // A snapshot that was removed here may arrive again.
+    // Complete pending removals first, because a removed snapshot may arrive again.
     r = snapshot_tree_merge(s->snapshots, &s->link.err);
     s->layers = r ? r : snapshot_tree_lock(s->snapshots, LOCK_SH, &s->link.err);
     return s->layers < 0 ? s->layers : 0;
@@ -157,8 +158,7 @@ static int receive_open(struct snapshot_receiver *s)
         return r;
     s->has_opened = true;
     snapshot_tree_present(s->snapshots, s->old_present);
-    // The lock's descriptor is the parent directory of "snapshots", which may have just been
-    // created.
+    // s->layers is the parent directory of "snapshots". Sync it, because "snapshots" may be new.
     return fsync(s->layers) != 0
                ? error_set_errno(&s->link.err, errno, "creating the directory for snapshots")
                : 0;
@@ -320,7 +320,7 @@ void snapshot_receive_serve(int socket, const struct snapshot_home *home,
     int kind = transfer_receive(&s.link);
     int r = kind > SNAPSHOT_END ? receive_all(&s, kind) : 0;
     if (!r && kind >= SNAPSHOT_END) {
-        receive_unlock(&s); // commands may follow as soon as the machine runs here
+        receive_unlock(&s); // snapshot commands may run as soon as the machine is here
         r = transfer_send(&s.link, SNAPSHOT_END, NULL, 0);
         kind = transfer_receive(&s.link);
     }

@@ -1,4 +1,6 @@
-// Replaces the files of a machine by those of a snapshot (snapshots.h).
+// Replaces the files of a machine by those of a snapshot (snapshots.h). A restore first stages
+// copies next to the files. It then commits by writing the file "restoring" (the marker), which
+// lists the files to replace, so that an interrupted restore can be completed.
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -110,7 +112,7 @@ static void remove_copies(const struct snapshot_home *home, const json_t *record
         if (!snapshots_name_copy(record, destination, path))
             continue;
         disk_files_delete_staged(path);
-        sync_directory_of(path); // after a power failure, no record may know the copy any more
+        sync_directory_of(path); // or a power failure could bring back a copy that no record lists
     }
 }
 
@@ -143,7 +145,8 @@ static int replace_text(char **text, const char *with, struct error *err)
     return 0;
 }
 
-// A marker of ferry 0.2 has the description from the time of the snapshot.
+// For a marker of ferry 0.2, whose description is from the time of the snapshot: takes only the
+// paths and bases of the writable disks from it.
 static int take_disk_paths(struct machine_config *config, void *opaque, struct error *err)
 {
     const struct machine_config *snapshot = opaque;
@@ -202,8 +205,8 @@ static bool snapshots_is_on_shared_storage(const struct snapshot_home *home, con
 }
 
 // Whether the other hard links of a file in the marker get the restored contents, too. Links to
-// ferry's own files are backups. A file on shared storage is never overwritten, because a lost host
-// might go on doing that.
+// ferry's own files are backups. A file on shared storage is never overwritten in place, because a
+// lost host might still be writing to it after the machine has started elsewhere.
 static bool snapshots_keeps_links(const struct snapshot_home *home, const json_t *file,
                                   const char *path)
 {
@@ -220,7 +223,7 @@ static int snapshots_is_outdated(const struct snapshot_home *home, const json_t 
         return 0;
     for (unsigned i = 0; i < home->config->disk_count; i++)
         if (disk_epoch_find_copy(home->config->disks[i].path, &home->config->uuid))
-            return 1; // it has begun a migration
+            return 1; // the machine has begun a migration since
     return snapshot_has_run_since(home, marker, json_field_number(marker, "epoch"), err);
 }
 
@@ -292,7 +295,7 @@ int snapshot_restore_recover(const struct snapshot_home *home, struct error *err
     if (snapshots >= 0)
         restore_clear_staging(home);
     snapshot_tree_unlock(snapshots);
-    *strrchr(path, '.') = 0; // the marker
+    *strrchr(path, '.') = 0; // turns the path of STAGING into that of RESTORING
     if (access(path, F_OK) != 0)
         return 0;
     auto_close int record = saved_migration_open(home->runtime_dir, home->machine, false, err);
@@ -301,7 +304,7 @@ int snapshot_restore_recover(const struct snapshot_home *home, struct error *err
 
 // ---- before anything changes ----
 
-// `path` is an image, or has UEFI variables. In doubt, the file is the user's.
+// `path` is a disk image or the file with the UEFI variables. If in doubt, it counts as the user's.
 static bool restore_is_made_by_ferry(const struct snapshot_home *home, const char *path)
 {
     auto_inventory struct inventory inventory = {0};
@@ -402,7 +405,7 @@ static int restore_copy_access(const char *path, const char *copy, struct error 
              : 0;
 }
 
-// Returns the path of a file of the marker, and writes that of its staged copy.
+// Returns the path of the marker's file `index`, and writes the path of its staged copy to `copy`.
 static const char *restore_file_at(const struct snapshot_restore *restore, size_t index,
                                    char copy[PATH_MAX])
 {
@@ -491,7 +494,7 @@ static int restore_make_plan(struct restore_plan *plan, const struct snapshot_so
     int r = snapshot_describe_restored(plan, source, memory, notes, err);
     if (!r)
         r = saved_machine_root(source->home.runtime_dir, root, err);
-    // Like a start, a restore must not write to a file that waits for another machine's return.
+    // Like a start, a restore must not write to the old copy of a machine that has migrated away.
     return r ? r : inventory_check_usable(root, &plan->config, plan->config.force, err);
 }
 
@@ -516,7 +519,7 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
                            struct error *err)
 {
     struct restore_plan plan = {0};
-    // The number keeps the copies' names apart from those of the user's files.
+    // This numeric suffix keeps the staged copies' names from colliding with the user's files.
     uint32_t attempt = crc32c(0, &source->present.uuid, sizeof(source->present.uuid));
     if (restore->home.config && random_bytes(&attempt, sizeof(attempt)))
         return error_set(err, EIO, "getrandom() failed");
@@ -562,7 +565,7 @@ int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapsh
     *restore = (struct snapshot_restore){.home = *home, .snapshots = snapshots_lock(home, err)};
     if (restore->snapshots < 0)
         return restore->snapshots;
-    // The copies of an interrupted restore have the same names.
+    // First complete an interrupted restore, because its staged copies have the same names.
     int r = snapshot_restore_recover(home, err);
     if (r)
         return r;
@@ -629,7 +632,8 @@ static void restore_release_claims(struct snapshot_restore *restore)
 struct restore_former {
     char snapshot[NAME_LIMIT + 1]; // the snapshot that its disks came from
     size_t count;
-    // For each file of the marker: its contents, -ENOENT if it is new, or another -errno.
+    // For each file of the marker: a descriptor with its former contents, -ENOENT if the file
+    // didn't exist, or another -errno.
     int fds[2 * MACHINE_DISKS_LIMIT + 1];
 };
 
@@ -657,7 +661,9 @@ static int restore_stage_former(const struct snapshot_restore *restore,
     const char *path = restore_file_at(restore, index, copy);
     const int fd = former->fds[index];
     if (fd == -ENOENT) {
-        // A map follows its image. An image that had none must not become an overlay by a crash.
+        // If the restore has added a map to an existing image (the previous entry), stage a map
+        // that says the image is complete. Otherwise a crash during the undo could leave the old
+        // image with the snapshot's overlay map.
         const json_t *disk = snapshots_find_disk(restore->before, path);
         bool is_map = index && disk && strcmp(json_field_text(disk, "path"), path) != 0;
         return is_map && former->fds[index - 1] >= 0 ? restore_write_whole_map(copy, err) : 0;

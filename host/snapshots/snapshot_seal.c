@@ -102,7 +102,7 @@ int snapshot_seal(int snapshots, const char *directory, json_t *record, struct e
 
 // ---- read-only disks ----
 
-// Returns a new number, or NULL if the file can't be read.
+// Returns the CRC of the file's checksums as a new JSON integer, or NULL if the file can't be read.
 static json_t *seal_crc_of(int fd)
 {
     auto_layers struct snapshot_layers file = {0};

@@ -1,4 +1,4 @@
-// Completes the directory of a new snapshot, whose data is written.
+// Completes the directory of a new snapshot, after its data has been written.
 #pragma once
 
 #include <jansson.h>
@@ -17,7 +17,7 @@ int snapshot_seal(int snapshots, const char *directory, json_t *record, struct e
 // may be NULL.
 void snapshot_seal_read_only_disks(json_t *record, const json_t *parent);
 // Returns the entry for one read-only disk as a new object {"file", "sums"}, or NULL. `before` is
-// the parent's, or NULL.
+// the parent snapshot's entry, or NULL.
 json_t *snapshot_seal_read_only_disk(const char *path, json_t *before);
 // Whether the file `fd` has the recorded contents of the read-only disk with this number.
 bool snapshot_seal_fits_read_only_disk(const json_t *record, unsigned number, int fd);

@@ -14,7 +14,7 @@ enum { PIECE = BLOCK_READER_PIECE, BLOCK = BLOCK_READER_BLOCK };
 struct sender {
     struct transfer_link link;
     const struct snapshot_home *home;
-    int snapshots; // locked
+    int snapshots; // the directory of all snapshots, locked
     json_t *notes; // "sent" grows with each snapshot that the target has stored
     uint8_t now[PIECE], before[PIECE];
 };
@@ -212,8 +212,8 @@ static int send_snapshot(struct sender *s, const json_t *entry, const char *pare
     return r ? error_prefix(&s->link.err, "sending the snapshot '%s'", name) : 0;
 }
 
-// Sends a snapshot after its ancestors: a clock may have been set back between them. `depth` stops
-// a cycle in damaged records.
+// Sends a snapshot after its ancestors. The list's order by creation time doesn't ensure that,
+// because the clock may have been set back. `depth` stops a cycle in damaged records.
 static int send_with_ancestors(struct sender *s, const json_t *list, const json_t *entry,
                                size_t depth)
 {
@@ -268,7 +268,7 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home)
         transfer_expect(&s->link, SNAPSHOT_END))
         transfer_report(&s->link);
     else if (s->notes && transfer_receive(&s->link) == SNAPSHOT_HELPER_MIGRATED)
-        // On failure they count as not sent.
+        // If this write fails, the snapshots count as not sent.
         snapshot_tree_write(s->snapshots, TRANSFER_NOTES, s->notes);
     json_decref(s->notes);
     snapshot_tree_unlock(s->snapshots);

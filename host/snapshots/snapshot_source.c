@@ -31,7 +31,7 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
     if (!source->record)
         return -err->code;
     source->has_memory = json_is_true(json_object_get(source->record, "memory"));
-    // Guests may be able to write to a cluster's pool.
+    // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
     source->has_own_paths =
         !home->config && json_is_true(json_object_get(source->record, "own_paths"));
     return snapshots_read_description(home, &source->present, err);

@@ -15,7 +15,7 @@ struct snapshot_source {
     int snapshots; // the directory of all snapshots
     int lock;      // blocks merges
     json_t *record;
-    struct machine_config then, present; // the machine's descriptions
+    struct machine_config then, present; // the description in the snapshot, and the current one
     bool has_memory;
     bool has_own_paths; // this host has checked the files and networks of `then`
 };

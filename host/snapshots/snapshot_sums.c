@@ -25,7 +25,7 @@ void snapshot_sums_free(struct snapshot_sums *sums)
     *sums = (struct snapshot_sums){0};
 }
 
-// Combines a value with the checksum of the last piece, or of a later one.
+// XORs `sum` into the last piece's checksum, or appends it if it belongs to a later piece.
 static int sums_append(struct snapshot_sums *sums, struct snapshot_sum sum)
 {
     if (sums->count && sums->pieces[sums->count - 1].piece == sum.piece)
@@ -62,7 +62,7 @@ int snapshot_sums_compute(struct snapshot_sums *sums, struct block_reader *file)
     return block_reader_visit(file, 0, file->size, snapshot_sums_add, sums);
 }
 
-// Combines each checksum with that of the same piece in `other`.
+// XORs each checksum with that of the same piece in `other`.
 static int sums_combine(struct snapshot_sums *sums, const struct snapshot_sums *other)
 {
     auto_sums struct snapshot_sums own = *sums;

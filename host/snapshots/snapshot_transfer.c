@@ -104,8 +104,8 @@ void transfer_note_removal(int snapshots, const char *name)
         snapshot_tree_write(snapshots, TRANSFER_NOTES, notes);
 }
 
-// A removal is recorded before it happens, so a listed snapshot may still exist after an
-// interruption.
+// Skips snapshots that still exist. A removal is recorded before it happens, and may have been
+// interrupted.
 json_t *snapshot_transfer_list_removed(const struct snapshot_home *home)
 {
     json_t *removed = json_array(), *value;
@@ -154,7 +154,7 @@ bool snapshot_transfer_has_sent_all(const struct snapshot_home *home)
     return names != NULL;
 }
 
-// The sender holds the lock until it has written its notes.
+// The sender holds the lock until it has written TRANSFER_NOTES, so that file is up to date here.
 int snapshot_transfer_lock_sent(const struct snapshot_home *home, int *lock, struct error *err)
 {
     struct transfer_link link = {.socket = -1};

@@ -2,9 +2,9 @@
 // separate process, with a socket to the machine's process (migrate/snapshot_relay.h), to which it
 // also reports errors.
 //
-// The source sends what the guest saw, and never a path or a file's format. The target writes the
-// layers, the checksums and the record itself. No message makes it delete or overwrite anything
-// that it had before.
+// The source sends the contents as the guest saw them, and never files in ferry's own formats or
+// paths for the target to use. The target writes the layers, the checksums and the record itself.
+// No message makes the target delete or overwrite anything that it had before.
 #pragma once
 
 #include "base/sandbox/helper_process.h"
@@ -24,12 +24,14 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home);
 // Returns a new array with the IDs of the snapshots that the user has removed, and of which other
 // hosts may have copies.
 json_t *snapshot_transfer_list_removed(const struct snapshot_home *home);
-// Returns the ID of a snapshot that has migrated to this host, so that others have copies. Else 0.
+// Returns the snapshot's ID if it has migrated to this host, in which case other hosts may have
+// copies. Otherwise returns 0.
 uint64_t snapshot_transfer_find_arrived(const struct snapshot_home *home, const char *name);
 // The target's side. `config` is the arriving machine with this host's paths. At most `limit` bytes
-// are stored. `removed` is NULL, or that array from a user who has logged in to this host, or
-// from the cluster's record: those copies are removed first. If the migration fails, all others are
-// as before when this returns.
+// are stored. `removed` is NULL, or a list as from snapshot_transfer_list_removed(). It must come
+// from a trusted source (a user logged in to this host, or the cluster's record), because those
+// snapshots are removed here first. If the migration fails, all other changes are undone before
+// this function returns.
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,
                             const struct machine_config *config, uint64_t limit,
                             const json_t *removed);

@@ -18,7 +18,7 @@
 #define RECORD  "snapshot.json"
 #define REMOVED "removed"
 
-enum { ENTRY_SIZE = NAME_LIMIT + 32 }; // of "SNAPSHOT/FILE"
+enum { ENTRY_SIZE = NAME_LIMIT + 32 }; // the size of "SNAPSHOT/FILE"
 
 // ---- locks and records ----
 
@@ -197,7 +197,8 @@ static json_t *tree_describe_all(int snapshots, const json_t *names)
     return list;
 }
 
-// Takes no lock. If a merge ends meanwhile, the list may name a parent that no longer exists.
+// Takes no lock. If a merge ended meanwhile, the list could name a parent that no longer exists, so
+// retry until the directory's entries are the same before and after.
 json_t *snapshot_tree_list(int snapshots)
 {
     for (;;) {
@@ -312,8 +313,8 @@ unsigned snapshot_tree_count_removed(int snapshots)
     return count;
 }
 
-// Adds the names of a snapshot's children to `children`. A record that can't be read may be that of
-// a child, unless that snapshot is removed.
+// Adds the names of a snapshot's children to `children`. Fails if another snapshot's record can't
+// be read, because that snapshot may be a child. Damaged records of removed snapshots are ignored.
 static int tree_find_children(int snapshots, const char *name, json_t *children, struct error *err)
 {
     json_auto_t *names = tree_names(snapshots, snapshot_name_is_valid);
@@ -346,7 +347,7 @@ static int tree_merge_file(const struct tree_merge *m, unsigned number, const ch
                            struct error *err)
 {
     int r = snapshot_layers_is_layer(m->child_dir, number);
-    if (r == 0) // an interrupted merge may have left it
+    if (r == 0) // a whole copy; an interrupted merge may have left its former layer
         snapshot_layers_remove(m->child_dir, number);
     if (r <= 0)
         return r ? error_set_errno(err, -r, "the snapshot '%s'", m->child) : 0;
@@ -417,7 +418,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     int r = snapshot_tree_remove(snapshots, name);
     if (r)
         return error_set_errno(err, -r, "its directory");
-    unlinkat(dir, "state", 0); // no child needs it, and the merge may need its space
+    unlinkat(dir, "state", 0); // no child needs the memory file, and the merge may need its space
     r = tree_find_children(snapshots, name, children, err);
     size_t count = json_array_size(children);
     if (r || (count && only_leaf))

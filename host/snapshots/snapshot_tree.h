@@ -44,10 +44,10 @@ json_t *snapshot_tree_list(int snapshots);
 // even after a failure. Returns 0 or -errno with a message.
 int snapshot_tree_open(int snapshots, const char *name, const char *path,
                        struct snapshot_layers *layers, struct error *err);
-// The two steps of snapshot_tree_open(). The first function completes `layers`, which has the file
-// of the snapshot whose record is `top`, and opens the parent's file with `flags`. The second
-// function loads the checksums from the file `name`, and checks them and the size against the
-// file's `entry` in the record.
+// The two steps of snapshot_tree_open(). snapshot_tree_add_parents() adds the ancestors' files to
+// `layers`, which already has the file of the snapshot whose record is `top`. It opens the direct
+// parent's file with `flags`. snapshot_tree_load_sums() loads the checksums from the file `name`,
+// and checks them and the size against the file's `entry` in the record.
 int snapshot_tree_add_parents(int snapshots, json_t *top, const char *path, int flags,
                               struct snapshot_layers *layers, struct error *err);
 int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,

@@ -157,7 +157,8 @@ bool snapshot_has_map(const struct disk_config *disk)
     return disk->base && block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0;
 }
 
-// The map says whether a disk needs its base. A description names the base of a reflink copy, too.
+// Only the map says whether a disk needs its base, because a description may also name the base of
+// a reflink copy.
 static int snapshots_add_disk(struct snapshot_copy *copy, const struct disk_config *disk,
                               json_t *described, struct error *err)
 {
@@ -335,7 +336,8 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
                          "./FILE)",
                          copy->home.machine, copy->home.machine);
     copy->has_state = memory;
-    // One message has the gate, the state, each file, and the map of each layer.
+    // All descriptors must fit into one message: the gate, the state, each file, and one map for
+    // each layer. This limits the number of layers.
     int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);
     int r = snapshot_plan(copy, client, layers, err);
     int gate = r ? r : snapshots_ask(copy, client, err);
@@ -360,7 +362,8 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     return r ? r : answer;
 }
 
-// A layer has all changes already.
+// Copies one file of a stopped machine. A layer needs no copy, because snapshot_plan() has already
+// written all changes to it.
 static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, struct error *err)
 {
     json_t *file = json_array_get(copy->files, number);
@@ -386,7 +389,7 @@ int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
 {
     int locks[SNAPSHOT_FILES_LIMIT], r = 0;
     unsigned count = 0;
-    // Another machine or host may use the same files.
+    // Lock the files, because another machine or host may use them.
     while (count < json_array_size(copy->files) && !r) {
         const char *path = snapshot_path_of(json_array_get(copy->files, count));
         int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
@@ -406,7 +409,7 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
 {
     for (unsigned i = 0; i < json_array_size(copy->files); i++) {
         json_t *file = json_array_get(copy->files, i);
-        json_object_del(file, "layer"); // a merge changes this, so only the files record it
+        json_object_del(file, "layer"); // not recorded, because a merge can make a layer whole
         json_object_del(file, "since");
     }
     json_auto_t *record =
@@ -481,7 +484,7 @@ int snapshot_copy_open_file(int from, const char *to_path, struct error *err)
     auto_layers struct snapshot_layers whole = {0};
     int r = block_reader_add(&whole.reader, fcntl(from, F_DUPFD_CLOEXEC, 0), -1, to_path, err);
     if (!r)
-        path_remove(to_path); // another process may still use it
+        path_remove(to_path); // don't overwrite a file that another process may have open
     return r ? r : snapshots_write_file(&whole, to_path, 0, err);
 }
 
@@ -505,8 +508,7 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
     int r = snapshot_file_path(home, name, "snapshot.json", path, err);
     json_t *record = r ? NULL : snapshots_read_record(home, path, err);
     json_t *description = json_object_get(record, "description");
-    // A record without a description is from an older version. The machine has probably not
-    // changed.
+    // A record from an older version has no description, so use the machine's current one.
     if (record)
         r = description ? machine_config_from_json(config, description, err)
                         : saved_machine_read(home->runtime_dir, home->machine, config, err);
@@ -620,7 +622,8 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
     if (snapshots < 0)
         return snapshots;
     int r = image_remove_tree(snapshots, SNAPSHOT_PARTIAL); // left by an interrupted command
-    // On a host that the machine has left, the user only removes a copy.
+    // Record the removal for other hosts only if the machine is here. Otherwise the user is only
+    // removing this host's copy.
     if (!r && !home->config &&
         migration_record_is_here(saved_migration_read(home->runtime_dir, home->machine)))
         transfer_note_removal(snapshots, name);

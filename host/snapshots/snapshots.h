@@ -11,7 +11,7 @@
 //   DIR/NAME/snapshots/.partial                 a snapshot that is being made
 //   DIR/NAME/snapshots/.merged                  a snapshot that is being deleted
 //   DIR/NAME/snapshots/.present                 the snapshot that the disks come from
-//   DIR/NAME/snapshots/.transfer                which have migrated (transfer_internal.h)
+//   DIR/NAME/snapshots/.transfer                which snapshots have migrated (transfer_internal.h)
 //   DIR/NAME/restoring                          files that an interrupted restore puts in place
 //   DIR/NAME/restoring.partial                  files that a restore has begun to copy
 //
@@ -62,7 +62,7 @@ struct snapshot_copy {
     int layers;                                  // the lock that blocks merges
     int fd;                                      // the incomplete snapshot's directory
     char parent[NAME_LIMIT + 1];
-    json_t *parent_record; // NULL: it has no parent
+    json_t *parent_record; // NULL: the snapshot has no parent
     json_t *files;         // "path", and later "size" and "changed_ns"
     json_t *description;
     bool has_state, was_running;
@@ -108,7 +108,7 @@ struct snapshot_restore {
     json_t *before;   // the description that was current when the restore was planned
     json_t *notes;    // messages for the user about added and removed disks
     int *claims;      // the machine's files, locked; 0 or below: none
-    bool was_running; // when the snapshot was taken
+    bool was_running; // the machine was running when the snapshot was taken
     bool has_memory;  // the machine continues from saved memory
     bool is_committed;
 };
@@ -127,12 +127,14 @@ int snapshot_has_run_since(const struct snapshot_home *home, const json_t *recor
                            struct error *err);
 // Locks the files that will be replaced. Returns 0 or -errno with a message.
 int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
-// Moves the copies into place, and first claims them if the caller hasn't. The caller holds the
-// machine's record (saved_migration_open()), and the machine doesn't run. If this is interrupted,
-// the machine has either all its current files or, after its next start, all those of the snapshot.
+// Moves the copies into place, after calling snapshot_restore_claim() if the caller hasn't. The
+// caller holds the machine's migration record (saved_migration_open()), and the machine doesn't
+// run. If this is interrupted, the machine has either all its current files or, after its next
+// start, all those of the snapshot.
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
-// The same for a single host's machine, which launch() then starts. If that fails, the machine gets
-// its earlier files and description back. The message says whether that has worked.
+// Like snapshot_restore_commit(), for a single host's machine, which launch() then starts. If
+// launch() fails, the machine gets its earlier files and description back. The message says whether
+// this undo has worked.
 int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
                                        int (*launch)(void *opaque, struct error *err), void *opaque,
                                        struct error *err);
@@ -142,8 +144,9 @@ void snapshot_restore_end(struct snapshot_restore *restore);
 void snapshot_remove_copies_of(const char *path);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
-// The same for a caller that doesn't hold the machine's record, and hasn't read its description
-// yet. This also deletes the copies of a restore that was interrupted before its commit.
+// Like snapshot_restore_finish(), for a caller that doesn't hold the machine's migration record,
+// and hasn't read its description yet. This also deletes the copies of a restore that was
+// interrupted before its commit.
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
 // Snapshots of ferry 0.2 identify their disks only by path. This gives a UUID to those disks that
 // the machine no longer has. Call it before a disk is added, which may have the same path. Returns

@@ -11,7 +11,8 @@ int snapshots_path(const struct snapshot_home *home, const char *file, char *out
 // Reads a record by its path. Returns NULL with a message if that fails.
 json_t *snapshots_read_record(const struct snapshot_home *home, const char *path,
                               struct error *err);
-// Lets the paths of a new record follow a data directory that is moved (host/disks/relocation.h).
+// Notes the data directory in a new record, so that its paths can be corrected if that directory is
+// moved (host/disks/relocation.h).
 void snapshots_note_root(const struct snapshot_home *home, json_t *record);
 int snapshots_refuse_unknown(const char *machine, const char *name, struct error *err);
 int snapshots_open(const struct snapshot_home *home, bool create, struct error *err);

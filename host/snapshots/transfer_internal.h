@@ -10,7 +10,7 @@ struct transfer_link {
     int socket;
     struct error err;
     uint8_t message[SNAPSHOT_MESSAGE_LIMIT]; // the last message received
-    struct byte_reader contents;             // of that message
+    struct byte_reader contents;             // reads the contents of `message`
 };
 
 int transfer_send(struct transfer_link *link, enum snapshot_message kind, const void *contents,
@@ -48,7 +48,7 @@ void transfer_note_removal(int snapshots, const char *name);
 // One snapshot that arrives (receive_files.c).
 struct receive_files {
     struct transfer_link *link;
-    const struct machine_config *config;  // of the arriving machine
+    const struct machine_config *config;  // the incoming machine's description
     const struct snapshot_source *parent; // NULL: none
     const json_t *offer;
     int snapshots;
