@@ -13,7 +13,7 @@ enum { BACKOFF_DOUBLINGS = 7 };
 #define BACKOFF_FIRST (NSEC_PER_SEC / 2)
 #define STABLE_AFTER  (600 * NSEC_PER_SEC) // earlier failures don't count after a run of this length
 
-// The input of the steps below.
+// The arguments of agent_machine_step(), for the functions below.
 struct step {
     const struct agent_self *self;
     const struct record_view *view;
@@ -71,9 +71,10 @@ static bool is_target(const struct agent_self *self, const struct owner_record *
            migration->target_incarnation == self->incarnation;
 }
 
-// The machine has no deadline, and belonged to an earlier incarnation of this host. No other host
-// has taken it since, because only this host can know whether its process still runs. Another host
-// that had this name before may still run it.
+// Whether the machine has no deadline, and belongs to an earlier incarnation of this host. No other
+// host has taken it over, because only this host can know whether its process still runs.
+// Incarnations before `first` don't count: they were another host with the same name, which may
+// still run the machine.
 static bool is_unbounded_from_before(const struct agent_self *self, const struct record_view *view,
                                      const struct owner_record *owner)
 {
@@ -110,7 +111,8 @@ bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct m
 {
     const struct owner_record *owner = &entry->owner;
     size_t boot = strcspn(owner->pid_ns, "/");
-    // Receivers of several migrations can have the same epoch, and only the last one has run.
+    // The exit of a receiver that never ran proves nothing: the receiver of a later migration can
+    // have the same epoch, and may be running.
     bool ended = local->epoch == owner->epoch && local->end != END_NOT_STARTED;
     if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->pid_ns[0] ||
         strcmp(owner->host, self->host) != 0 || ended)
@@ -151,7 +153,8 @@ static struct owner_record *agent_change_owner(struct step *s)
     return owner;
 }
 
-// The other side of the migration may still have a copy of the machine.
+// Clears the migration. Its other host may still have a copy of the machine, so that host is listed
+// for cleanup.
 static void forget_migration(const struct step *s, struct owner_record *owner)
 {
     cleanup_hosts_add_migration(s->view, &owner->pending_cleanup, &owner->migration);
@@ -196,7 +199,8 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     owner->stage = OWNER_STARTED;
     owner->epoch++;
     owner->kept_epoch = continues ? continues : owner->epoch;
-    // The deadline of a process that continues may be lifted until it gets the new epoch.
+    // A resuming process may still have its deadline lifted until it gets the new epoch, so the
+    // record stays `unbounded`.
     owner->unbounded =
         (s->entry->machine.no_ha && !owner->offline) || (continues && owner->unbounded);
     snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
@@ -331,7 +335,7 @@ static enum agent_action commit_ran(struct step *s)
     owner->disks.epoch = owner->epoch;
     owner->disks.is_forced = false;
     owner->disks.list = s->local->identities;
-    // Otherwise stale copies would bind the machine to this host.
+    // Clear `copied` once the machine has no local disks, or placement would bind it to this host.
     owner->copied &= s->local->has_own_disks;
     own_disks_set_holder(owner,
                          s->local->has_own_disks ? record_view_host(s->view, s->self->host) : NULL);
@@ -444,7 +448,7 @@ static enum agent_action step_without_process(struct step *s)
         return commit_ran(s);
     if (s->local->end == END_CLEAN && s->local->epoch == s->owner->epoch &&
         s->owner->disks.is_forced)
-        return commit_ran(s); // its disks are on a new branch
+        return commit_ran(s); // record that the forced start took place
     if (!should_run(s->entry) || host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
@@ -606,7 +610,7 @@ static enum agent_action step_target(struct step *s)
     if (local->process == LOCAL_NONE &&
         (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
         return owner_is_arriving(s->owner) ? commit_migration(s, MIGRATION_ABORTED) : AGENT_WAIT;
-    // The machine still runs at its source, which only waits.
+    // If the receiver has failed to start, abort the migration. The source would wait for ever.
     if (local->process == LOCAL_NONE)
         return ours ? commit_migration(s, MIGRATION_ABORTED) : AGENT_SPAWN_INCOMING;
     if (local->process != LOCAL_INCOMING || !ours)
@@ -649,10 +653,11 @@ static enum agent_action step_foreign(struct step *s)
     // A guest without a deadline is still running from before the cluster was restored.
     if (s->view->settings.held && s->local->process == LOCAL_LIVE && s->local->ran)
         return AGENT_SHUT_DOWN;
-    // The machine's new host may be lost before it starts a process.
+    // Keep the paused guest. If the new owner is lost before it starts a process, the guest can
+    // still resume here.
     if (s->owner->stage == OWNER_ASSIGNED && memory_is_current(s))
         return AGENT_WAIT;
-    // The same holds for a process that hangs, and hasn't reported its passed deadline yet.
+    // Also keep a process that hangs, and so hasn't reported yet that its deadline has passed.
     if (s->owner->stage == OWNER_ASSIGNED && s->local->ran && !s->local->is_lifted &&
         s->local->epoch == s->owner->kept_epoch)
         return AGENT_WAIT;
@@ -740,7 +745,8 @@ static void follow_usage(const struct step *s)
     uint64_t stopped = local->stopped_at && s->owner && local->epoch == s->owner->epoch
                            ? local->stopped_at
                            : s->machine->ended_at;
-    // A host that was fenced can't report usage for the time before the fence.
+    // If the owner's incarnation is over, usage_follow() takes the time from the host's status
+    // record.
     if (report.ended && s->owner && !record_view_owner_is_over(s->view, s->owner))
         report.stopped_ms = s->view->time_ms - (s->now - stopped) / NSEC_PER_MSEC;
     usage_follow(s->view, s->change, &report);

@@ -3,8 +3,8 @@
 // (agent_driver.c, or the simulator) carries out the action and calls the function again.
 //
 // These rules always hold:
-//   - A process starts only for an owner record that names this host, its present incarnation, and
-//     an epoch that this agent has committed for that one start and knows to be committed.
+//   - A process starts only if the owner record names this host and its present incarnation. Each
+//     start has its own epoch, which this agent has written and knows to be committed.
 //   - The agent releases a machine only after its process is gone, by compare-and-set.
 //   - A machine without a deadline stays with its host when the host is fenced. Its agent takes it
 //     over under the new incarnation and in the same epoch, whether its process still runs or not.
@@ -23,7 +23,7 @@
 struct agent_self {
     const char *host;
     uint64_t incarnation, status_mod;
-    uint64_t deadline;  // of the latest committed renewal
+    uint64_t deadline;  // the deadline to give to machines (CLOCK_BOOTTIME); 0: none yet
     bool over;          // a renewal was refused, so the host must register again
     const char *pid_ns; // the agent's PID namespace, as in struct owner_record
 };
@@ -32,7 +32,7 @@ struct agent_self {
 // restarted also finds the processes and unfinished starts of its predecessor.
 enum local_process {
     LOCAL_NONE,
-    LOCAL_STARTING, // forked but not locked yet, or about to exit
+    LOCAL_STARTING, // it is starting, exiting, or doesn't answer
     LOCAL_LIVE,     // the guest is allowed to run
     LOCAL_LOST,     // its deadline has passed; it is paused and keeps its memory
     LOCAL_IN_DOUBT, // the source of a migration that doesn't know the outcome; paused
@@ -73,7 +73,7 @@ struct local_view {
     // See deadline.h.
     bool is_bound;            // no other host could start the machine
     bool can_lift, is_lifted; // whether the process's deadline can be lifted, and is lifted
-    uint64_t lease_revision;  // of the last AGENT_LIFT or AGENT_LIMIT that it has accepted
+    uint64_t lease_revision;  // owner revision of the last accepted AGENT_LIFT or AGENT_LIMIT
 };
 
 // What the agent remembers about a machine between two steps.

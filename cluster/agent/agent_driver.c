@@ -21,7 +21,7 @@
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/quota.h"
 
-enum { STEPS_IN_A_ROW = 4 };                   // for one machine, before the next machine's turn
+enum { STEPS_IN_A_ROW = 4 };                   // most steps for one machine in one poll
 #define POLL_INTERVAL_NS (200 * NSEC_PER_MSEC) // while something is under way
 #define IDLE_INTERVAL_NS (10 * NSEC_PER_SEC)   // when idle, in case an event is lost
 #define IDLE_CLIENT_NS   (30 * NSEC_PER_SEC)   // the same for client hosts, which may be many
@@ -270,7 +270,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
                 const struct machine_entry *entry, const struct agent_self *self,
                 enum agent_action action)
 {
-    // For example, the machine was stopped meanwhile.
+    // Stop a preparation that isn't needed any more, for example because the machine was stopped.
     if (action != AGENT_PREPARE &&
         !(slot->workers[WORKER_PREPARES].fills && agent_driver_may_fill(driver, slot, entry)))
         preparation_stop(&slot->workers[WORKER_PREPARES]);
@@ -328,7 +328,7 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
 {
     struct error err;
     uint64_t revision = 0;
-    // Such a change confirms that nothing of the machine is left here.
+    // A change that removes a record or updates the tombstone confirms the machine's cleanup here.
     bool removes = change->puts[0].remove || change->puts[0].key.kind == RECORD_TOMBSTONE;
     driver->busy = true;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
@@ -347,7 +347,9 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
                 "the migration was cancelled, or the target was lost, before it began");
     }
     if (change->puts[0].key.kind == RECORD_OWNER && !removes && change->puts[0].value.owner.copied)
-        driver->pools.is_stale = true; // placement counts a copy only while it is under way
+        // Measure the free space again: placement reserves space for copies only during a
+        // migration.
+        driver->pools.is_stale = true;
     if (removes)
         local_forget(&driver->local, slot->uuid);
     return true;
@@ -480,7 +482,8 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     enum agent_action action = AGENT_COMMIT;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     uint64_t records = entry ? entry->machine.mod + entry->owner.mod + entry->tombstone.mod : 0;
-    // The next action needs a responsive process, so query it again.
+    // If the records have changed, don't use the cached report: the next action needs to know that
+    // the process still answers.
     slot->report.settled = slot->report.settled && records == slot->records;
     if (entry && records != slot->records) {
         slot->has_own_disks = own_disks_exist(driver->local.facts, entry->machine.description);
@@ -670,7 +673,7 @@ static bool agent_finds_socket(struct agent_driver *driver, const struct agent_s
     return local_control_path(&driver->local, slot->uuid, path) == 0 && access(path, F_OK) == 0;
 }
 
-// A drained host forwards to the machines that have left only for a while.
+// Limits for how long a drained host keeps forwarding to machines that have migrated away.
 static void agent_limit_forwarding(struct agent_driver *driver)
 {
     const uint64_t default_ns = 600 * NSEC_PER_SEC;
@@ -719,7 +722,9 @@ static void agent_poll(struct agent_driver *driver)
         driver->facts_at = 0;
     host_report_prepare(driver);
     driver->busy = driver->pools.pid || driver->networks.is_pending;
-    if (driver->networks.verdicts) // or the other hosts would drop this host's key for WireGuard
+    // Report only after the networks are set up. Facts without this host's WireGuard key would make
+    // the other hosts drop that key.
+    if (driver->networks.verdicts)
         host_report_commit(driver, &self);
     bool misses_socket = atomic_exchange(&driver->lease->misses_socket, false);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {

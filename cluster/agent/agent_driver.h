@@ -35,7 +35,7 @@ struct agent_driver {
     struct shared_view *shared;
     struct record_client records;
     struct settings_record settings;
-    char clusters[PATH_MAX]; // has a directory for each other cluster (other_cluster.h)
+    char clusters[PATH_MAX]; // directory with a subdirectory per other cluster (other_cluster.h)
     struct local_machines local;
     struct agent_counters counters;
 
@@ -43,7 +43,7 @@ struct agent_driver {
     struct sleeping_thread thread;
     // Used only by the thread itself.
     bool busy;                   // work is in progress, so the thread polls
-    bool forwards_without_limit; // the helpers that forward know that the host isn't drained
+    bool forwards_without_limit; // the drain's time limit for forwarding has been cleared
     struct agent_options *options;
     struct record_view view; // the part of the shared view that concerns this host
     struct agent_slot *slots;

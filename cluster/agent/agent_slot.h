@@ -24,7 +24,7 @@ struct agent_slot {
     bool seen;        // in this poll: a record names this host, or a process is alive here
     bool known;       // the machine had a record
     bool unread;      // the view is filtered and lacks this machine, so its records are unknown
-    char migrating_id[UUID_TEXT_SIZE];        // of the migration that the process has started
+    char migrating_id[UUID_TEXT_SIZE];        // ID of the process's outgoing migration, or ""
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     struct arbiter_listener listener;
     struct outbound_slot outbound;
@@ -48,6 +48,6 @@ void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record 
 // Adds why this host can't receive the machine to the transaction that aborts its migration.
 void agent_slot_add_refusal(const struct agent_driver *driver, const struct agent_slot *slot,
                             struct change *change);
-// Takes over the reason from the host that couldn't receive the machine.
+// On the source: copies the target's reason for aborting a migration into the slot.
 void agent_slot_take_refusal(const struct agent_driver *driver, struct agent_slot *slot,
                              const struct machine_entry *entry);

@@ -63,7 +63,7 @@ static bool arbiter_listener_hand_over(struct arbiter_listener *listener, struct
         return false;
     enum cross_cluster_decision decision = other_cluster_ask(&listener->other, entry, &reason);
     if (decision == DECISION_TO_TARGET)
-        return true; // the guest is paused, so outbound.c records the decision later
+        return true; // to keep the downtime short, outbound.c records the decision later
     change_clear(&change);
     if (outbound_settle(entry, decision, reason.message, &change))
         arbiter_listener_commit(listener, view, &change);

@@ -41,11 +41,13 @@ enum deadline_action deadline_step(const struct record_view *view, const struct 
     bool lifts = local->is_bound && deadline_all_hosts_can_lift(view);
     if (!owner->unbounded)
         return lifts ? DEADLINE_FORBID_TAKEOVER : DEADLINE_KEEP;
-    // Such a process refuses any earlier call to lift its deadline that is still in flight.
+    // A process that has accepted DEADLINE_LIMIT at this revision refuses any older call to lift
+    // its deadline that is still in flight.
     bool is_limited = !local->is_lifted && local->lease_revision == owner->mod;
     if (!lifts)
         return is_limited ? DEADLINE_ALLOW_TAKEOVER : DEADLINE_LIMIT;
-    // A change that allows the takeover may be under way. A new revision makes it fail.
+    // An earlier commit for DEADLINE_ALLOW_TAKEOVER may still be in flight. Rewrite the record
+    // before lifting the deadline, so that such a commit is refused.
     if (is_limited)
         return DEADLINE_FORBID_TAKEOVER;
     return local->is_lifted ? DEADLINE_KEEP : DEADLINE_LIFT;

@@ -6,7 +6,7 @@
 //
 // So a process never runs without a deadline unless its owner record says so. Each call to the
 // process carries the revision of that record, so that a late call can't undo a later one.
-// docs/internals/leases.md has the argument. This code is pure.
+// docs/internals/leases.md explains why this is safe. This code is pure.
 #pragma once
 
 #include "cluster/agent/agent.h"

@@ -19,7 +19,7 @@ enum { PEM_LIMIT = 1 << 20 };
 
 // ---- registration ----
 
-// `trouble` is NULL if it is the same as before.
+// Publishes the state of the lease for the agent. If `trouble` is NULL, the previous message stays.
 static void host_lease_publish(struct host_lease *lease, const char *trouble)
 {
     const struct renewal *renewal = &lease->grant.renewal;
@@ -147,7 +147,7 @@ static int host_lease_read_peers(struct host_lease *lease, struct record_view *p
     return 0;
 }
 
-// The next attempt to register repeats an announcement that has failed.
+// Errors are ignored, because the next attempt to register repeats the announcement.
 static void host_lease_announce_boot(struct host_lease *lease,
                                      const struct host_status_record *status,
                                      const struct renewal_record *last)
@@ -165,7 +165,7 @@ static void host_lease_announce_boot(struct host_lease *lease,
     record_free(RECORD_HOST, &record.value);
 }
 
-// Returns what renewal_register() does.
+// Reads the peers' records if they are needed, and returns the result of renewal_register().
 static int host_lease_plan_registration(struct host_lease *lease,
                                         const struct host_status_record *status,
                                         const struct renewal_record *last, struct change *change,
@@ -235,9 +235,9 @@ static int do_register(struct host_lease *lease, struct error *err)
     if (r > 0 && status->first == status->incarnation && lease->member)
         remove_replaced_members(lease);
     renewal_init(&lease->grant.renewal, registration, status, &lease->settings);
-    // Hosts that were allowed to fence this host must stay allowed, in case it dies before it reads
-    // its first view. Ignore a renewal restored from a backup, whose revisions belong to another
-    // store.
+    // Carry `seen` over, so that hosts that could fence this host still can if it dies before
+    // reading its first view. Ignore a renewal restored from a backup, whose `seen` is a revision
+    // of the old store.
     if (last.value.renewal.seen < last.value.mod)
         lease->grant.renewal.seen = last.value.renewal.seen;
     host_lease_send_grant(lease);
@@ -261,7 +261,7 @@ static void agent_host_lease_leave(struct host_lease *lease)
     host_lease_publish(lease, "this host is leaving its cluster");
     if (atomic_load(&lease->leaves) != HOST_HAS_LEFT)
         return;
-    // An attempt that fails is repeated. The first call opens the client.
+    // The thread's loop retries after a failure. Reading the revision only serves to connect.
     uint64_t revision;
     if (record_client_revision(&lease->records, &revision, &err)) {
         log_warning("removing this host's member of the store: %s", err.message);
@@ -269,7 +269,7 @@ static void agent_host_lease_leave(struct host_lease *lease)
     }
     enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
     if (status == STORE_LAST_VOTER || status == STORE_LAST_MEMBER ||
-        status == STORE_TOO_FEW_VOTERS) { // others have left or died meanwhile
+        status == STORE_TOO_FEW_VOTERS) { // other members have left or died meanwhile
         log_error("this host stays in its cluster after all, and isn't drained: %s", err.message);
         if (host_file_remove(lease->data, HOST_LEAVING_FILE, &err))
             log_error("%s", err.message);
@@ -342,10 +342,12 @@ static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err
         heartbeat_link_end(&lease->link);
         return error_set(err, ENOMEM, "out of memory");
     }
-    // The heartbeat can connect meanwhile. The next exchange notices if it has ended.
+    // Send the inputs now, so that the heartbeat can connect to the store during the registration.
+    // If it has exited, the next heartbeat_link_exchange() reports that.
     host_lease_send_certificates(lease);
     heartbeat_link_exchange(&lease->link);
-    // The next heartbeat continues with the last deadline, so it can start without the store.
+    // A replacement heartbeat takes over the last deadline, so it works even while the store is
+    // down.
     if (host_lease_is_granted(lease))
         host_lease_send_grant(lease);
     host_lease_expect_report(lease);
@@ -374,13 +376,14 @@ static void host_lease_take_report(struct host_lease *lease)
                     "machines confirm it, so they continue");
     if (lease->route && report->member[0] && new->renewed != old->renewed)
         store_route_set(lease->route, report->member, new->times.deadline_ns);
-    if (report->misses_socket) // an idle agent would notice it only after the machine's deadline
+    if (report->misses_socket) // tell the agent, whose idle poll could come after the deadline
         atomic_store(&lease->misses_socket, true);
     lease->grant.renewal = *new;
     host_lease_publish(lease, report->trouble);
 }
 
-// The whole computer may have been suspended. So the heartbeat gets some more time first.
+// A report can be late because the whole computer was suspended. So the heartbeat counts as hung
+// only after a second grace period.
 static bool host_lease_heartbeat_hangs(struct host_lease *lease)
 {
     const uint64_t now = clock_boottime_ns();
@@ -567,8 +570,8 @@ void host_lease_set_members(struct host_lease *lease, const char *addresses)
     host_lease_set_input(lease, HEARTBEAT_MEMBERS, addresses, strlen(addresses), 0);
 }
 
-// The key of an earlier incarnation may belong to another computer, and a host that has booted must
-// not answer in that incarnation's name.
+// Copies a host's heartbeat key only if it belongs to `incarnation`. An earlier incarnation may
+// still run on another computer, and a rebooted host must not answer in its name.
 static void host_lease_copy_key(const struct host_entry *entry, uint64_t incarnation,
                                 char key[HEARTBEAT_KEY_SIZE])
 {
@@ -576,8 +579,8 @@ static void host_lease_copy_key(const struct host_entry *entry, uint64_t incarna
         snprintf(key, HEARTBEAT_KEY_SIZE, "%s", entry->host.heartbeat_key);
 }
 
-// The peers of `failsafe` are in the order of the view. No host asks a client host, so such a host
-// needs only the hosts that have a manager.
+// Lists the other hosts for the heartbeat. The peers of `failsafe` are in the order of the view. A
+// client host is never asked for confirmations, so its list omits other client hosts.
 static void host_lease_describe_hosts(const struct host_lease *lease,
                                       const struct record_view *view, struct heartbeat_view *input)
 {
@@ -648,7 +651,8 @@ static void host_lease_note_peers(struct host_lease *lease, const struct record_
 void host_lease_learn(struct host_lease *lease, const struct record_view *view, uint64_t read_at)
 {
     pthread_mutex_lock(&lease->lock);
-    // While ferryd hangs, etcd may lose the start of a machine that the heartbeat doesn't know yet.
+    // The heartbeat can't verify a start that it doesn't know yet, and etcd may lose that start
+    // while ferryd hangs. So the first deadline of a machine counts from this read at the latest.
     if (lease->in_etcd)
         lease->starts_until = read_at + view->settings.deadline_ns;
     if (!lease->self.incarnation)

@@ -48,7 +48,7 @@ struct host_lease {
     // Until the first registration: the records of the hosts that have a manager, without facts.
     struct record_view peers;
     uint64_t least_seen;   // the newest view revision that a renewal has claimed to have seen
-    uint64_t starts_until; // with etcd: no machine starts with a later deadline; 0: no limit
+    uint64_t starts_until; // with etcd: upper limit for the deadline of a new start; 0: none
     bool confirmed;        // the deadline is from the confirmations of other hosts
 
     // Used only by the thread itself.
@@ -70,7 +70,8 @@ enum host_leaves {
     HOST_LEAVES,   // the host neither registers nor renews its lease
     HOST_HAS_LEFT, // no record names the host: the thread removes its member, which ends ferryd
 };
-// With HOST_LEAVES, it returns when the agent knows that the lease is over.
+// Sets how far this host has got with leaving its cluster. With HOST_LEAVES, waits until
+// host_lease_self() shows the host as unregistered.
 void host_lease_leave(struct host_lease *lease, enum host_leaves leaves);
 // Sets the sleeper to wake when this host registers or its lease ends. NULL removes it.
 void host_lease_set_agent(struct host_lease *lease, const struct sleeper *agent);

@@ -125,7 +125,7 @@ static size_t describe_cards(const struct machine_entry *entry, const char *netw
         bool valid = *name && (!given || is_mac(given));
         if (!of || strcmp(of, network) != 0 || !valid || length + 100 > LINES_SIZE)
             continue;
-        // A machine's process has its UUID as name.
+        // The machine's process derives its MAC addresses from its name, which is the UUID.
         net_mac_derive(
             entry->uuid,
             id ? (unsigned)strtoul(id + strcspn(id, "0123456789"), NULL, 10) : (unsigned)i, mac);

@@ -1,5 +1,6 @@
-// The named networks of this host (`ferry net create`). Placement needs to know them, and the DHCP
-// server of one host gives names to the machines of all hosts, so it has to know these machines.
+// The named networks of this host (`ferry net create`). Placement needs to know which networks
+// exist. A network's DHCP server needs to know the machines of all hosts, because it gives them
+// their host names.
 //
 // In a network's directory, cluster/UUID has a line "MAC,NAME" for each card of a machine of the
 // cluster, whichever host runs it. dnsmasq reads new files by itself.
@@ -24,7 +25,7 @@ bool host_networks_serve_others(void);
 // The state that host_networks_name_machines() has last written. Initialise with zeros.
 struct named_machines {
     uint64_t members;  // a hash of the networks and of the machines' UUIDs
-    uint64_t revision; // of the latest record of a machine
+    uint64_t revision; // the highest revision of any machine record
 };
 
 // Writes the machines' names into all networks of this host, and removes those of machines that are

@@ -18,7 +18,7 @@ enum { OUTPUT_LIMIT = 1 << 20 };
 // specific error.
 #define PATIENCE_NS (90 * NSEC_PER_SEC)
 
-// Hosts write their facts to the store when these change, so small changes are left out.
+// Rounds down to 1 % of the pool's size, because each change of the facts is a write to the store.
 static json_int_t rounded(json_int_t free, json_int_t size)
 {
     json_int_t step = size / 100;

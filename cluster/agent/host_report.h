@@ -9,7 +9,8 @@
 
 // Reads the facts that can change.
 void host_report_prepare(struct agent_driver *driver);
-// Writes the host's record if it has changed. Only operators change whether the host is drained.
+// Writes the host's record if it has changed. A drain is kept, unless it was to last only until
+// this boot.
 void host_report_commit(struct agent_driver *driver, const struct agent_self *self);
 // Whether a network was made or removed since the last reading.
 bool host_report_is_old(const struct agent_driver *driver);

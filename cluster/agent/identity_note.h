@@ -1,5 +1,5 @@
-// What a computer remembers of each identity that it has had as a host. A restore begins with empty
-// cluster directories, so the notes are in ferry's data directory:
+// What a computer remembers about each host identity that it has had. Hosts join a restored cluster
+// with empty cluster directories, so the notes are kept outside these, in ferry's data directory:
 //
 //   identities/IDENTITY/computer    as in host_copy.h, so that a cloned disk proves nothing
 //   identities/IDENTITY/note.json   {"hosts": {NAME: IDENTITY}, "clusters": [NAME]}: the other

@@ -47,8 +47,8 @@ void lease_targets_publish(struct agent_driver *driver, const struct agent_self 
     free(targets);
 }
 
-// After a start of ferryd, machines may have had no heartbeat for seconds. Their deadlines must not
-// wait for the first steps, each of which may wait for the store.
+// When ferryd starts, machines may have had no new deadline for seconds. So publish the targets
+// before the agent's first steps, each of which may wait for the store.
 void lease_targets_publish_first(struct agent_driver *driver, const struct agent_self *self)
 {
     if (heartbeat_link_has(&driver->lease->link, HEARTBEAT_TARGETS))

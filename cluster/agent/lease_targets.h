@@ -3,7 +3,7 @@
 
 #include "cluster/agent/agent_driver.h"
 
-// Uses the machines' last reports, and the agent's view.
+// Publishes the targets, based on the machines' last reports and the agent's view.
 void lease_targets_publish(struct agent_driver *driver, const struct agent_self *self);
-// Queries the machines and does the same, unless this ferryd has published its targets before.
+// Queries the machines and publishes the targets, unless this ferryd has published them before.
 void lease_targets_publish_first(struct agent_driver *driver, const struct agent_self *self);

@@ -495,8 +495,8 @@ static json_t *lease_of(const struct local_machines *machines, const struct loca
                      "trace", machines->trace);
 }
 
-// Sends the start request. `origin` has the JSON fields that say where the machine comes from. It
-// is empty for a new start, and is freed.
+// Starts ferry-machine with a start request. Takes ownership of `origin`, whose fields say where
+// the guest comes from: a snapshot or a migration. It is empty for a normal boot.
 static int request_start(struct local_machines *machines, struct local_spawn *spawn,
                          const struct local_start *start, json_t *origin, struct error *err)
 {
@@ -518,7 +518,8 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
                                 "expected", disk_expectation_to_json(&start->expected),
                                 "description", description, "lease", lease_of(machines, start))
                     : NULL;
-    // Without these fields, the machine would boot afresh, perhaps while it runs on another host.
+    // Without the fields of `origin`, the machine would boot afresh, perhaps while it runs on
+    // another host.
     if (json_object_update(document, origin) != 0) {
         json_decref(document);
         document = NULL;
@@ -556,7 +557,8 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     return r;
 }
 
-// The source reaches the receiver only through ferryd, and its disks must match its offer.
+// Returns the settings of a receiver whose source is in another cluster. It listens on loopback,
+// because ferryd relays the connections, and accepts only the total disk size that was offered.
 static json_t *local_inbound_receiver(const struct local_machines *machines, const char *text)
 {
     json_auto_t *description = json_loads(text, 0, NULL);

@@ -50,7 +50,8 @@ static int network_driver_set_peers(struct network_driver *driver, struct error 
     return r;
 }
 
-// All hosts know each other's keys before a machine migrates.
+// WireGuard is set up as soon as any encrypted network exists, even if this host doesn't use it
+// yet. So all hosts know each other's keys before a machine migrates.
 static void network_driver_keep_wireguard(struct network_driver *driver,
                                           const struct record_view *view, bool is_due)
 {
@@ -133,7 +134,7 @@ static int network_driver_try(struct network_driver *driver, const struct networ
     return r || !plan ? r : network_driver_follow_plan(driver, &network, plan, err);
 }
 
-// Returns the network's new verdict.
+// Checks a network and applies its plan, if any. Returns its new entry for `verdicts`.
 static json_t *network_driver_keep(struct network_driver *driver, const struct network_entry *entry,
                                    bool is_due)
 {
@@ -174,7 +175,8 @@ static void network_driver_remove_unused(int directory, const char *name, void *
     driver->has_unused = true;
 }
 
-// The MTU or the address may have been corrected since the host has refused a network.
+// Finds the underlay's address and MTU. This is repeated while a network has a problem, because an
+// operator may have corrected them.
 static void network_driver_find_underlay(struct network_driver *driver, const char *address,
                                          bool is_due)
 {
@@ -189,7 +191,7 @@ static void network_driver_find_underlay(struct network_driver *driver, const ch
         return;
     if (network_find_underlay(address, &found, &err) == 0) {
         if (found.mtu != driver->underlay.mtu)
-            driver->key[0] = 0; // WireGuard's MTU has to follow
+            driver->key[0] = 0; // set WireGuard up again, with the new MTU
         driver->underlay = found;
     }
     driver->underlay_fault = driver->underlay.mtu ? (struct error){0} : err;
@@ -200,7 +202,8 @@ bool network_driver_apply(struct network_driver *driver, const struct record_vie
 {
     const uint64_t now = clock_boottime_ns();
     const bool is_due = view->network_count && now - driver->checked_at >= CHECK_INTERVAL_NS;
-    // A plan without the other hosts' machines would cut off this host's.
+    // Plans from a filtered view lack the other hosts' machines. Applying them would disconnect
+    // this host's machines from those.
     if (!driver->plans || (driver->is_partial && json_object_size(driver->plans)) ||
         !(driver->is_pending || driver->has_unused || is_due))
         return false;

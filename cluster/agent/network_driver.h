@@ -1,4 +1,4 @@
-// Keeps the cluster's networks on this host as the records want them. It runs on the agent's
+// Sets up the cluster's networks on this host according to the records. It runs on the agent's
 // thread, before the machines' steps, so a machine's networks exist when it starts or arrives.
 //
 // The kernel and dnsmasq do the work afterwards, so the networks outlive ferryd and the store.
@@ -11,13 +11,13 @@
 // Initialise with zeros.
 struct network_driver {
     const char *host;
-    uint64_t version;      // of the plans
-    json_t *plans, *hosts; // (network_plans.h)
+    uint64_t version;      // network_plans_version() of `plans`
+    json_t *plans, *hosts; // from network_plans_make() and network_plans_hosts()
     bool is_partial;       // the plans come from a filtered view
-    bool is_pending;       // the host doesn't follow the plans yet, so machines with addresses wait
-    bool has_unused;       // a network is still there that has no plan
+    bool is_pending;       // the plans aren't applied yet, so machines with addresses must wait
+    bool has_unused;       // a network that isn't needed any more couldn't be removed yet
     uint64_t checked_at;   // when the plans were last compared with the host (CLOCK_BOOTTIME)
-    json_t *applied;       // the set of the networks whose last change has succeeded
+    json_t *applied;       // the set of networks whose plans were last applied successfully
     json_t *verdicts;      // the fact "cluster_nets" (cluster/records/networks.h)
     struct network_underlay underlay;
     char key[WIREGUARD_KEY_SIZE]; // "": WireGuard isn't set up
@@ -29,9 +29,9 @@ struct network_driver {
 // shared view. Returns whether this host needs a network, and therefore all records.
 bool network_driver_plan(struct network_driver *driver, const char *host,
                          const struct record_view *view, bool is_filtered);
-// Follows the plans. Every few seconds it also repairs what others have removed. `view` has the
-// same networks as before, and `address` is this host's, "NAME:PORT". Returns whether the facts
-// may have changed.
+// Applies the plans. Every few seconds it also restores anything that other programs have removed.
+// `view` must have the same networks as in network_driver_plan(). `address` is this host's
+// "NAME:PORT". Returns whether the facts may have changed.
 bool network_driver_apply(struct network_driver *driver, const struct record_view *view,
                           const char *address);
 // Adds the facts about the cluster's networks, and makes "nets" list those that the host accepts.

@@ -107,7 +107,8 @@ static json_t *network_plan_make(const struct record_view *view, const struct ne
             json_array_append_new(
                 peers, json_string(network->encrypted ? wireguard_address(name, inner) : address));
     }
-    // The hosts may have further private addresses, which no record names.
+    // By default guests reach only the internet, because hosts may have private addresses that
+    // aren't in `addresses`.
     auto_free char *reach = quota_networks(view, network->tenant);
     return json_pack("{s:o, s:o, s:o, s:s}", "cards", cards, "peers", peers, "hosts", addresses,
                      "reach", reach ? reach : "internet");

@@ -10,7 +10,7 @@
 #include "store/client/cluster_directory.h"
 
 struct other_cluster {
-    const char *clusters;      // has a directory for each other cluster; set before the first call
+    const char *clusters;      // directory with a subdirectory per cluster; set by the caller
     char host[NAME_LIMIT + 1]; // the cluster that `access` is open for, such as "paris:"; or ""
     struct cluster_access access;
     struct control_client *client; // or NULL

@@ -21,7 +21,7 @@ enum {
     RELAYS = 4, // control, data, questions, and one connection that is closing
     POLL_MS = 100,
     ASK_MS = 1000,
-    TRY_SECONDS = 30, // to offer the machine, or to withdraw the offer
+    TRY_SECONDS = 30, // time limit for making or withdrawing the offer
 };
 
 struct outbound_relay {
@@ -41,7 +41,7 @@ struct outbound {
     uint64_t seen;
     struct other_cluster other;
     enum outbound_action action;
-    uint64_t action_since; // CLOCK_BOOTTIME
+    uint64_t action_since; // when `action` last changed (CLOCK_BOOTTIME)
     bool has_warned;
     int listener, stop;
     pthread_t thread;
@@ -74,7 +74,7 @@ static bool outbound_is_refused(const struct error *err)
 
 // ---- the offer ----
 
-// The other cluster needs the sizes of the disks, for its limits.
+// Returns the offer. It includes the disks' sizes, which the other cluster needs for its quotas.
 static json_t *outbound_describe(const struct machine_entry *entry)
 {
     json_t *description = json_loads(entry->machine.description, 0, NULL), *disk;
@@ -212,7 +212,8 @@ static bool outbound_advance(struct outbound *d)
     d->migration = entry->owner.migration;
     if (action == OUTBOUND_OFFER)
         outbound_offer(d, entry);
-    // The arbiter asks first. The machine needs a moment after its answer, to send COMMIT.
+    // Skip the first round, so that the arbiter asks first. Recording the decision may end the
+    // machine's process, which needs a moment after the arbiter's answer to send COMMIT.
     if (action == OUTBOUND_ASK && !is_new)
         outbound_ask(d, entry);
     return action == OUTBOUND_OVER;

@@ -127,7 +127,7 @@ void preparation_follow(struct preparation *preparation, struct local_machines *
 
 // Describes what is to be removed: the "directory" of a machine from an image, and "pools" that
 // have volumes of the machine. The tombstone has a line for each, as POOL:DIRECTORY and POOL:.
-// "disks" are those that another machine may have from then on.
+// "disks" lists the disks to release for use by other machines.
 static json_t *describe_removal(const struct local_machines *machines, const char *files)
 {
     json_t *pools = json_array(), *disks = json_array();

@@ -14,7 +14,7 @@
 struct preparation {
     pid_t pid;      // 0: no worker is running
     bool done;      // the machine can start
-    bool fills;     // the last worker was only needed to complete the disk
+    bool fills;     // the worker only fills the disk of a machine that can already run
     bool had_proof; // for stale_copies.h: the holder was using the disks when the last worker
                     // started
     uint64_t fill_again_ns;

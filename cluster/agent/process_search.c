@@ -37,7 +37,8 @@ static bool runs_machines(unsigned user)
     return user == 0 || user == geteuid() || sandbox_user_is_machine(user);
 }
 
-// Other users can run programs with any name and any arguments, including setuid-root programs.
+// Whether the process runs as a user that runs machines. Other users can give a program any name
+// and arguments, even a setuid-root program, so the real UID is checked, too.
 static bool is_ours(pid_t pid)
 {
     char status[2048];
@@ -73,8 +74,8 @@ static bool field_of(const char *lease, const char *name, char out[UUID_TEXT_SIZ
     return true;
 }
 
-// Writes the UUID of the machine that this process runs, or returns false. Only a process that is
-// called ferry is read further: that can take long if a process is stuck.
+// Writes the UUID of the machine that this process runs, or returns false. The process's name is
+// checked first, because reading the command line of a stuck process can block.
 static bool process_search_read_machine(const struct process_search *search, pid_t pid,
                                         char uuid[UUID_TEXT_SIZE])
 {

@@ -45,7 +45,7 @@ static int restore_report_set_unasked(struct agent_driver *driver, const json_t 
                : restore_report_commit(driver, &change, err);
 }
 
-// The cluster `to` has a machine with this UUID.
+// Transfers ownership of a restored machine to the cluster `to`, which has listed its UUID.
 static int restore_report_leave(struct agent_driver *driver, const char *uuid, const char *to,
                                 struct error *err)
 {
@@ -143,8 +143,8 @@ static int restore_report_search(struct agent_driver *driver, const char *identi
     return r;
 }
 
-// Whether the restored cluster knows of every process on this host. If not, `err` says what
-// remains.
+// Whether all processes from before the restore that must end on this host have ended. If not,
+// `err` says what remains.
 static bool restore_report_is_ready(struct agent_driver *driver, const char *identity,
                                     struct error *err)
 {

@@ -1,5 +1,6 @@
-// The questions and answers of the failsafe mode, which heartbeats exchange as UDP datagrams.
-// docs/internals/failsafe.md has the format. Nothing here blocks, except confirmations_resolve().
+// The confirmation requests ("questions") of the failsafe mode and their answers, which heartbeats
+// exchange as UDP datagrams. docs/internals/failsafe.md has the format. Nothing here blocks, except
+// confirmations_resolve().
 #pragma once
 
 #include "cluster/heartbeat/messages.h"
@@ -17,9 +18,9 @@ struct confirmations {
     struct heartbeat_view *view; // owned; NULL: none yet
     struct failsafe failsafe;
     struct confirmation_peer *peers; // in the order of failsafe.peers
-    struct owner_claim claim;        // for this host's questions
-    uint64_t promised_at; // the last confirmation of any host, or the start of this heartbeat
-    uint64_t probe_at;    // CLOCK_BOOTTIME
+    struct owner_claim claim;        // sent with each question of this host
+    uint64_t promised_at; // when this heartbeat last confirmed any host, or else when it started
+    uint64_t probe_at;    // when to probe all peers next (CLOCK_BOOTTIME)
 };
 
 // Turns "HOST:PORT" into an address, or into AF_UNSPEC. It may wait for a name server.
@@ -37,8 +38,8 @@ void confirmations_close(struct confirmations *confirmations);
 void confirmations_set_view(struct confirmations *confirmations, struct heartbeat_view *view,
                             struct confirmation_peer *peers);
 
-// Later questions name the owner record of this machine, if it is the newest so far. Then answers
-// to earlier questions don't count any more.
+// Makes this machine's owner record the claim of later questions (owner_claim.h), if it is newer
+// than the present claim. Then answers to earlier questions don't count any more.
 void confirmations_claim(struct confirmations *confirmations, const struct lease_target *target);
 
 // Asks all peers to confirm this host, whose name is `self`.

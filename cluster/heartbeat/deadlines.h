@@ -7,8 +7,8 @@
 struct deadlines {
     struct deadline_link {
         struct lease_target target;
-        int fd;        // or -errno
-        uint64_t sent; // the last deadline
+        int fd;        // connection to the control socket, or -errno
+        uint64_t sent; // the last deadline that was sent
     } * links;
     size_t count;
 };

@@ -26,7 +26,7 @@ static bool could_fence(const struct host_entry *host)
     return host->status.mod && !host->status.fenced && !(host->host.mod && host->host.client);
 }
 
-// Returns false if the mode is suspended.
+// Updates `members_mod`. Returns false if a fenced member suspends failsafe mode.
 static bool failsafe_check_members(struct failsafe *failsafe, const struct record_view *view,
                                    const struct host_entry *self)
 {
@@ -86,8 +86,9 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
 
 bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal)
 {
-    // Others conclude from a member's boot that this host's deadline has passed. So neither that
-    // member's next incarnation nor its fence may make up for its confirmations.
+    // When a member reboots, its confirmations stop, and other hosts conclude that this host's
+    // deadline passes. So this host must not carry on by asking the member's next incarnation, or
+    // by skipping the member once it is fenced. It needs a renewal first.
     if (failsafe->members_mod > renewal->renewed_mod)
         return false;
     return failsafe->on && failsafe->incarnation == renewal->incarnation &&

@@ -27,7 +27,7 @@ struct failsafe {
     char store[STORE_ID_SIZE];
     uint64_t incarnation; // of this host
     uint64_t seen;        // revision of the view that `peers` is from
-    uint64_t members_mod; // the last change of the status record of another member
+    uint64_t members_mod; // revision of the last change of another member's status record
     struct failsafe_peer *peers;
     size_t count;
 };
@@ -42,8 +42,9 @@ int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, co
 // incarnation, no renewal has claimed a later view, and the members haven't changed since the last
 // renewal.
 bool failsafe_covers(const struct failsafe *failsafe, const struct renewal *renewal);
-// Returns `seen` for the next renewal: the last change of the members or the settings in the view.
-// etcd may lose later revisions, and give one of them to a member that this host doesn't know.
+// Returns `seen` for the next renewal: the revision of the view's last change of the members or the
+// settings. The view's own revision would claim too much: etcd may lose recent revisions, and reuse
+// one for the registration of a member that this host doesn't know.
 uint64_t failsafe_seen(const struct failsafe *failsafe, const struct renewal *renewal);
 // The first incarnation of another host that may be confirmed: it is neither over nor revoked.
 uint64_t failsafe_least_incarnation(const struct host_status_record *status);

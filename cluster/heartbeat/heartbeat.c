@@ -29,7 +29,8 @@ void heartbeat_send_report(struct heartbeat *heartbeat)
 {
     if (heartbeat->link < 0)
         return;
-    // With back-to-back renewals, the previous report would always still be unread.
+    // Check for unread reports before sending. With back-to-back renewals, the renewer would
+    // otherwise always find the latest report unread, and conclude that ferryd hangs.
     if (!heartbeat_has_unread_reports(heartbeat))
         heartbeat->unread_since = 0;
     send(heartbeat->link, &heartbeat->state, sizeof(heartbeat->state), MSG_DONTWAIT | MSG_NOSIGNAL);
@@ -109,7 +110,8 @@ static void heartbeat_take_grant(struct heartbeat *heartbeat, const struct heart
     heartbeat->state.next_by = clock_boottime_ns() + 2 * grant->renewal.times.timeout_ns;
     if (renewal_take_grant(&heartbeat->state.renewal, &grant->renewal)) {
         heartbeat->term++;
-        if (heartbeat->confirmations.view) // an earlier heartbeat may have confirmed these times
+        // The view may have newer lease times, which an earlier heartbeat may have acknowledged.
+        if (heartbeat->confirmations.view)
             renewal_take_times(&heartbeat->state.renewal, &heartbeat->confirmations.view->times);
     }
     heartbeat_renew_now(heartbeat);
@@ -177,7 +179,7 @@ static void heartbeat_serve_ferryd(struct heartbeat *heartbeat)
             break;
         if (n > 0) {
             heartbeat_take_input(heartbeat, kind, fd);
-        } else if (n != -ECONNRESET) { // a dead ferryd's last inputs follow ECONNRESET
+        } else if (n != -ECONNRESET) { // after ECONNRESET, ferryd's last inputs can still be read
             close(heartbeat->link);
             heartbeat->link = -1;
             heartbeat_renew_now(heartbeat);

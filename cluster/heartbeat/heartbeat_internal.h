@@ -21,8 +21,8 @@ struct heartbeat {
     uint64_t unread_since; // since when ferryd has left reports unread, or 0
     struct heartbeat_report state;
     uint64_t term;     // grows when a grant replaces `state.renewal`
-    uint64_t renew_at; // the next attempt; 0: at once
-    uint64_t ask_at;   // the next questions to other hosts
+    uint64_t renew_at; // time of the next renewal attempt; 0: at once
+    uint64_t ask_at;   // when to ask the other hosts for confirmations next
     uint64_t read_at;  // with `rests`: when the store last answered
     uint64_t verified; // the store is known to have the owner records up to this revision
     uint64_t claimed;  // the last confirmations were for the owner records up to this revision
@@ -31,7 +31,7 @@ struct heartbeat {
     bool ends;
     struct deadlines deadlines;
     struct confirmations confirmations;
-    struct heartbeat_view *next_view; // for the renewer, which may wait for a name server
+    struct heartbeat_view *next_view; // the renewer applies it, because DNS lookups may block
     char members[HEARTBEAT_ADDRESSES_SIZE];
     int tls[HEARTBEAT_TLS_FILES]; // memory files, or -1
     bool has_new_tls;

@@ -80,7 +80,7 @@ bool heartbeat_kill(const char *data)
     auto_close int identity = open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (identity < 0 || fcntl(identity, F_GETLK, &lock))
         return errno != ENOENT;
-    // Otherwise the holder is in another PID namespace.
+    // l_pid is 0 if the lock's holder is in another PID namespace, where it can't be killed.
     if (lock.l_type != F_UNLCK && lock.l_pid > 0)
         kill(lock.l_pid, SIGKILL);
     return lock.l_type != F_UNLCK;
@@ -153,8 +153,8 @@ static int heartbeat_link_start_process(struct heartbeat_link *link,
         return r;
     auto_close int listener = socket(AF_UNIX, LINK_TYPE, 0);
     unlink(address->sun_path);
-    // Without the socket, as in a full runtime directory, the next ferryd replaces the heartbeat.
-    // An address without a name lets the kernel choose one.
+    // If the socket file can't be created, as in a full runtime directory, let the kernel choose an
+    // abstract address (autobind). The next ferryd then can't connect, and replaces the heartbeat.
     if (listener < 0 || fchmod(listener, 0600) ||
         (bind(listener, (const struct sockaddr *)address, sizeof(*address)) &&
          bind(listener, (const struct sockaddr *)address, sizeof(sa_family_t))) ||

@@ -12,8 +12,8 @@ struct heartbeat_link {
     // hosts.
     const char *runtime_dir;
     int fd;                         // -1: not connected
-    pid_t child;                    // if this process has started the heartbeat
-    pthread_t thread;               // without `runtime_dir`
+    pid_t child;                    // the heartbeat's PID if this process started it, or 0
+    pthread_t thread;               // runs the heartbeat if `runtime_dir` is NULL
     bool is_outdated;               // an upgrade has replaced the heartbeat's program
     uint64_t sent;                  // the last renewal counter used by earlier heartbeats
     struct heartbeat_report report; // the latest report
@@ -31,7 +31,7 @@ struct heartbeat_link {
 };
 
 void heartbeat_link_init(struct heartbeat_link *link, const char *data, const char *runtime_dir);
-// Leaves a heartbeat's process running.
+// Frees the link. A heartbeat process keeps running.
 void heartbeat_link_free(struct heartbeat_link *link);
 // Connects to the host's heartbeat if it matches `setup`. Otherwise ends it, and starts a new one.
 // Returns 0 or -errno with a message.

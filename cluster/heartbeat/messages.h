@@ -6,7 +6,7 @@
 //
 // Both processes run on one computer and trust each other, so the structs are sent as they are. Any
 // change to their layout needs a new HEARTBEAT_VERSION. ferryd replaces a heartbeat that has
-// another version. A message without a file ends a heartbeat of any version.
+// another version. A message without a file descriptor ends a heartbeat of any version.
 #pragma once
 
 #include <netinet/in.h>
@@ -61,7 +61,7 @@ struct lease_target {
 };
 
 struct heartbeat_targets {
-    bool has_machines; // with or without deadlines
+    bool has_machines; // the host has any machine, even one without a deadline
     size_t count;
     struct lease_target targets[];
 };
@@ -109,7 +109,8 @@ struct heartbeat_report {
 
 enum { HEARTBEAT_PROMISES = 8192 };
 
-// Shared memory, for what must not get lost or be late if one of the processes hangs or dies.
+// Memory that ferryd and the heartbeat share. Unlike messages, its contents are neither lost nor
+// delayed if one of the processes hangs or dies.
 struct heartbeat_page {
     atomic_long clock_offset; // from ferryd: see struct record_client
     atomic_ulong sent;        // the renewal counter, stored before each renewal is sent

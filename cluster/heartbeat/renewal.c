@@ -58,11 +58,13 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     change_clear(change);
     // A fence or another registration would have changed the status record.
     change_compare(change, RECORD_HOST_STATUS, renewal->host, renewal->status_mod);
-    // A copy of this host that runs with the same boot ID doesn't change the status record.
+    // Detect renewals by a copy of this host that has the same boot ID. Such a copy doesn't
+    // register, so it leaves the status record unchanged.
     if (renewal->record_mod)
         change_compare(change, RECORD_RENEWAL, renewal->host, renewal->record_mod);
-    // The lease times may be from a stale read, and older than those that this host has confirmed.
-    // Later renewals must succeed even if no ferryd brings new settings.
+    // The first renewal checks that its lease times are current: after a stale read, they could be
+    // older than times that this host has already acknowledged. Later renewals skip the check,
+    // because they must succeed even if no ferryd runs to pass on new settings.
     if (!renewal->renewed)
         change_compare(change, RECORD_SETTINGS, "", renewal->times.settings_mod);
     struct renewal_record *record = &change_put(change, RECORD_RENEWAL, renewal->host)->renewal;
@@ -140,7 +142,7 @@ static bool is_own_renewal(const struct registration *registration,
 {
     if (!last->start || (!registration->start && !registration->starts[0]))
         return true;
-    // The memory of this process may have been copied, too.
+    // A clone of the running computer has the same start number, so also check the counter.
     if (last->start == registration->start)
         return registration->start_is_old || last->count <= registration->sent;
     for (unsigned i = 0; i < registration->start_count; i++)
@@ -163,7 +165,9 @@ static int await_lease(struct registration *registration, const struct renewal_r
     if (is_first)
         registration->began_at = now;
     if (is_first || last->mod > registration->renewal_mod) {
-        // This renewal was sent after the last read, or a little before.
+        // A renewal that appears more than a lease after the wait began suggests that the last
+        // incarnation still runs. It was committed at about the time of the previous read, or
+        // later.
         if (registration->read_at >= registration->began_at + settings->lease_ns)
             registration->late_renewals++;
         registration->renewal_mod = last->mod;
@@ -203,12 +207,12 @@ bool renewal_announce_boot(const struct host_entry *self, struct change *change)
     return true;
 }
 
-// What the members whose confirmations the last incarnation needs have written.
+// A summary of the records of those members that the last incarnation asks for confirmations.
 struct peer_reports {
-    unsigned members, booted; // with this host, if it is a member
-    uint64_t newest;          // the last renewal of any peer
-    uint64_t newest_survivor; // that of a peer that hasn't booted
-    bool survivor_is_quiet;   // such a peer hasn't confirmed the last incarnation
+    unsigned members, booted; // both counts include this host, if it is a member
+    uint64_t newest;          // revision of the newest renewal of any peer
+    uint64_t newest_survivor; // the same, among survivors: peers that haven't rebooted
+    bool survivor_is_quiet;   // a survivor reports no confirmations after the lease's end
 };
 
 static void renewal_count_peer(const struct registration *registration,
@@ -220,13 +224,17 @@ static void renewal_count_peer(const struct registration *registration,
         !peer->renewal.confirms && peer->renewal.previous > registration->lease_end_mod;
     reports->members++;
     reports->newest = MAX(reports->newest, peer->renewal.mod);
-    // In an older view, the peer may have registered since, and before this host's last renewal.
+    // A boot announcement counts only if the view is as new as this host's last renewal. Otherwise
+    // the peer may have registered before that renewal, and may be confirming the last incarnation.
     if (host_is_booting(peer) && registration->peers->revision >= self->renewal.mod) {
         reports->booted++;
     } else if (host_knows_incarnation(self, peer)) {
         reports->newest_survivor = MAX(reports->newest_survivor, peer->renewal.mod);
         reports->survivor_is_quiet |= is_quiet;
-    } else { // it has booted and registered, and the last incarnation may have learned of that
+    } else {
+        // The peer has rebooted and registered again. If it registered before this host's last
+        // renewal, the last incarnation may be asking it. Then the peer counts only once it reports
+        // no confirmations.
         reports->booted += host_has_missed_boot(self, peer) || is_quiet;
     }
 }
@@ -248,7 +256,8 @@ static struct peer_reports renewal_count_peers(const struct registration *regist
 }
 
 // Returns true if the peers prove that the last incarnation doesn't run on confirmations. Their
-// silence proves nothing: they may be cut off together with it.
+// silence proves nothing: they may be cut off from the store together with that incarnation, and
+// still confirm it.
 static bool renewal_observe_peers(struct registration *registration,
                                   const struct host_status_record *status,
                                   const struct renewal_record *last, uint64_t lease_ns,
@@ -258,15 +267,18 @@ static bool renewal_observe_peers(struct registration *registration,
         return false;
     const struct peer_reports reports = renewal_count_peers(registration, status, last);
     const bool most_have_booted = 2 * reports.booted > reports.members || !reports.members;
-    // A peer may have confirmed the last incarnation just before its boot, and a peer that still
-    // renews its lease knows better. No peer can renew during an outage, so long gaps don't count.
+    // Wait for the length of a lease, because a peer may have confirmed the last incarnation just
+    // before rebooting. A survivor's renewal restarts the wait, because a survivor can report
+    // whether it confirms. No peer can renew during an outage of the store, so long gaps count only
+    // in part.
     registration->booted_ns += MIN(now - registration->read_at, lease_ns / 4);
     if (!registration->most_have_booted || reports.newest_survivor > registration->survivors_mod)
         registration->booted_ns = 0;
     registration->most_have_booted = most_have_booted;
     registration->survivors_mod = MAX(registration->survivors_mod, reports.newest_survivor);
     registration->peers_mod = MAX(registration->peers_mod, reports.newest);
-    // Before the end of its lease, the last incarnation could still begin to ask for confirmations.
+    // Only peers' reports from after the end of the lease count. Until then, the last incarnation
+    // could still begin to ask for confirmations.
     if (!registration->lease_end_mod &&
         registration->peers_read_at >= registration->renewed_at + lease_ns)
         registration->lease_end_mod = registration->peers_mod;
@@ -293,7 +305,8 @@ static int renewal_await_last_boot(struct registration *registration,
                      "confirm its last boot. If that lasts, see `ferry cluster status`");
 }
 
-// The incarnation goes on. ferryd is back before the fence, so the reason for a revocation is gone.
+// Keeps the incarnation after a restart of ferryd. This clears a revocation, because a lease is
+// only revoked while ferryd doesn't answer.
 static int renewal_keep_incarnation(const struct registration *registration,
                                     const struct host_status_record *status, struct change *change)
 {
@@ -317,7 +330,8 @@ int renewal_register(struct registration *registration, const struct host_status
     const char *host = registration->host, *boot_id = registration->boot_id;
     // Any host may take a name from before a restore. That doesn't count as the old host's report.
     bool known = status->mod && !status->unreported;
-    // The locks in a copy of the data directory say nothing about the original's heartbeat.
+    // A copy of the data directory counts as another boot, because its file locks can't show
+    // whether the original's heartbeat still runs.
     bool same_boot = registration->alone
                          ? strcmp(status->boot_id, boot_id) == 0
                          : host_status_is_local(status, boot_id, registration->lock_id);
@@ -348,7 +362,7 @@ int renewal_register(struct registration *registration, const struct host_status
     new->awaited = status->awaited;
     memcpy(new->former, status->former, sizeof(new->former));
     new->first = replaces ? new->incarnation : status->first;
-    if (!status->fenced) { // a fence has compared the last renewal, too
+    if (!status->fenced) { // like a fence, this change must fail if the lease is renewed meanwhile
         change_compare(change, RECORD_RENEWAL, host, last->mod);
         // The settings determined how long to wait.
         change_compare(change, RECORD_SETTINGS, "", settings->mod);

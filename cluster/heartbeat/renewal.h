@@ -16,7 +16,7 @@
 // What renewals need of the cluster's settings.
 struct lease_times {
     uint64_t settings_mod;
-    uint64_t lease_ns, deadline_ns; // L, D
+    uint64_t lease_ns, deadline_ns; // L and D in the documents
     uint64_t renew_ns, pace_ns, timeout_ns;
 };
 struct lease_times lease_times_of(const struct settings_record *settings);
@@ -32,7 +32,7 @@ struct renewal {
     uint64_t record_mod;  // revision of the last renewal; 0: its outcome isn't known
     uint64_t renewed_mod; // revision of the last renewal that is known to be committed
     uint64_t start;       // see struct registration
-    // View revision claimed by the last renewal or an earlier process; never decreases.
+    // The highest renewal_record.seen that this host has sent, also from earlier processes.
     uint64_t seen;
     bool is_confirmed; // the deadline is from the confirmations of other hosts
     bool over;
@@ -66,15 +66,15 @@ void renewal_outcome(struct renewal *renewal, enum change_outcome outcome, uint6
 
 // Returns when to renew next, after an attempt that began at `began`. That is after `renew_ns`, or
 // up to a tenth of it earlier, so that the time of day is a multiple of that tenth. Then the
-// renewals of many hosts reach the leader together, and it wakes less often. `time_of_day_ns`
-// belongs to `began`.
+// renewals of many hosts reach the leader together, and it wakes less often. `time_of_day_ns` is
+// CLOCK_REALTIME at `began`.
 uint64_t renewal_next_at(uint64_t began, uint64_t time_of_day_ns, uint64_t renew_ns);
 
 // After this time without another renewal, renewals count as failing.
 uint64_t renewal_overdue_at(const struct renewal *renewal, uint64_t renew_ns);
 // Whether to ask the other hosts: renewals fail, and the deadline hasn't passed. A passed deadline
 // is final until the next renewal, because another host may have sent a fence by now. Further
-// questions would also delay that.
+// questions would also delay that fence.
 bool renewal_needs_confirmation(const struct renewal *renewal, uint64_t now, uint64_t renew_ns);
 // All hosts that could fence this host have confirmed it since `since`. Returns true if the
 // deadline was extended.
@@ -95,21 +95,21 @@ struct registration {
     // No other computer can reach the store, so no copy could renew this host's lease.
     bool alone;
     // With renewal_needs_peers(): the records of the hosts that have a manager, and the time before
-    // their renewals were read. NULL: they aren't known.
+    // their renewals were read. NULL: the records aren't known yet.
     const struct record_view *peers;
     uint64_t peers_read_at;
-    // For renewal_register().
+    // State that renewal_register() keeps between calls.
     uint64_t incarnation; // this process's last incarnation; 0: none
-    uint64_t renewal_mod; // the host's last renewal
+    uint64_t renewal_mod; // revision of the host's last renewal
     uint64_t renewed_at;  // when that renewal was first seen
-    uint64_t began_at;    // when the first renewal was seen
+    uint64_t began_at;    // when the wait for the last incarnation's lease began
     uint64_t read_at;     // when the records were last read
     unsigned late_renewals;
-    uint64_t peers_mod;     // the last renewal of any peer
-    uint64_t survivors_mod; // the last renewal of a peer that hasn't booted
-    bool most_have_booted;  // at the last read
-    uint64_t booted_ns;     // for how long that has been so, without a renewal of such a peer
-    uint64_t lease_end_mod; // peer renewals after this revision follow the lease's end; 0: not yet
+    uint64_t peers_mod;     // revision of the newest renewal of any peer
+    uint64_t survivors_mod; // the same, among peers that haven't rebooted
+    bool most_have_booted;  // at the last read, most members had rebooted
+    uint64_t booted_ns; // for how long most_have_booted has held, with `survivors_mod` unchanged
+    uint64_t lease_end_mod; // `peers_mod` when the last incarnation's lease had ended; 0: not yet
 };
 
 // Whether the host has booted, and its last incarnation could still run on confirmations.

@@ -66,7 +66,7 @@ static int renewer_copy_owner(void *opaque, const struct record *record, struct 
     return 1;
 }
 
-// The member that has answered may never have seen what etcd has lost. So a renewal at `revision`
+// etcd may have lost changes without the answering member noticing. So a renewal at `revision`
 // counts only if the store's history still has the newest owner record of this host's machines.
 static enum change_outcome renewer_verify(struct record_client *records,
                                           const struct lease_target *newest, uint64_t revision,
@@ -158,7 +158,9 @@ static void renewer_renew(struct heartbeat *heartbeat)
     if (outcome == CHANGE_COMMITTED && unverified.owner_mod)
         outcome = renewer_verify(records, &unverified, revision, &err);
     pthread_mutex_lock(&heartbeat->lock);
-    if (term != heartbeat->term || is_unexplained) // the next attempt compares the same records
+    // Drop the outcome. An unexplained refusal recurs, because the next attempt compares the same
+    // revisions.
+    if (term != heartbeat->term || is_unexplained)
         return;
     renewal_outcome(renewal, outcome, revision);
     snprintf(state->trouble, sizeof(state->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
@@ -181,7 +183,8 @@ static void renewer_keep_spares(struct heartbeat *heartbeat)
     pthread_mutex_lock(&heartbeat->lock);
 }
 
-// Until this host is fenced, the others may need its confirmations.
+// Checks whether this host has been fenced. Until then the heartbeat must keep running, because
+// other hosts may need its confirmations.
 static void renewer_await_fence(struct heartbeat *heartbeat)
 {
     const struct renewal renewal = heartbeat->state.renewal;

@@ -24,7 +24,7 @@ static uint64_t brakes_find_outage(const struct brakes *brakes, const struct rec
                                    uint64_t gap)
 {
     const struct manager_record *record = &view->manager;
-    if (!gap) // this manager is new, and only has the time of the last sign of life
+    if (!gap) // a new manager only has the time in its predecessor's record
         return record->time_ms && view->time_ms > record->time_ms
                    ? (view->time_ms - record->time_ms) * NSEC_PER_MSEC
                    : 0;
@@ -48,8 +48,8 @@ void brakes_begin_view(struct brakes *brakes, const struct record_view *view, ui
     brakes->unfenced = brakes->quiet = brakes->overdue = 0;
 }
 
-// Hosts that are cut off together have renewed at different times. A healthy host renews more often
-// than twice in a lease.
+// The threshold is below a lease, because hosts that are cut off together have last renewed at
+// different times. A healthy host doesn't reach it: it renews more than twice per lease.
 static bool brakes_is_quiet(const struct settings_record *settings, uint64_t silence)
 {
     return silence >= settings->lease_ns / 2;

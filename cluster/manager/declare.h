@@ -16,7 +16,7 @@
 struct declaration {
     const char *host;
     uint64_t incarnation;
-    uint64_t epoch; // of a machine
+    uint64_t epoch; // only for declare_machine_dead()
 };
 
 // Returns 0 and fills in *change, or -EBUSY if the machine can't be declared dead, or -ESTALE if it
@@ -28,5 +28,5 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
 int declare_host_dead(const struct record_view *view, const struct declaration *seen,
                       struct change *change, struct error *err);
 // Whether a host that isn't fenced is silent, and only an operator can fence it now: a brake delays
-// fences, or the failsafe mode allows the fence to no living member. The view needs `time_ms`.
+// fences, or in failsafe mode no living member may fence it. The view needs `time_ms`.
 bool declare_is_needed(const struct record_view *view, const struct host_entry *host);

@@ -34,7 +34,7 @@ int lease_upkeep_begin_times(const struct record_view *view, const struct settin
     return 0;
 }
 
-// Returns a host that isn't fenced and hasn't confirmed the present settings, or NULL.
+// Returns a host that isn't fenced and hasn't acknowledged the present settings, or NULL.
 static const struct host_entry *lease_upkeep_find_unconfirmed(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++) {
@@ -64,7 +64,8 @@ bool lease_upkeep_step(struct lease_upkeep *upkeep, const struct record_view *vi
         next->failsafe = FAILSAFE_ON;
         return true;
     }
-    // Machines keep the longer deadlines that they got before their hosts confirmed the new times.
+    // Wait before shortening the lease: machines still have the longer deadlines that they got
+    // before their hosts acknowledged the new times.
     if (next->next_lease_ns < next->lease_ns && now < upkeep->confirmed_at + next->lease_ns)
         return false;
     *next = settings_after_change(next);

@@ -8,8 +8,8 @@
 
 // Initialise with zeros.
 struct lease_upkeep {
-    uint64_t settings_mod; // the settings that all hosts have confirmed
-    uint64_t confirmed_at; // when this manager first saw all confirmations
+    uint64_t settings_mod; // revision of the settings that all hosts have acknowledged
+    uint64_t confirmed_at; // when this manager first saw all acknowledgements
 };
 
 // Begins a change of the lease, the deadline and the renewal interval to those of `wanted`, which

@@ -121,8 +121,8 @@ void manager_confirm(struct manager *manager, const char *host, uint64_t now)
     }
 }
 
-// Whether this manager has seen no sign of life for the length of a lease, while the store accepted
-// changes. It may have confirmed the host after `now`.
+// Whether this manager has seen no sign of life from the host for the length of a lease, while the
+// store accepted changes. After a confirmation, `observed_at` can be later than `now`.
 static bool is_silent(struct manager *manager, const struct record_view *view,
                       const struct host_entry *host, uint64_t now)
 {
@@ -414,11 +414,13 @@ static void place_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, struct manager_changes *changes)
 {
     char host[NAME_LIMIT + 1], reason[RECORD_TEXT_SIZE] = "";
-    // Placement would name the target of its offline migration, which doesn't have the disks yet.
+    // Wait for a pending offline migration. Placement would choose that migration's target, which
+    // doesn't have the disks yet.
     if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
     if (!manager->place(manager->opaque, view, entry, host, reason)) {
-        // A host's "declared dead" flag is cleared when a new host takes its name.
+        // Release a machine without a deadline now, while its host is declared dead. That flag is
+        // cleared when a new host takes the name, and the machine would count as lost again.
         if (entry->owner.unbounded)
             release_machine(view, entry, changes);
         else
@@ -565,7 +567,7 @@ static void drain_machine(struct manager *manager, struct record_view *view,
     bool again = owner->migration.stage == MIGRATION_ABORTED;
     uint32_t tries = again ? owner->migration.tries : 0;
     if (tries >= DRAIN_TRIES_LIMIT)
-        return; // `ferry vm show` says so
+        return; // the drain gives up, which `ferry vm show` reports
     if (again && now - manager->drain_tried_at < MANAGER_RETRY_SECONDS * UINT64_C(1000000000))
         return;
     if (!manager->place(manager->opaque, view, entry, to, reason) || !can_receive(view, to) ||

@@ -9,9 +9,10 @@
 // lease time) has passed, and when nothing is missing (cluster/records/restored.h).
 //
 // Two rules always hold:
-//   - The manager fences a host only after its own clock has advanced by L since it saw the host's
-//     last renewal, or has confirmed the host. The change compares that renewal. What an earlier
-//     manager saw doesn't count, nor does an outage of the store that this manager has noticed.
+//   - The manager fences a host only after its own clock has advanced by L both since it saw the
+//     host's last renewal, and since its own host last confirmed that host. The change compares
+//     that renewal. What an earlier manager saw doesn't count, nor does an outage of the store that
+//     this manager has noticed.
 //   - While a host isn't fenced, only its own agent takes machines from it. The manager changes an
 //     owner record only if the machine has no owner, or if the owner's incarnation is over and its
 //     process had a deadline, or if an operator has declared the host dead.
@@ -38,12 +39,12 @@ struct manager_watch {
 };
 
 struct manager {
-    const char *boot_id, *lock_id; // of its ferryd; NULL: those of its host's status record
+    const char *boot_id, *lock_id; // identify the manager's ferryd; NULL: don't check them
     struct manager_watch *watches;
     size_t count, capacity;
     struct brakes brakes;
     uint64_t seen_at;  // time of the first view with `revision`; 0: no view yet
-    uint64_t revision; // the manager record of the last view
+    uint64_t revision; // the store revision of the last view
     uint64_t held_at;  // time of the first view of a cluster that is held; 0: none
     uint64_t manager_mod, manager_seen_at;
     uint64_t drain_tried_at; // when an aborted migration was last tried again

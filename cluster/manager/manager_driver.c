@@ -123,8 +123,9 @@ static void keep_texts(struct manager_changes *changes)
     }
 }
 
-// With many machines the manager sleeps longer, so that an idle cluster costs the same at any size.
-// The exception is a pending timed decision: the end of a hold, or a drain's next try.
+// Returns how long the next full step may wait. The time grows with the number of machines, so that
+// an idle cluster costs the same at any size. The exception is a pending timed decision: the end of
+// a hold, or a drain's next try.
 static uint64_t manager_rest_ns(const struct manager *manager, const struct record_view *view,
                                 uint64_t now)
 {
@@ -181,7 +182,8 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     if (!own || driver->operations_rereads != driver->shared->rereads)
         open_operations_reset(&driver->operations);
     driver->operations_rereads = driver->shared->rereads;
-    // This changes the manager record, so changes that are based on this view would be refused.
+    // Taking or renewing the role rewrites the manager record, so other changes based on this view
+    // would be refused.
     changes->count = lead_now;
     if (lead_now || !own)
         return;
@@ -212,7 +214,7 @@ static void manager_manage(struct manager_driver *driver)
     struct error err;
     if (shared_view_begin_alone(driver->shared, &driver->records, &view, &err))
         return;
-    uint64_t now = clock_boottime_ns(); // must be later than the view
+    uint64_t now = clock_boottime_ns(); // must be read after the view
     record_client_learn(&driver->records, &view, &err);
     manager_plan(driver, &view, now);
     // Every host keeps its cache current, because any host may serve a placement query or become
@@ -230,7 +232,7 @@ static void *manager_main(void *opaque)
     struct manager_driver *driver = opaque;
     while (!atomic_load(&driver->thread.stop)) {
         manager_manage(driver);
-        // manager_observe() doesn't count long gaps, so poll more often.
+        // Poll several times per pace, because manager_observe() takes a long gap for an outage.
         uint64_t pause = settings_pace_ns(&driver->settings) / 4;
         if (pause > 250 * NSEC_PER_MSEC)
             pause = 250 * NSEC_PER_MSEC;

@@ -1,5 +1,6 @@
 // The manager's thread. It reads the store, becomes the manager if there is none, and then commits
-// the changes of manager_step(). It runs on every host, so that each can take over.
+// the changes of manager_step(). It runs on every host except client hosts and witnesses, so that
+// each can take over.
 #pragma once
 
 #include <stdatomic.h>
@@ -16,7 +17,7 @@ struct manager_driver {
     struct record_client records;
     struct shared_view *shared;
     struct placement_cache *cache;    // the placement of the shared view
-    struct heartbeat_link *heartbeat; // has the promises of the failsafe mode; may be NULL
+    struct heartbeat_link *heartbeat; // tells which hosts were confirmed; may be NULL
     struct settings_record settings;  // the thread keeps them up to date
 
     struct sleeping_thread thread;
@@ -27,7 +28,7 @@ struct manager_driver {
     uint64_t rest_changes;       // the view's change counter at the last full step
     uint64_t rest_until;         // no full step is needed until then, unless the counter changes
     struct open_operations operations;
-    uint64_t operations_rereads; // the view's counter when `operations` began
+    uint64_t operations_rereads; // the view's `rereads` at the last step
     char instance[UUID_TEXT_SIZE];
     char id[UUID_TEXT_SIZE];
     struct manager_changes *changes;

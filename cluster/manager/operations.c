@@ -11,7 +11,7 @@
 
 enum {
     PAGE = 200,
-    REASON_SECONDS = 2, // for a host to report why something has failed
+    REASON_SECONDS = 2, // time for a host to report the reason for a failure
     LOAD_SECONDS = 600,
 };
 
@@ -58,7 +58,7 @@ static struct operation_status operations_check_start(const struct record_view *
     return runs(view, entry) ? done() : say_state(entry);
 }
 
-// Stopping a lost machine may need an operator; the machine's reason says so.
+// For a lost machine, reports its state instead of `text`, because an operator may have to act.
 static struct operation_status operations_say_ending(const struct machine_entry *entry,
                                                      const char *text)
 {
@@ -307,7 +307,7 @@ static int take_loaded(void *context, struct record *record, uint64_t written_ms
     struct open_operations *operations = loading->operations;
     memcpy(operations->after, record->key.name, sizeof(operations->after));
     operations->read++;
-    // Older versions wrote only requests that were done.
+    // A record without a method is from an older version, which stored only finished requests.
     bool open =
         record->value.operation.state == OPERATION_RUNNING && record->value.operation.method[0];
     if (open) {

@@ -27,8 +27,9 @@ static bool placement_cache_renew(struct placement_cache *cache, const struct re
     return entry && placer_set_machine(cache->placement, view, entry);
 }
 
-// Changes of hosts concern their machines, and rules can name a machine that comes or goes. All
-// machines are visited only in these two cases.
+// Updates only the changed machines if possible. All machines are visited if there were too many
+// changes, or any other change: machines depend on their hosts' records, and rules can name a
+// machine that was added or removed.
 static bool placement_cache_follow(struct placement_cache *cache, const struct shared_view *shared)
 {
     const struct record_view *view = &shared->view;

@@ -6,7 +6,7 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/own_disks.h"
 
-enum { COPIES_LIMIT = 16 }; // pools with disks of one machine
+enum { COPIES_LIMIT = 16 }; // most pools that the disks of one machine are copied to
 
 // A version is a hash of the revisions of all records from which a host or machine is made.
 static uint64_t version_add(uint64_t version, uint64_t number)
@@ -190,10 +190,11 @@ static void placer_find_disks(struct placement_machine *machine,
     const char *home = own_disks_holder(owner);
     bool replaced = own_disks_holder_is_replaced(view, owner);
     const struct host_entry *host = record_view_host(view, home);
-    // Only a machine that has a host can migrate. Any other machine would start on the chosen host
-    // at once.
+    // Disks can be copied only in a migration, so the machine must be on a host. Otherwise it would
+    // start on the chosen host at once, without its disks.
     bool may_copy = machine->host && (owner->stage != OWNER_ASSIGNED || owner->offline);
-    // If the host is gone for good, an operator can restore the disks from a backup, and say where.
+    // If the holder is gone for good, an operator can restore the disks on another host, and bind
+    // the machine to that host (`only_on`).
     bool gone =
         !host || !host->status.mod || host->status.declared_dead || owner->restored || replaced;
     if (!owner->ran || !home[0] ||

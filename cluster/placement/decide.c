@@ -40,8 +40,8 @@ static void apply_rule(struct known_host *h, const struct known_rule *rule, bool
         h->with_rules |= 1u << number;
 }
 
-// A machine that has to leave its host doesn't tie other machines to that host. They are placed
-// first, and it follows them.
+// A machine that has to leave its host doesn't tie other machines to that host. The other machines
+// are placed first, and the leaving machine follows them.
 static bool is_anchor(const struct known_host *h)
 {
     return h && decide_is_usable(h);
@@ -65,11 +65,11 @@ static void decide_apply_machine(const struct known_machine *m, const struct kno
             apply_rule(h, &other->rules[i], false, i, other);
 }
 
-// Another machine has a rule that it must run with this machine, and may stay on its host. So this
-// machine must go to that host. `with_rules` can't express that, because its bits are this
-// machine's own rules.
+// Strict "with" rules of other machines that name the machine being placed. If such a machine may
+// stay on its host, it pulls the placed machine to that host. `with_rules` can't express this,
+// because its bits stand for the placed machine's own rules.
 struct pull {
-    word host; // the host of these machines; 0: there are none
+    word host; // the host of the pulling machines; 0: there are none
     bool several;
 };
 
@@ -194,7 +194,8 @@ static void decide_prepare(struct placement *p, const struct known_machine *m, s
              other = other->next_influential)
             decide_consider(q, other, &anchored);
     }
-    // A rule that no host can meet is ignored, so that the first machine of a group can start.
+    // A strict "with" rule is ignored if none of the machines that it names is on a usable host, so
+    // that the first machine of a group can start.
     q->with |= anchored;
 }
 
@@ -339,8 +340,9 @@ static int64_t share(uint64_t used, uint64_t capacity)
     return capacity ? (int64_t)((unsigned __int128)used * SCORE_UNIT / capacity) : SCORE_UNIT;
 }
 
-// How full the host would be with the machine, in thousandths. The fuller of its two resources
-// counts, and a quarter of their difference, because the rest of the other resource can't be used.
+// How full the host would be with the machine, in thousandths: the higher of its CPU and memory
+// utilisation, plus a quarter of their difference. Imbalance is penalised, because once one
+// resource is exhausted, the rest of the other can't be used.
 static int64_t fullness(const struct known_host *h, const struct known_machine *m)
 {
     bool here = m->at == h || m->to == h;

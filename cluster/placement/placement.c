@@ -303,7 +303,7 @@ int placement_set_host(struct placement *p, const struct placement_host *host)
         free_host(h);
         return rc;
     }
-    if (found) { // keep the shares of its machines
+    if (found) { // keep the resources that its machines use
         h->cpu_used = p->hosts[at]->cpu_used;
         h->memory_used = p->hosts[at]->memory_used;
         for (unsigned i = 0; i < p->machine_count; i++) {

@@ -47,7 +47,7 @@ struct placement_host {
     uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: the policy's
     uint32_t cpu_level;               // of x86-64: 1 to 4
     const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
-    placement_names cpu_features; // features beyond those of `cpu_level`
+    placement_names cpu_features; // the features that guests can get
     struct placement_processor processor;
     placement_names labels, pools, nets;
     const struct placement_space *space; // free space for copies of disks
@@ -67,7 +67,7 @@ struct placement_rule {
     const char *value;
     bool away;       // run elsewhere instead of on the same host
     bool strict;     // a filter instead of a score
-    uint32_t weight; // of a soft rule; 0: 1
+    uint32_t weight; // of a rule that isn't strict; 0 counts as 1
 };
 
 struct placement_machine {
@@ -78,8 +78,8 @@ struct placement_machine {
     uint32_t cpus;            // vCPUs
     uint64_t memory;
     struct placement_processor processor;
-    uint32_t cpu_level;                               // the lowest that will do; 0: any
-    const char *cpu_id;                               // must be the same; NULL: any
+    uint32_t cpu_level;                               // the minimum x86-64 level; 0: any
+    const char *cpu_id;                               // must equal the host's; NULL: any
     placement_names cpu_features;                     // required features
     placement_names labels, host_labels, pools, nets; // the last three are required of its host
     placement_names near;                             // hosts that already have its data
@@ -131,7 +131,7 @@ enum placement_reason {
     PLACEMENT_CPU_MODEL,
     PLACEMENT_CPUS,
     PLACEMENT_MEMORY,
-    PLACEMENT_COMPANIONS, // not enough for the machines that must run on the same host
+    PLACEMENT_COMPANIONS, // no capacity for the machines that must run on the same host
     PLACEMENT_AWAY,       // a strict rule of this or another machine excludes the host
     PLACEMENT_WITH,       // a strict rule requires another host
     PLACEMENT_REASONS
@@ -158,7 +158,7 @@ struct placement_verdict {
 };
 
 // Explains placement_decide() for each host, in the order of their names. Stops when visit()
-// doesn't return 0, and returns that value. Else returns 0, -ENOENT or -ENOMEM.
+// doesn't return 0, and returns that value. Else returns 0 or -ENOENT.
 int placement_explain(struct placement *placement, const char *id,
                       int (*visit)(void *opaque, const struct placement_verdict *verdict),
                       void *opaque);

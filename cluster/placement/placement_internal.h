@@ -53,8 +53,8 @@ struct known_machine {
     char *id;
     uint64_t version;
     word word;
-    word host, migrating_to, only_on, disks_on; // hosts, known or not
-    struct known_host *at, *to;                 // NULL: nowhere, or not known
+    word host, migrating_to, only_on, disks_on; // host names; the hosts needn't exist
+    struct known_host *at, *to;                 // `host` and `migrating_to`; NULL if not found
     uint32_t cpus, cpu_level;
     uint64_t memory;
     word cpu_id;
@@ -77,7 +77,7 @@ struct placement {
     // The list of placement_influential(), if it is known.
     struct known_machine *influential;
     bool knows_influential;
-    // Words: texts by number, and an open hash table of numbers.
+    // Words: texts by number, and an open-addressing hash table of numbers.
     char **texts;
     unsigned word_count, word_capacity;
     word *table;

@@ -72,7 +72,8 @@ static void clock_correct(struct common_clock *clock, long error, uint64_t boott
         (long)(realtime_ms - (uint64_t)clock->error_ms - boottime_ns / NSEC_PER_MSEC);
 }
 
-// A record that has changed since the last call is at most as old as that call.
+// Takes the common time from the manager's record. Its time is fresh enough only if the record has
+// changed since the previous call, and that call was recent.
 static void clock_follow_manager(struct common_clock *clock, const struct manager_record *manager,
                                  uint64_t boottime_ns, uint64_t realtime_ms)
 {

@@ -10,15 +10,15 @@
 #include "cluster/placement/placement.h"
 #include "cluster/records/facts.h"
 
-// Checks what a client has sent. Both may be NULL.
+// Validates the constraints that a client has sent. `placement` and `description` may be NULL.
 int constraints_check(const json_t *placement, const json_t *description, struct error *err);
 
-// In the form that placement takes. The struct owns everything in it.
+// Parsed constraints, as input for placement. The struct owns everything in it.
 struct constraints {
     json_t *placement, *description;
     json_t *pool_names, *net_names, *feature_names, *own_words;
     struct word_list labels, host_labels, pools, nets, features;
-    struct word_list near; // hosts that had its image when it was created
+    struct word_list near; // hosts that had the machine's image when the machine was created
     struct placement_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
     uint32_t cpu_level;                   // the lowest x86-64 level that will do; 0: any

@@ -77,7 +77,7 @@ void outbound_abort(const struct machine_entry *entry, const char *reason, struc
     cross_cluster_set_aborted(cross_cluster_change_owner(entry, change), reason);
 }
 
-// The epoch stays. So the same process can continue if the machine comes back.
+// The epoch doesn't change, so the paused process can resume if the machine is given back.
 bool outbound_transfer(const struct record_view *view, const struct machine_entry *entry,
                        uint64_t epoch, const char *id, struct change *change)
 {
@@ -132,7 +132,7 @@ void inbound_begin(const struct record_view *view, const char *uuid,
     owner->stage = OWNER_STARTED;
     owner->epoch =
         generation_first_epoch(view->settings.generation) + (offer->epoch & EPOCH_MASK) + 1;
-    owner->ran = true; // no start may make new disks
+    owner->ran = true; // the disks are copied, so a start must never create empty ones
     owner->migration.stage = MIGRATION_RESERVED;
     owner->migration.target_incarnation = target->status.incarnation;
     snprintf(owner->host, sizeof(owner->host), "%s", offer->from);
@@ -140,7 +140,8 @@ void inbound_begin(const struct record_view *view, const char *uuid,
     memcpy(owner->migration.target, target->name, sizeof(target->name));
 }
 
-// A request can be late. If it replaced a later offer, the source would never get its answer.
+// An old offer can arrive late. If it replaced the records of a newer offer, the source would never
+// get a decision for the newer offer.
 bool inbound_is_replaced(const struct machine_entry *entry, uint64_t revision)
 {
     return entry->machine.migrate_revision < revision;

@@ -1,4 +1,4 @@
-// Migrations between clusters: the changes of both stores, without I/O. The argument is in
+// Migrations between clusters: the changes of both stores, without I/O. The safety argument is in
 // docs/internals/between-clusters.md.
 //
 // In an owner record, the other cluster is a host whose name ends with a colon. Such a host is
@@ -14,9 +14,11 @@
 // These rules always hold:
 //   - The source's cluster asks for the decision only after it has committed the transfer of
 //     ownership.
-//   - The target's store decides, once. It answers only what it has committed.
-//   - After the transfer, only that answer or an operator gives the machine back. A record that is
-//     missing, of another offer, or from a backup is no answer.
+//   - The target's store decides, once. The target's cluster reports a decision only after
+//     committing it.
+//   - After the transfer, only that decision or an operator gives the machine back. A record in the
+//     target's store that is missing, belongs to another offer, or comes from a backup doesn't
+//     count as a decision.
 #pragma once
 
 #include "cluster/records/view.h"
@@ -38,14 +40,14 @@ enum outbound_action {
     OUTBOUND_WAIT,     // the agent or the machine has the next step
     OUTBOUND_OFFER,    // offer the machine, and wait until the target listens
     OUTBOUND_ASK,      // ask for the decision, and call outbound_settle()
-    OUTBOUND_WITHDRAW, // the machine stays, so the target may remove what it has
+    OUTBOUND_WITHDRAW, // the machine stays here, so the target may remove its copy
     OUTBOUND_OVER,
 };
 
 // Returns the next action for the migration `id`. `entry` may be NULL.
 enum outbound_action outbound_step(const struct machine_entry *entry, const char *id);
 
-// These add to *change.
+// Begins a migration to the cluster `to`. This function and the following ones add to *change.
 void outbound_begin(const struct record_view *view, const struct machine_entry *entry,
                     const char *to, const char *id, struct change *change);
 // After OUTBOUND_OFFER: the target has given a ticket, and its host at `address` listens.
@@ -54,8 +56,8 @@ void outbound_accept(const struct machine_entry *entry, const char *ticket, cons
 // After OUTBOUND_OFFER: the target won't receive the machine.
 void outbound_abort(const struct machine_entry *entry, const char *reason, struct change *change);
 // Transfers ownership to the other cluster, when the paused machine asks whether the target may
-// take over. Returns false if the record doesn't expect that question. Then arbiter_step() has the
-// answer.
+// take over. Returns false if the owner record isn't at that stage of such a migration. Then
+// arbiter_step() answers the machine.
 bool outbound_transfer(const struct record_view *view, const struct machine_entry *entry,
                        uint64_t epoch, const char *id, struct change *change);
 // After OUTBOUND_ASK: deletes the machine here, or gives it back to its host. Returns false if
@@ -70,7 +72,7 @@ bool outbound_settle(const struct machine_entry *entry, enum cross_cluster_decis
 enum { INBOUND_READ_ONLY_LIMIT = 16 << 20 };
 
 struct inbound_offer {
-    const char *from;   // "berlin:"
+    const char *from;   // the source cluster, such as "berlin:"
     const char *id;     // of the migration
     uint64_t epoch;     // at the source
     const char *target; // a host that is alive

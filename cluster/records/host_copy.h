@@ -1,6 +1,6 @@
-// Detects that a data directory is a copy of another host's: of a disk that was cloned, or restored
-// from a backup. A host must exist once, because the cluster knows a host by its data. Two
-// computers with the same data could vote twice, and run the same machines.
+// Detects that a data directory is a copy of a host's directory, as on a disk that was cloned or
+// restored from a backup. The cluster identifies a host by that directory, so two computers with
+// the same data could vote twice, and run the same machines.
 //
 // Two files in the directory help:
 //
@@ -11,16 +11,16 @@
 //             host's renewals carry it. A directory that doesn't have the number of the last
 //             renewal is outdated: the host has been started elsewhere since.
 //
-// Computers with the same DMI UUID, such as clones of a virtual machine, aren't distinguished by
-// the first file. The cluster notices these while both run (member_peers.c, renewal.h).
+// The file "computer" can't distinguish computers with the same DMI UUID, such as clones of a
+// virtual machine. The cluster detects such copies while both run (member_peers.c, renewal.h).
 #pragma once
 
 #include <stdint.h>
 
 #include "base/error.h"
 
-// Returns 0 if this computer may use the directory, and notes that it does. The directory must
-// exist.
+// Returns 0 if this computer may use the directory, and records the computer in the file
+// "computer". The directory must exist.
 int host_copy_check(const char *directory, struct error *err);
 // Whether host_copy_check() has noted this computer in the directory. Changes nothing.
 bool host_copy_is_own(const char *directory);
@@ -38,6 +38,6 @@ struct host_starts {
 
 // Reads the file "starts". A missing file has no numbers.
 void host_starts_read(struct host_starts *starts, const char *directory);
-// Begins a start, and returns its number. `seen` is the number in the host's last renewal. If the
-// file can't be written, as on a full disk, this start takes over that number.
+// Adds a new start number to the file "starts", and returns it. `seen` is the start number in the
+// host's last renewal. If the file can't be written, as on a full disk, returns `seen` instead.
 uint64_t host_starts_begin(struct host_starts *starts, const char *directory, uint64_t seen);

@@ -13,7 +13,7 @@ bool host_file_exists(const char *directory, const char *name);
 // A file that is missing is no error.
 int host_file_remove(const char *directory, const char *name, struct error *err);
 
-// The graphs of this host and its machines.
+// The history of metrics, for the graphs of this host and its machines.
 #define HOST_HISTORY_DIRECTORY "history"
 #define HOST_HISTORY_FILE      "host" // the files of machines have their UUIDs as names
 // Removes the copies of other hosts' graphs that version 0.2.0 kept. Nothing reads them, so a

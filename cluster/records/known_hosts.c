@@ -39,7 +39,7 @@ static bool host_is_peer(const struct host_entry *host, const struct host_entry 
 static bool host_knows_revision(const struct host_entry *host, uint64_t revision)
 {
     if (!host->renewal.mod)
-        return true; // confirmations only extend the deadline of a renewal
+        return true; // without a renewal, there is no deadline that confirmations could extend
     // Any view that contains a host's registration also contains all hosts that registered earlier.
     return revision <= host->renewal.seen || revision < host_status_since(&host->status);
 }
@@ -72,8 +72,9 @@ bool host_has_missed_boot(const struct host_entry *host, const struct host_entry
     return peer->status.unfenced_since && host_status_since(&peer->status) > host->renewal.mod;
 }
 
-// Not all of these members are copies. So one that the host asks has really lost its heartbeat, and
-// has waited for the length of a lease before it registered.
+// Whether most members that `host` knows have rebooted since its last renewal. Failsafe mode
+// assumes that they aren't all copies. So at least one has really stopped confirming `host`, and
+// has waited for the length of a lease before it registered: the deadline of `host` has passed.
 static bool host_has_missed_most_boots(const struct record_view *view,
                                        const struct host_entry *host)
 {
@@ -112,13 +113,16 @@ bool host_delays_starts(const struct host_entry *host, const struct host_entry *
         return false;
     if (!host_is_registered(member) || host_is_booting(member))
         return true;
-    // After a power failure, a large cluster doesn't wait for its last client host.
+    // A client host need only know an earlier boot of the member. Otherwise a large cluster would
+    // wait for its last client host after a power failure.
     const uint64_t since = host->host.client ? host_status_unfenced_since(&member->status)
                                              : host_status_since(&member->status);
     if (since < host_status_since(&host->status) || renewal_is_of_old_version(&host->renewal))
         return false;
-    // `seen` alone could be a revision that etcd has lost. But after the previous renewal, the
-    // heartbeat has found the starts of its machines in etcd. Without ferryd, no others follow.
+    // `seen` alone could be a revision that etcd has lost. So `host` must have renewed twice since
+    // the member registered: after the first renewal, its heartbeat verified that etcd has the
+    // starts of its machines. An unattended host needn't know the member, because it starts no more
+    // machines.
     return host->renewal.previous <= since ||
            !(host->renewal.unattended || host_knows_revision(host, since));
 }

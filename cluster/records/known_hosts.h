@@ -1,5 +1,5 @@
-// Which members a host asks for confirmations in the failsafe mode, as far as its records prove
-// that, and what others may conclude (docs/internals/failsafe.md). This code is pure.
+// What the records prove about the members that a host asks for confirmations in failsafe mode, and
+// so which members may fence that host (docs/internals/failsafe.md). This code is pure.
 #pragma once
 
 #include "cluster/records/view.h"
@@ -17,10 +17,11 @@ bool host_status_is_local(const struct host_status_record *status, const char *b
 // The revision since which the host has been registered without a fence, also in earlier boots.
 uint64_t host_status_unfenced_since(const struct host_status_record *status);
 
-// Whether `peer` is another member, isn't fenced, and `host` can't run on confirmations without
-// asking it. `host` may ask an earlier boot of it, which can be on another computer.
+// Whether `peer` is another unfenced member whose confirmations `host` needs in failsafe mode.
+// `host` may still be asking an earlier incarnation of `peer`, which can run on another computer if
+// the disk was copied.
 bool host_knows_member(const struct host_entry *host, const struct host_entry *peer);
-// The same, but `host` asks the present incarnation of `peer`.
+// Like host_knows_member(), but `host` is known to ask the present incarnation of `peer`.
 bool host_knows_incarnation(const struct host_entry *host, const struct host_entry *peer);
 
 // The value of `booted_after` with which the host announces a boot.
@@ -36,10 +37,12 @@ bool host_has_missed_boot(const struct host_entry *host, const struct host_entry
 bool record_view_may_fence(const struct record_view *view, const struct host_entry *by,
                            const struct host_entry *host);
 
-// With etcd: whether this host keeps all others from running on confirmations. etcd may lose the
-// fence of a member, which could then start their machines.
+// With etcd: whether `host` suspends failsafe mode for the whole cluster, because it is a fenced
+// member. No host asks it for confirmations, but etcd may lose the fence, and then the member could
+// start the other hosts' machines.
 bool host_suspends_failsafe(const struct host_entry *host);
-// With etcd: whether `member` must start no machine, because `host` may run machines whose starts
-// etcd has lost, without asking `member`.
+// With etcd: whether `member` must not start machines yet, because `host` may not know it. `host`
+// could then run on confirmations without asking `member`, with machines whose starts etcd has
+// lost.
 bool host_delays_starts(const struct host_entry *host, const struct host_entry *member,
                         const struct settings_record *settings);

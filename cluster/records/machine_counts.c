@@ -18,13 +18,14 @@ const char *machine_state_of(const struct record_view *view, const struct machin
         return "pending";
     if (!owner_is_for_guest(owner) && entry->machine.desired == DESIRED_RUNNING)
         return "pending";
-    // It has no owner, so the last state that a lost host has reported is outdated.
+    // The machine has no owner, so a state such as "running" from a lost host is outdated.
     if (!owner_is_for_guest(owner))
         return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
     return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
 }
 
-// Offers of another cluster don't wait in the queue, so they could keep it full for ever.
+// Inbound migrations from another cluster bypass the queue. If they took slots, they could block
+// the queue for ever.
 bool migration_takes_a_slot(const struct machine_entry *entry)
 {
     return entry->owner.mod && migration_is_under_way(&entry->owner) &&

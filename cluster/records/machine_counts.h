@@ -30,7 +30,8 @@ bool machine_involves_host(const struct record_view *view, const struct machine_
 // and the only disks of stopped machines count, too.
 bool machine_occupies_host(const struct record_view *view, const struct machine_entry *entry,
                            const char *host);
-// Whether the host that would have the machine's own disks is dead, or was installed anew.
+// Whether the holder of the machine's own disks (if any) is fenced but not declared dead, or was
+// reinstalled.
 bool machine_holder_is_in_doubt(const struct record_view *view, const struct machine_entry *entry);
 // Whether the manager may have something to do for the machine, or has to count it for the queue of
 // migrations. Beside the machine's records, this depends on those of its owner and of the holder of

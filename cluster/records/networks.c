@@ -58,7 +58,8 @@ const char *networks_key_of(const json_t *card, char out[NETWORKS_KEY_SIZE])
     return out;
 }
 
-// Client hosts can write machines' records, and these texts end up in other hosts' rules.
+// Names and addresses are validated here, because client hosts can write machines' records, and the
+// values end up in other hosts' packet filter rules.
 json_t *networks_cards(const struct machine_entry *entry, bool is_brief)
 {
     const struct machine_record *machine = &entry->machine;

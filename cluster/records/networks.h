@@ -2,7 +2,8 @@
 //
 // A machine's `addresses` is a JSON object with a member "NETWORK/MAC" for each of its cards in
 // such a network. The value is the IP address that the cluster has chosen, or "" if the card needs
-// none. The addresses are no part of the description, so a copy of a description gets others.
+// none. The addresses are no part of the description, so a copy of a description gets different
+// addresses.
 //
 // A host reports two facts: "tunnel", with its "address" and its public "key" for WireGuard, and
 // "cluster_nets", with the "id" of each network and the "problem" for which the host refuses it.
@@ -17,12 +18,13 @@ enum { NETWORKS_KEY_SIZE = 40 };
 // "name" and "uuid" of the machine. Returns NULL with a message if a card is invalid.
 json_t *networks_described_cards(const char *uuid, const struct machine_record *machine,
                                  struct error *err);
-// The same for the cards in the cluster's networks, each with its address as "ip". With `is_brief`,
-// a card that the next start keeps is listed once. Returns NULL if there are none.
+// Like networks_described_cards(), but only for the cluster's networks, and each card has its
+// address as "ip". With `is_brief`, a card that is in both descriptions is listed once. Returns
+// NULL if the machine has no addresses.
 json_t *networks_cards(const struct machine_entry *entry, bool is_brief);
-// The same for the cards of all machines in one network. Returns NULL if out of memory.
+// Like networks_cards(), for all machines in one network. Returns NULL if out of memory.
 json_t *networks_cards_in(const struct record_view *view, const char *network, bool is_brief);
-// Writes the name of a card's member in `addresses`, and returns `out`.
+// Writes a card's key in `addresses`, "NETWORK/MAC", and returns `out`.
 const char *networks_key_of(const json_t *card, char out[NETWORKS_KEY_SIZE]);
 // Returns a host's facts as a new object, or NULL.
 json_t *networks_facts_of(const struct host_entry *host);

@@ -39,8 +39,9 @@ const char *own_disks_occupied_host(const struct record_view *view,
 // Returns what the records say about the machine's disks, for this host.
 struct disk_expectation own_disks_expect(const struct record_view *view,
                                          const struct machine_entry *entry, const char *host);
-// Whether a start may make the disks that the machine has never used. A record from a backup can't
-// prove that: they may have been made and filled since, on any host.
+// Whether a start may create the disks that the record lists as never used. Not if the record is
+// from a backup, unless the start is forced: the disks may have been created and filled since, on
+// any host.
 bool own_disks_may_be_created(const struct owner_record *owner);
 // Returns what a cluster that is restored from a backup keeps of this record.
 struct disk_record own_disks_restore_record(const struct disk_record *saved);

@@ -29,7 +29,7 @@ enum use { USE_READ, USE_WRITE, USE_TAP, USE_SOCKET, USE_REACH };
 static const char *const use_names[] = {"read", "write", "tap", "socket", "reach"};
 enum { KEY_SIZE = PATH_MAX + 8 };
 
-// `object` has the name as its member `key`.
+// Called for a path, interface or address in a description, which is the member `key` of `object`.
 typedef int visit_name(void *opaque, json_t *object, const char *key, enum use use);
 
 static int path_policy_visit_one(visit_name *visit, void *opaque, json_t *object, const char *key,
@@ -63,7 +63,8 @@ static int visit_devices(const json_t *description, visit_name *visit, void *opa
     json_t *device;
     size_t i;
     int r = 0;
-    // cluster_disk_make() writes the last disk of a machine from an image, which is its seed.
+    // The last disk of a machine from an image is its seed. It needs write access even if the guest
+    // only reads it, because cluster_disk_make() writes it.
     size_t seed = json_object_get(description, "image")
                       ? json_array_size(json_object_get(description, "disks")) - 1
                       : SIZE_MAX;
@@ -329,7 +330,7 @@ static int resolve_name(const json_t *facts, const json_t *path_policy, enum use
         return trust >= TRUST_ADMIN ? 0 : path_policy_refuse(use, trust, name, err);
     }
     if (trust == TRUST_LOCAL || (pool_name_length(name) && !pool))
-        return facts_resolve(facts, name, out, err); // which reports a missing pool
+        return facts_resolve(facts, name, out, err); // also reports a missing pool
     if (use == USE_TAP || use == USE_SOCKET)
         return path_policy_refuse(use, trust, name, err);
     if (pool)
@@ -405,8 +406,8 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
         // Only this function may set a disk's "local" flag.
         json_object_set_new(disk, "local",
                             json_boolean(pool && !json_is_true(json_object_get(pool, "shared"))));
-        // These volumes have got their size from the pool (facts_list_volumes), and the machine
-        // can't make them.
+        // The pool has already created this volume (facts_list_volumes()). Remove the size, so that
+        // the machine doesn't try to create the disk itself.
         if (pool && json_object_get(pool, "type"))
             json_object_del(disk, "size");
     }

@@ -33,16 +33,16 @@ char *path_policy_update(const struct machine_record *before, const struct machi
 // level is raised.
 bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after);
 
-// Finds the path on the host with these facts for a file that is only read. Fails if the host
-// doesn't allow the file at its trust level. The path may be a confined one
+// Resolves the name of a read-only file to its path on the host with these facts. Fails if the host
+// doesn't allow the file at its trust level. The result may be a confined path
 // (base/files/confined_path.h).
 int path_policy_resolve(const json_t *facts, const char *path_policy, const char *name,
                         char out[PATH_MAX], struct error *err);
 // Resolves all paths in a description, and checks its taps and sockets.
 int path_policy_resolve_description(const json_t *facts, const char *path_policy,
                                     json_t *description, struct error *err);
-// Returns the text of a description with this host's files, and with the UUID as its name, as the
-// processes of a cluster are named. NULL with a message if that is impossible.
+// Parses a description, resolves its paths for this host, and sets its name to the UUID, by which
+// the processes of a cluster are named. Returns a new object, or NULL with a message.
 json_t *path_policy_describe(const json_t *facts, const char *path_policy, const char *description,
                              const char *uuid, struct error *err);
 // Fails if a guest may reach addresses that only an administrator can allow, and no administrator
@@ -52,6 +52,6 @@ int path_policy_check_reach(const struct machine_record *record, struct error *e
 void path_policy_limit_networks(json_t *description, const char *networks);
 // Adds the value of --host-dir ROLE=/DIRECTORY[,ro] to the facts.
 int path_policy_add_directory(json_t *facts, const char *text, struct error *err);
-// Stops offering the directories that contain this file, such as a private key, closes such pools
-// for clients, and logs that. `file` may be NULL.
+// Keeps clients away from a secret file, such as a private key: removes the offered directories
+// that contain it, closes the pools that contain it, and logs both. `file` may be NULL.
 void path_policy_protect(json_t *facts, const char *file);

@@ -86,7 +86,7 @@ void cleanup_hosts_remove(struct cleanup_hosts *hosts, const char *host, uint64_
 const char *cleanup_host_excuse(const struct record_view *view, const struct cleanup_host *one)
 {
     const struct host_entry *host = record_view_host(view, one->host);
-    // Another host of that name counts its incarnations from one.
+    // A lower incarnation means that the host was removed, and a new host has taken its name.
     if (!host || !host->status.mod || host->status.incarnation < one->incarnation)
         return "was removed from the cluster";
     return host->status.declared_dead ? "was declared dead" : NULL;

@@ -1,6 +1,7 @@
 // Pending cleanup: hosts that may still have a process or memory of a machine. Such a host was lost
 // while it ran the machine, or took part in a migration, and its agent hasn't confirmed since that
-// nothing is left. Or it has had a machine that never ran, and may still have disks of it.
+// nothing is left. A host is also listed if it was assigned a machine that never ran, because it
+// may have created the machine's disks.
 //
 // The owner record lists a host from the moment when the record no longer names that host as owner,
 // source or target. When the machine is deleted, its tombstone takes over the list. The tombstone
@@ -28,8 +29,8 @@ bool cleanup_hosts_has(const struct cleanup_hosts *hosts, const char *host, uint
 // Removes the host if it is listed with this incarnation or an earlier one.
 void cleanup_hosts_remove(struct cleanup_hosts *hosts, const char *host, uint64_t incarnation);
 
-// Returns why a host needn't confirm any more, as the end of a sentence about it, or NULL if it
-// must.
+// Returns why a host needn't confirm its cleanup any more, such as "was declared dead", or NULL if
+// it still must.
 const char *cleanup_host_excuse(const struct record_view *view, const struct cleanup_host *host);
 // Removes the hosts that needn't confirm any more.
 void cleanup_hosts_remove_excused(const struct record_view *view, struct cleanup_hosts *hosts);

@@ -239,8 +239,9 @@ static int quota_check(const struct record_view *view, const char *uuid,
     bool exists = entry && entry->machine.mod, owned = entry && owner_is_for_guest(&entry->owner);
     json_auto_t *others = quota_use(view, after->tenant, limits, uuid);
     json_t *now = json_deep_copy(others), *then = json_deep_copy(others);
-    // Only its desired state tells whether this machine was granted what it needs. A manager may
-    // have assigned it to a host just after it was stopped.
+    // For the use before the change, only the desired state counts. An owner doesn't prove that the
+    // quota was reserved, because a manager may have assigned the machine just after it was
+    // stopped.
     bool was_unknown = exists && quota_add_machine(now, &entry->machine, true,
                                                    entry->machine.desired == DESIRED_RUNNING);
     const struct comparison comparison = {after->tenant, limits, others, now, then};

@@ -22,7 +22,8 @@
 #include "cluster/records/view.h"
 
 #define QUOTA_NETWORKS "networks"
-// The agreement with another cluster: its client's name, and where its machines have their files.
+// Keys for accepting migrations from another cluster: that cluster's client name, the pool for the
+// disks of its machines, and the directory for their kernels.
 #define QUOTA_ACCEPT_FROM    "accept_from"
 #define QUOTA_ACCEPT_POOL    "accept_pool"
 #define QUOTA_ACCEPT_KERNELS "accept_kernels"

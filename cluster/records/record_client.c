@@ -97,7 +97,7 @@ static int record_client_end_turn(struct record_client *records, int r)
     if (records->client)
         store_client_set_timeout(records->client, records->timeout_ns);
     if (r == -EAGAIN)
-        record_client_close(records); // or the member would still send its large answer
+        record_client_close(records); // otherwise the member would still send its large answer
     return r;
 }
 
@@ -188,7 +188,7 @@ int record_view_take(struct record_view *view, const struct store_key_value *kv,
 {
     struct record record;
     if (record_key_parse(kv->key, &record.key))
-        return 0; // a kind of a later version
+        return 0; // ignore a kind of record that only a later version knows
     int r = record_decode(record.key.kind, kv->value, &record.value, err);
     if (r)
         return error_prefix(err, "%s%s", record_kind_prefix(record.key.kind), record.key.name);
@@ -461,8 +461,8 @@ int record_client_read_machine(struct record_client *records, const char *name,
     record_view_clear(view);
     if (!name || strlen(name) >= RECORD_NAME_SIZE)
         name = "-"; // no machine has this name
-    // Machines of older versions may be named like another machine's UUID. All machines have an
-    // owner record.
+    // Try the name as a UUID first, because older versions allowed a machine to be named like
+    // another machine's UUID. Every machine has an owner record.
     struct uuid given;
     int r = uuid_parse(name, &given) == 0
                 ? record_client_get(records, RECORD_OWNER, name, &owner, err)

@@ -15,13 +15,13 @@ struct record_client {
     const char *certificate, *key, *ca;
     uint64_t timeout_ns;
     const atomic_long *clock_offset; // common_clock.offset_ms of this host; may be NULL
-    bool stale; // reads show what the asked member has, however old, and need no leader
+    bool stale;                      // allow stale reads, which a member answers without a leader
     // record_client_read() and record_client_watch() leave out the hosts' renewals. The leader
     // would have to send each of them to each host.
     bool without_renewals;
     bool patches;                     // see store_client_use_patches()
     struct store_route *route;        // see store_client_follow_route(); may be NULL
-    struct timespec certificate_time; // the connection below is replaced when this changes
+    struct timespec certificate_time; // the certificate's mtime; a change causes a reconnect
     char addresses[2048];
     struct store_client *client;
     uint64_t oldest; // after -ENODATA: the oldest revision that can be read
@@ -33,7 +33,7 @@ void record_client_close(struct record_client *records);
 uint64_t record_client_time_ms(const struct record_client *records);
 // Sets the addresses for later connections.
 void record_client_set_addresses(struct record_client *records, const char *addresses);
-// Learns the other hosts' addresses from a view, in case the local member doesn't answer.
+// Learns the members' addresses from a view, in case the local member doesn't answer.
 int record_client_learn(struct record_client *records, const struct record_view *view,
                         struct error *err);
 
@@ -88,9 +88,10 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
 // Reads a revision that the store had at some time during the call.
 int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err);
 
-// Watches all records from a revision on. Opens a connection of its own to this host's member,
-// which the caller closes. The watch reports its progress. Without the renewals it does so only if
-// store_client_ask_progress() asks for it, and it takes over the connection of `records`.
+// Watches all records from the revision `from` on. The caller closes *client. Normally that is a
+// new connection to this host's member, and the watch reports its progress by itself. With
+// `without_renewals`, the watch takes over the connection of `records`, and reports progress only
+// after store_client_ask_progress().
 int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
                         struct error *err);
 // Starts a filtered watch of one host's records (cluster/member/watch_filter.h) from now on, and
@@ -113,6 +114,6 @@ void record_client_commit_all(struct record_client *records, const struct change
                               size_t count, enum change_outcome *outcomes);
 
 // Records that the computer at `address` was started with a copy of a host's disk, and was refused.
-// Within a minute it does so once. Returns 0 or a negative errno.
+// The same address is recorded at most once a minute. Returns 0 or a negative errno.
 int record_client_report_copy(struct record_client *records, const char *host, const char *address,
                               struct error *err);

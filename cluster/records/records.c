@@ -89,7 +89,8 @@ void machine_record_advance(struct machine_record *machine)
     machine->next_memory = 0;
 }
 
-// A disk that was read-only hasn't been claimed, so it is new when it becomes writable.
+// Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so
+// it counts as new when it becomes writable.
 static bool has_run_with(const json_t *description, uint32_t new_disks, const json_t *next)
 {
     const json_t *disk;

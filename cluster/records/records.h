@@ -26,7 +26,7 @@
 
 enum {
     REQUEST_ID_LIMIT = 64,         // characters in the ID that a client gives to a request
-    DESCRIPTION_LIMIT = 256 << 10, // bytes of a machine's description; each change stores it again
+    DESCRIPTION_LIMIT = 256 << 10, // bytes of a description, which each change rewrites
     // The longest name of a record is "TENANT/REQUEST".
     RECORD_NAME_SIZE = NAME_LIMIT + 1 + REQUEST_ID_LIMIT + 1,
     RECORD_TEXT_SIZE = 200,
@@ -35,8 +35,8 @@ enum {
 };
 
 enum record_kind {
-    RECORD_SETTINGS,    // one: the cluster's settings
-    RECORD_MANAGER,     // one: the present manager
+    RECORD_SETTINGS,    // a single record: the cluster's settings
+    RECORD_MANAGER,     // a single record: the present manager
     RECORD_HOST,        // by host name: its resources
     RECORD_HOST_STATUS, // by host name: its incarnation, and whether it is fenced
     RECORD_RENEWAL,     // by host name: rewritten by each renewal of the host's lease
@@ -45,20 +45,20 @@ enum record_kind {
     RECORD_STATE,       // by UUID: the last state that was observed, for display only
     RECORD_NAME,        // by tenant and machine name: its UUID
     RECORD_TOMBSTONE,   // by UUID: the machine is deleted, or is being deleted
-    RECORD_OPERATION,   // by tenant and ID: a change that a client requested, and what became of it
-    RECORD_REFUSED,     // by the digest of a certificate: it belonged to a host that was removed
+    RECORD_OPERATION,   // by tenant and request ID: a client's request, and its result
+    RECORD_REFUSED,     // by certificate digest: the certificate of a removed host
     RECORD_TENANT,      // by name: what its machines may use together
     RECORD_USAGE,       // by UUID and time: what the machine used during an interval (usage.h)
     RECORD_USAGE_MONTH, // by month and UUID: the sum of intervals
     RECORD_TOKEN,       // by ID: a token for the HTTPS API
     RECORD_AUDIT,       // by time: a change, and who made it
-    RECORD_REFUSAL,     // by time: an attempt that changed nothing
+    RECORD_REFUSAL,     // by time: the audit entry of a request that changed nothing
     RECORD_HOST_COPY,   // by host name: another computer has a copy of its disk
     RECORD_IMAGE,       // by digest: an image that hosts can get from each other
     RECORD_IMAGE_COPY,  // by digest and host name: the host has the image, or is getting it
     RECORD_IMAGE_JOB,   // by host name and digest: a job to fetch or remove the image
     RECORD_NETWORK,     // by name: a network of the whole cluster
-    RECORD_ADDRESSING,  // one: rewritten by each change that takes an address or a subnet
+    RECORD_ADDRESSING,  // a single record, rewritten whenever an address or a subnet is allocated
     RECORD_KINDS
 };
 
@@ -70,7 +70,7 @@ struct record_key {
 // Each record begins with `mod`, the store's revision of its last change, or 0 if there is no such
 // record. It is not part of the stored value.
 
-enum { FAILSAFE_ASK_MS = 500 }; // between two questions to another host
+enum { FAILSAFE_ASK_MS = 500 }; // minimum interval between confirmation requests
 
 // Whether machines continue without the store while their host is confirmed by all hosts that could
 // fence it (docs/internals/failsafe.md). Hosts rely on the mode until they learn that it is off.
@@ -81,9 +81,9 @@ struct settings_record {
     uint64_t mod;
     char cluster[UUID_TEXT_SIZE];
     uint32_t generation;            // the high half of all epochs
-    uint64_t lease_ns, deadline_ns; // the host lease; the machine deadline
-    uint64_t renew_ns, stop_ns;     // between renewals; for a machine to stop
-    uint32_t drift_ppm;             // how much clocks may differ
+    uint64_t lease_ns, deadline_ns; // lengths of the host lease and of the machine deadline
+    uint64_t renew_ns, stop_ns;     // renewal interval; time allowed for a machine to stop
+    uint32_t drift_ppm;             // maximum error of a clock's rate
     // The cluster was restored from a backup. Machines start only when each host of the old cluster
     // has reported, or an operator has declared it dead (restored.h).
     bool held;
@@ -108,8 +108,8 @@ enum brake { BRAKE_NONE, BRAKE_OUTAGE, BRAKE_MANY, BRAKE_MAJORITY };
 struct manager_record {
     uint64_t mod;
     char host[NAME_LIMIT + 1];
-    char instance[UUID_TEXT_SIZE]; // one for each start of ferryd
-    uint64_t count;                // grows with each renewal
+    char instance[UUID_TEXT_SIZE]; // a random ID, new for each start of ferryd
+    uint64_t count;                // grows each time the manager renews this record
     uint64_t time_ms;              // the common time (common_clock.h); 0: not known
     enum brake brake;
     uint32_t brake_ms; // for how much longer no host at all is fenced
@@ -120,32 +120,35 @@ enum { HEARTBEAT_KEY_SIZE = 64, HOST_LOCK_ID_SIZE = 34 };
 
 struct host_record {
     uint64_t mod;
-    char address[RECORD_ADDRESS_SIZE]; // for clients
+    char address[RECORD_ADDRESS_SIZE]; // where clients connect
     char version[32];
     uint32_t cpus;
-    uint64_t memory; // bytes, for machines
+    uint64_t memory; // bytes available for machines
     bool draining;
     // The drain ends when the host registers with a larger incarnation, as after a boot. 0: only
     // operators end it.
     uint64_t drain_incarnation;
-    // How long the drained host forwards to a machine that has left; 0: the default.
+    // How long the drained host keeps forwarding to a machine that has migrated away; 0: the
+    // default.
     uint64_t drain_forward_ns;
-    // In this incarnation the host shuts down: its agent stops the machines that are left, and
-    // others may start them.
+    // If this equals the host's incarnation, the host is shutting down: its agent stops the
+    // remaining machines, and other hosts may start them.
     uint64_t stop_incarnation;
     bool client;     // a client host, which has no member of the store
     uint32_t format; // the newest format of records that it reads; 0: it runs an older version
-    // Identifies its certificate, as tls_subject_is() expects it. It is "" if the cluster has none,
-    // or if the host runs an older version.
+    // Identifies the host's certificate, in the form for tls_subject_is(). "" if the cluster uses
+    // no certificates, or if the host runs an older version.
     char certificate[80];
     char problems[2 * RECORD_TEXT_SIZE]; // optional services that have failed on the host, or ""
     // Its ferryd is dead or hangs. The manager copies this from the renewals, which placement and
     // client hosts don't follow.
     bool unattended;
-    // The secret for questions to its heartbeat, "INCARNATION:RANDOM"; "" from older versions.
+    // The HMAC key for confirmation requests to the host's heartbeat: "INCARNATION:RANDOM". "" from
+    // older versions.
     char heartbeat_key[HEARTBEAT_KEY_SIZE];
-    // The host has booted, and waits to register. This is the revision of its status record or of
-    // its last renewal, whichever is later. So the next change of either ends the announcement.
+    // Announces that the host has booted, and waits to register. The value is the revision of its
+    // status record or of its last renewal, whichever is later. The announcement is valid only
+    // until one of these two records changes (host_is_booting()).
     uint64_t booted_after;
     char *facts; // further input for placement (facts.h): a JSON object; owned, may be NULL
 };
@@ -153,13 +156,14 @@ struct host_record {
 struct host_status_record {
     uint64_t mod;
     uint64_t incarnation;
-    char identity[UUID_TEXT_SIZE]; // of its data directory, so that no other host can take its name
+    // UUID of the host's data directory. It distinguishes hosts that use the same name.
+    char identity[UUID_TEXT_SIZE];
     char boot_id[UUID_TEXT_SIZE];
     // "DEVICE:INODE" of the file that ferryd and the heartbeat lock. Within a boot, that
     // distinguishes the data directory from its copies. "" from older versions.
     char lock_id[HOST_LOCK_ID_SIZE];
     bool fenced;
-    bool revoked; // by an operator: the heartbeat can't renew the lease, so a fence will follow
+    bool revoked; // an operator has revoked the lease: renewals fail, and a fence will follow
     // After the fence an operator has confirmed that nothing runs there any more, not even machines
     // without a deadline. The host's next registration clears the flag.
     bool declared_dead;
@@ -167,12 +171,13 @@ struct host_status_record {
     // fenced, but may still run machines.
     bool unreported;
     // The identity of the host that had this name before the restore, and whether a held cluster
-    // still waits for its report. Registrations keep both, because a name proves nothing.
+    // still waits for that host's report. A registration keeps both fields, because a different
+    // computer may have taken the name.
     char former[UUID_TEXT_SIZE];
     bool awaited;
-    uint64_t since; // the revision at which this incarnation has registered; 0: that of this record
-    // If a boot has ended the last incarnation, and no fence: the revision since which the host has
-    // been registered without a fence. Otherwise 0.
+    uint64_t since; // revision at which this incarnation registered; 0: the same as `mod`
+    // Set if the previous incarnation ended with a reboot instead of a fence: the revision since
+    // which the host has been registered without a fence. Otherwise 0.
     uint64_t unfenced_since;
     // The latest time at which machines of the last ended incarnation could have run: its last
     // renewal plus the deadline (CLOCK_REALTIME). 0: none, or unknown.
@@ -186,9 +191,9 @@ struct renewal_record {
     uint64_t mod;
     uint64_t incarnation;
     uint64_t count;
-    uint64_t time_ms; // CLOCK_REALTIME, before it was sent; 0 from older versions
-    // The same time by the clocks of most hosts (cluster/records/common_clock.h); 0 if they
-    // agree, and from older versions.
+    uint64_t time_ms; // CLOCK_REALTIME before the renewal was sent; 0 from older versions
+    // `time_ms` by the common clock (common_clock.h). 0 if the host's own clock agrees with the
+    // common clock, and from older versions.
     uint64_t common_ms;
     uint64_t seen; // revision up to which the host knows which hosts could fence it
     // ferryd's start number (struct registration); 0 from older versions.
@@ -196,8 +201,8 @@ struct renewal_record {
     uint64_t settings_mod; // revision of the settings that the host uses; 0 from older versions
     bool unattended;       // ferryd is dead or hangs
     char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this host, or ""
-    uint64_t previous; // revision of the renewal before, if the host knows that it has succeeded
-    bool confirms;     // the host may have confirmed another host during the last lease
+    uint64_t previous;              // revision of the previous renewal; 0 if its outcome is unknown
+    bool confirms; // the host may have confirmed another host during the last lease
 };
 
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
@@ -213,12 +218,12 @@ struct migration_options {
 
 struct machine_record {
     uint64_t mod;
-    char name[NAME_LIMIT + 1];   // each tenant has names of its own
+    char name[NAME_LIMIT + 1];   // unique within the tenant
     char tenant[NAME_LIMIT + 1]; // the owning tenant, or ""; never changes
     enum desired_state desired;
     enum cluster_restart restart;
-    // Its processes have no deadline. It starts on another host only after an operator has
-    // confirmed that it doesn't run any more. This never changes.
+    // The machine's processes have no deadline. So if its host is lost, the machine starts
+    // elsewhere only after an operator has declared it dead. The flag never changes.
     bool no_ha;
     uint32_t cpus;
     uint64_t memory;
@@ -226,12 +231,12 @@ struct machine_record {
     char host[NAME_LIMIT + 1];             // the only host that may run it, or ""
     char migrate_to[NAME_LIMIT + 1];       // target of a requested migration, or ""
     uint64_t migrate_revision;             // revision of that request, which orders the queue
-    struct migration_options migrate_with; // of the last request; not for a drain
+    struct migration_options migrate_with; // options of that request; drains ignore them
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement;   // constraints on its host (constraints.h); owned, may be NULL
     char *path_policy; // path access policy (path_policy.h); owned, NULL in old records
-    char *addresses; // of its cards in the cluster's networks (networks.h); owned, NULL without any
+    char *addresses;   // IP addresses in the cluster's networks (networks.h); owned, may be NULL
     // Changes that take effect at the next start: the description (owned) and the sizes. NULL and
     // 0: no change.
     char *next;
@@ -274,12 +279,12 @@ struct migration_record {
     uint64_t source_incarnation;
     char address[RECORD_ADDRESS_SIZE];
     char token[80];
-    // Consecutive attempts of a drain, including this; 0 if requested by an operator.
+    // The number of this attempt within a drain, from 1. 0 if an operator requested the migration.
     uint32_t tries;
     char reason[RECORD_TEXT_SIZE];   // why the target has aborted it, or ""
-    char pid_ns[RECORD_PID_NS_SIZE]; // of the target's process, as in struct owner_record
+    char pid_ns[RECORD_PID_NS_SIZE]; // the receiver's PID namespace, as in struct owner_record
     bool copies;                     // the target gets copies of disks that only the source has
-    bool awaits_source;              // of an offline migration: the source has no process yet
+    bool awaits_source;              // offline migration: the source has no process yet
     char ticket[UUID_TEXT_SIZE];     // the other cluster's ticket (cross_cluster.h), or ""
     // The targets of this drain's earlier tries, separated by spaces.
     char failed_targets[(DRAIN_TRIES_LIMIT - 1) * (NAME_LIMIT + 1)];
@@ -301,18 +306,18 @@ enum { DISK_SIZES_SIZE = 200 };
 // What a machine uses now, as part of its owner record (usage.h). Times are CLOCK_REALTIME.
 struct usage {
     uint64_t since_ms;   // when this interval began; 0: nothing is counted
-    uint64_t stopped_ms; // when the machine stopped running, and used only its disks; 0: it runs
+    uint64_t stopped_ms; // when the machine stopped, after which only disks count; 0: it runs
     uint64_t epoch;
     uint32_t cpus;
     uint64_t memory_mib;
     uint64_t disk_mib;
-    char disks[DISK_SIZES_SIZE]; // each in MiB, in the order of the description; "": not known
+    char disks[DISK_SIZES_SIZE]; // disk sizes in MiB, in the description's order; "": unknown
 };
 
 // The host that has the valid copy of a machine's own disks (own_disks.h).
 struct disk_holder {
-    char host[NAME_LIMIT + 1];     // "": it has no such disks, or see own_disks_holder()
-    char identity[UUID_TEXT_SIZE]; // of that host, when the machine last ran there
+    char host[NAME_LIMIT + 1];     // "": no own disks, or implied (own_disks_holder())
+    char identity[UUID_TEXT_SIZE]; // the host's identity when the machine last ran there
 };
 
 struct owner_record {
@@ -321,8 +326,8 @@ struct owner_record {
     char host[NAME_LIMIT + 1]; // "" with OWNER_NONE
     uint64_t incarnation;
     uint64_t epoch;
-    // The last epoch under which the machine ran, if its memory may be used again. Only a process
-    // of this or of the present epoch may continue; older memory is stale. 0: none may.
+    // The epoch of a paused process whose guest memory is still current, or 0. Only a process with
+    // `kept_epoch` or `epoch` may resume the guest; the memory of any other process is stale.
     uint64_t kept_epoch;
     // The process of this epoch may have no deadline, so that a fence doesn't mean that it has
     // stopped: the machine has `no_ha`, or its deadline is lifted (cluster/agent/deadline.h). Only
@@ -346,8 +351,8 @@ struct owner_record {
     // The PID namespace of the machine's process, as "BOOT-ID/NUMBER". "" means the agent's own
     // namespace.
     char pid_ns[RECORD_PID_NS_SIZE];
-    // Its host can't see that PID namespace, and nothing says that the process has ended. Only with
-    // `unbounded`: an operator has to decide.
+    // The owner's agent can't see processes in `pid_ns`, and has no evidence that the process has
+    // ended. Only set with `unbounded`: an operator has to declare the machine dead.
     bool unseen;
     struct cleanup_hosts pending_cleanup;
     struct migration_record migration;
@@ -365,7 +370,7 @@ struct state_record {
 
 struct tenant_record {
     uint64_t mod;
-    uint64_t changes; // grows with each change that uses more of the limits (quota.h)
+    uint64_t changes; // grows whenever the tenant uses more of its quota (quota.h)
     char *limits;     // a JSON object (quota.h); owned, may be NULL
 };
 
@@ -379,16 +384,17 @@ struct network_record {
     char uplink[16]; // an interface of each host; "": a tunnel connects the hosts
     uint32_t vlan;   // on the uplink; 0: none
     uint32_t mtu;
-    uint64_t check_ms; // all hosts set it up until this time, for a check (CLOCK_REALTIME)
+    // For a connectivity check, all hosts set the network up until this time (CLOCK_REALTIME).
+    uint64_t check_ms;
 };
 
-// An interval that has ended.
+// A usage interval that has ended (usage.h).
 struct usage_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1]; // of the machine
     char tenant[NAME_LIMIT + 1];
     char host[NAME_LIMIT + 1]; // the host that ran the machine, or ""
-    struct usage usage;        // with `stopped_ms`
+    struct usage usage;        // `stopped_ms` is always set
     uint64_t end_ms;
 };
 
@@ -407,10 +413,10 @@ struct token_record {
     char role[12];               // viewer, operator, admin
     char tenant[NAME_LIMIT + 1]; // "": all tenants
     char digest[65];             // SHA-256 of the secret, as hexadecimal digits
-    uint64_t made, ends;         // seconds since 1970
+    uint64_t made, ends;         // creation and expiry, in seconds since 1970
 };
 
-// The oldest entries of the audit are removed.
+// How many entries the audit log keeps. Older entries are removed.
 enum { AUDIT_CHANGES_KEPT = 10000, AUDIT_REFUSALS_KEPT = 2000 };
 
 struct audit_record { // RECORD_AUDIT, RECORD_REFUSAL
@@ -419,7 +425,7 @@ struct audit_record { // RECORD_AUDIT, RECORD_REFUSAL
     char tenant[NAME_LIMIT + 1];
     char host[NAME_LIMIT + 1]; // the host that handled the request
     char method[40];
-    char target[100]; // what it was about, such as the name of a machine
+    char target[100]; // the object of the request, such as the name of a machine
     char result[12];  // begun, done, failed, refused
     char reason[RECORD_TEXT_SIZE];
     uint64_t begun_ms; // CLOCK_REALTIME
@@ -447,8 +453,8 @@ struct cluster_image_record {
     char checksum[136]; // as its distribution publishes it, or ""
     char distribution[65], user[33], firmware[12];
     uint64_t size; // bytes, as the guest sees it
-    // The SHA-256 of its list of pieces (host/images/pieces.h), and their number. "": its first
-    // host still computes the list. It never changes afterwards.
+    // The SHA-256 of the image's list of pieces (host/images/pieces.h), and the number of pieces.
+    // `list` is "" until the image's first host has computed it, and never changes afterwards.
     char list[65];
     uint32_t pieces;
 };
@@ -459,20 +465,21 @@ enum image_copy_state {
     IMAGE_COPY_COMPLETE,
 };
 
-// Only its host writes it. It is a hint: the host may have lost the image since.
+// One host's copy of an image. Only that host writes the record. The record is only a hint, because
+// the host may have lost the image since.
 struct image_copy_record {
     uint64_t mod;
     enum image_copy_state state;
     char address[RECORD_ADDRESS_SIZE]; // of the host, for clients
     char name[65];                     // the image's name on that host, or ""
-    char dropped[RECORD_TEXT_SIZE];    // hosts that have sent it wrong pieces: "a b"
+    char dropped[RECORD_TEXT_SIZE];    // hosts that sent corrupt pieces, separated by spaces
 };
 
 // The host removes the record when it has finished the job.
 struct image_job_record {
     uint64_t mod;
     char reason[RECORD_TEXT_SIZE]; // why it has failed, or ""
-    // What to get, as "image" of a description; owned. NULL: the image is to be removed.
+    // The image to fetch, like "image" in a description; owned. NULL: remove the image.
     char *version;
 };
 
@@ -496,7 +503,7 @@ struct operation_record {
     char method[32];             // "" from older versions, for machines that were created
     char name[NAME_LIMIT + 1];   // of its machine or host, or ""
     char host[NAME_LIMIT + 1];   // the target of a migration, or ""
-    char before[UUID_TEXT_SIZE]; // the machine's last migration at that time, or ""
+    char before[UUID_TEXT_SIZE]; // ID of the last migration before the request, or ""
     uint64_t desired_version;    // the machine's desired_version after the change
     uint32_t machines;           // machines on the host when its drain began
     enum operation_state state;
@@ -513,15 +520,17 @@ struct tombstone_record {
     char tenant[NAME_LIMIT + 1];
     // Hosts that still have to confirm the cleanup, once the machine's other records are deleted.
     struct cleanup_hosts pending_cleanup;
-    char reason[RECORD_TEXT_SIZE]; // why the last host needn't confirm, or ""
-    // The files that the cluster has created for the machine, one location per line: the directory
-    // of a machine from an image, and "POOL:" for volumes in this pool. The host that confirms the
-    // deletion removes them, unless they are to stay. Each writable disk has a line with
-    // TOMBSTONE_DISK before its path. If such a disk is kept, another machine may use it
-    // afterwards.
+    // Why a host was dropped from `pending_cleanup`, or TOMBSTONE_DEPARTED and a cluster, or "".
+    char reason[RECORD_TEXT_SIZE];
+    // Lists files, one location per line. First come the files that the cluster has created for the
+    // machine, unless they are to be kept: the directory of a machine from an image, and "POOL:"
+    // for its volumes in a pool. The host that confirms the deletion removes them. Then each
+    // writable disk has a line with TOMBSTONE_DISK before its path, so that a disk that is kept can
+    // be released for use by another machine.
     char files[RECORD_FILES_SIZE];
-    // The keys of the volumes that the machine had last (struct pool_removal). Its detached volumes
-    // stay, and so do copies that have diverged from `disks`. "": all of these are removed, too.
+    // The keys of the volumes to remove: those that were attached last (struct pool_removal).
+    // Detached volumes are kept, and so are copies that have diverged from `disks`. With "",
+    // detached volumes and diverged copies are removed, too.
     char volumes[DISK_RECORD_LIMIT * sizeof("1f2e3d4c")];
     struct disk_record disks;
 };
@@ -563,8 +572,8 @@ struct record {
 
 enum { RECORD_KEY_SIZE = 24 + RECORD_NAME_SIZE };
 
-// Versions of the format. An older version must refuse what it doesn't know, if it would do harm
-// otherwise:
+// Versions of the record format. A record gets a higher version if an older ferryd would do harm by
+// ignoring its new fields. That ferryd then refuses the record:
 // - Machines without a deadline have version 2. An older manager would take them for stopped when
 //   it fences their host.
 // - Machines of a tenant have version 3. An older host would forget the tenant with its next change
@@ -607,9 +616,11 @@ uint64_t record_written_ms(struct store_bytes bytes);
 // the value with record_free().
 int record_decode(enum record_kind kind, struct store_bytes bytes, union record_value *value,
                   struct error *err);
-// `value` is a union record_value, or the record of that kind in it.
+// Frees the strings that a value owns. `value` points to a union record_value, or to the struct for
+// `kind`.
 void record_free(enum record_kind kind, void *value);
-// Replaces the borrowed strings in `value` by copies. Returns 0, or -ENOMEM and leaves none.
+// Replaces the borrowed strings in `value` by copies. Returns 0, or -ENOMEM with all strings set to
+// NULL.
 int record_copy_texts(enum record_kind kind, void *value);
 // Makes a copy that owns its strings. Returns 0 or -ENOMEM.
 int record_copy(enum record_kind kind, const union record_value *from, union record_value *to);
@@ -654,7 +665,7 @@ struct change {
 enum change_outcome {
     CHANGE_COMMITTED,
     CHANGE_REFUSED, // a comparison failed, so nothing was done, and nothing will be
-    CHANGE_UNKNOWN, // no answer came, or an error: it may have been carried out, or may still be
+    CHANGE_UNKNOWN, // timeout or error: the change may have been committed, or may still be
 };
 
 void change_clear(struct change *change);
@@ -674,7 +685,7 @@ static inline bool incarnation_is_over(const struct host_status_record *status,
            (status->incarnation == incarnation && status->fenced);
 }
 
-// The revision since which the host has been registered without a fence.
+// The revision at which the host's present incarnation registered.
 static inline uint64_t host_status_since(const struct host_status_record *status)
 {
     return status->since ? status->since : status->mod;
@@ -696,7 +707,7 @@ static inline const char *owner_last_host(const struct owner_record *owner)
     return owner->stage == OWNER_STARTED ? owner->host : owner->home;
 }
 
-// Whether a host has the machine in order to run its guest.
+// Whether the machine has an owner that runs its guest, and not just an offline migration.
 static inline bool owner_is_for_guest(const struct owner_record *owner)
 {
     return owner->stage != OWNER_NONE && !owner->offline;
@@ -716,7 +727,8 @@ static inline bool host_is_cluster(const char *host)
     return host[0] && host[strlen(host) - 1] == ':';
 }
 
-// Whether the machine has left its host for another cluster, which decides which cluster owns it.
+// Whether ownership was transferred to another cluster. That cluster then decides whether to keep
+// the machine or to give it back.
 static inline bool owner_is_transferred(const struct owner_record *owner)
 {
     return host_is_cluster(owner->host) && owner->migration.stage == MIGRATION_DONE;
@@ -755,8 +767,9 @@ int settings_check_new(const struct settings_record *settings, uint64_t election
                        struct error *err);
 // Returns the settings as they will be when a change of the lease times is complete.
 struct settings_record settings_after_change(const struct settings_record *settings);
-// Returns true, and longer times in whole seconds, if the store is too slow for the settings: for
-// the renewals of so many hosts, or because a read has taken `answer_ns`.
+// Checks whether the store is too slow for the lease times, given the number of hosts and the
+// duration `answer_ns` of a read. If so, returns true and sets *proposed to longer times, in whole
+// seconds.
 bool settings_propose(const struct settings_record *settings, size_t hosts, bool in_etcd,
                       uint64_t answer_ns, struct settings_record *proposed);
 // Lease 10 s, deadline 8 s, stop time 1 s, drift 0.1 %, a renewal every 2 s.

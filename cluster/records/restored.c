@@ -6,7 +6,8 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 
-// No host has this identity, and no cluster this name. So only an operator ends the wait for them.
+// Placeholders for several hosts with the same name, and for clusters that don't fit into the list.
+// They match no real host or cluster, so only an operator can end the wait for them.
 #define SEVERAL_HOSTS "several"
 #define MORE_CLUSTERS "..."
 
@@ -17,14 +18,15 @@
 void restored_edit_owner(struct owner_record *owner, const struct host_status_record *host,
                          uint32_t generation, uint64_t time_ms)
 {
-    const struct record_view none = {0}; // an empty view, in which all hosts count as lost
+    const struct record_view none = {0}; // the hosts' states are unknown, so use an empty view
     const struct owner_record old = *owner;
     owner->epoch = generation_first_epoch(generation);
     owner->restored = true;
     // Another cluster may run the machine, so that cluster remains the owner (cross_cluster.h).
     if (host_is_cluster(old.host))
         return;
-    // No report covers a process that its host can't see, or one on a host that was replaced.
+    // A process without a deadline may still run, and no host's report covers it if its agent can't
+    // see it, or if its host was replaced. So the machine keeps its owner.
     if (old.unbounded && (old.unseen || old.incarnation < host->first))
         return;
     *owner = (struct owner_record){.epoch = owner->epoch,
@@ -46,8 +48,8 @@ void restored_edit_owner(struct owner_record *owner, const struct host_status_re
 
 void restored_edit_host(struct host_status_record *status, bool was_held)
 {
-    // Nothing was started in a held cluster, so the host from before the first restore still
-    // counts.
+    // A held cluster has started no machines. So if the backup is of a held cluster, keep waiting
+    // for the host from before the first restore.
     if (!was_held || !status->former[0])
         memcpy(status->former, status->identity, sizeof(status->former));
     status->fenced = status->unreported = status->awaited = true;
@@ -109,7 +111,7 @@ bool restored_name_host(const struct record_view *view, const struct host_entry 
              old->former[0] ? SEVERAL_HOSTS : identity);
     status->awaited = true;
     status->declared_dead = false;
-    if (by != host) // the hold can't end while `by` is missing
+    if (by != host) // as long as `by` hasn't reported, the cluster is still held
         change_compare(change, RECORD_HOST_STATUS, by->name, by->status.mod);
     return true;
 }

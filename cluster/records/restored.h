@@ -3,7 +3,7 @@
 //
 //   - each host that the backup names, or that a reporting host names, has reported that its old
 //     processes have ended, or was declared dead. A host is known by its identity, not by its name;
-//   - each other cluster that it knows has said which machines it has.
+//   - each other cluster that the restored cluster knows has listed its machines.
 //
 // This code is pure. cluster/agent/restore_report.h makes the reports.
 #pragma once
@@ -31,8 +31,9 @@ bool restored_process_must_end(const struct record_view *view, const struct mach
                                uint64_t epoch);
 // Fills in the change after which the cluster no longer waits for the host that had this name.
 void restored_report(const struct host_entry *host, struct change *change);
-// `by` is about to report, and remembers a host of the old cluster. Returns false if the cluster
-// knows that host. Otherwise *change makes the cluster wait for it, too.
+// The host `by` is about to report, and remembers that the old cluster had a host with this name
+// and identity. Returns false if the restored cluster already knows that host. Otherwise returns
+// true, and *change makes the cluster wait for that host, too.
 bool restored_name_host(const struct record_view *view, const struct host_entry *by,
                         const char *name, const char *identity, struct change *change);
 
@@ -40,8 +41,8 @@ bool restored_name_host(const struct record_view *view, const struct host_entry 
 
 // Adds a cluster to those that have to be asked, or takes it out.
 void restored_set_unasked(struct settings_record *settings, const char *cluster, bool unasked);
-// Fills in the change that leaves a machine to the cluster `to`, such as "paris:", which says that
-// it has the machine. Nothing is deleted because of that answer: an operator decides, as after a
-// transfer of ownership without an answer (cross_cluster.h). `host` is the host that has asked.
+// Fills in the change that transfers ownership to the cluster `to`, such as "paris:", which has
+// reported that it has the machine. The machine isn't deleted here: an operator decides that, as
+// after a transfer that got no decision (cross_cluster.h). `host` is the host that asked `to`.
 void restored_leave_machine(const struct machine_entry *entry, const char *to, const char *host,
                             struct change *change);

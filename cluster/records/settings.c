@@ -60,7 +60,8 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
 // This must be before s + D.
 enum { CONFIRMATION_MS = FAILSAFE_ASK_MS + 100 }; // until other hosts have answered
 
-// A longer wait may only use a part of the time that is left after three intervals.
+// The timeout is one renewal interval, plus a quarter of the slack that the timeline above leaves
+// before the deadline, and at most two intervals.
 uint64_t settings_renewal_timeout_ns(const struct settings_record *s)
 {
     uint64_t needed = 3 * s->renew_ns + CONFIRMATION_MS * UINT64_C(1000000);

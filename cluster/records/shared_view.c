@@ -43,13 +43,15 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
     const struct machine_entry *entry =
         key->kind == RECORD_OWNER ? record_view_machine(&shared->view, key->name) : NULL;
     if (key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS) {
-        // Otherwise each of many hosts would wake all others. Client hosts fence no host.
+        // Ignore other client hosts if possible, or each of them would wake the agents of all
+        // hosts. They can't fence this host, so they matter only for migrations and the cluster's
+        // networks.
         const struct host_entry *other = record_view_host(&shared->view, key->name);
         return !host || !other || !other->host.client || strcmp(key->name, host) == 0 ||
                atomic_load(&shared->migrates) ||
                (shared->view.network_count && !shared->is_filtered);
     }
-    // The cluster's networks follow their machines on all hosts, and the limits of their tenants.
+    // The cluster's networks depend on where their machines run, and on their tenants' limits.
     if (key->kind == RECORD_NETWORK || (entry && entry->machine.addresses) ||
         (key->kind == RECORD_TENANT && shared->view.network_count && !shared->is_filtered))
         return true;
@@ -161,7 +163,8 @@ static const struct machine_entry **shared_view_select(struct shared_view *share
     return record_view_select(&shared->view, both);
 }
 
-// A host's records decide how its machines count, and those whose disks it has.
+// Updates the counts and sets for the machines that depend on a host's records: machines that name
+// the host, and machines whose own disks it holds.
 static void shared_view_count_host(struct shared_view *shared, const char *host, int sign)
 {
     char disks[SET_NAME_SIZE];
@@ -207,14 +210,14 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     struct record_key key;
     bool gone = kind == STORE_DELETE;
     if (record_key_parse(kv->key, &key))
-        return 0; // a kind of a later version
+        return 0; // ignore a kind of record that only a later version knows
     if (kind == PROTOCOL_EVENT_MIGRATES)
         return record_view_take(&shared->migrations, kv, err);
     if (kind == PROTOCOL_EVENT_MIGRATED)
         record_view_remove(&shared->migrations, &key);
     if (kind != STORE_PUT && !gone)
         return 0;
-    // If out of memory, the machine only counts as unknown.
+    // Remember that the machine is gone. If out of memory, shared_view_knows() just returns false.
     if (gone && shared->is_filtered && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
     if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER)
@@ -300,8 +303,8 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
 {
     const struct fresh_view old = {
         .view = shared->view, .migrations = shared->migrations, .absent = shared->absent};
-    // A member of etcd that was paused can show an older state. What others have decided since then
-    // would seem not to have happened.
+    // An etcd member that was paused can return an older state. Reject it, or changes that this
+    // host has already seen would appear to be undone.
     if (!r && fresh->view.revision < old.view.revision &&
         fresh->view.settings.generation == old.view.settings.generation)
         r = error_set(err, EAGAIN, "store: its revision has gone backwards");
@@ -441,7 +444,7 @@ static int shared_view_watch_all(struct shared_view *shared, struct error *err)
         r = shared_view_read_all(shared, err);
     if (r < 0)
         return r;
-    // Without a watch, this is tried again soon.
+    // If the watch can't be started, the thread's loop tries again soon.
     record_client_watch(&shared->records, shared->view.revision + 1, &shared->watch, err);
     return 0;
 }
@@ -584,7 +587,7 @@ static void successor_end(struct shared_view *shared)
     shared->successor = NULL;
 }
 
-// After a failure this is tried again soon.
+// Starts the thread that reads the next view. After a failure, follow_store() tries again soon.
 static void successor_begin(struct shared_view *shared)
 {
     struct successor *successor = shared->successor = calloc(1, sizeof(*successor));
@@ -623,7 +626,7 @@ static int successor_take_over(struct shared_view *shared, struct shared_view *n
     return 0;
 }
 
-// Never waits.
+// Switches to the successor once it is read and has caught up. Never blocks.
 static void successor_continue(struct shared_view *shared)
 {
     struct successor *successor = shared->successor;

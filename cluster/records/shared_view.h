@@ -23,7 +23,7 @@
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/record_client.h"
 
-// The threads that changes of the records wake. Renewals wake none of them.
+// Kinds of threads that are woken when records change. Renewals wake none of them.
 enum shared_view_follower {
     FOLLOWS_HOST,       // changes that this host's agent has to know
     FOLLOWS_ALL,        // changes of all hosts and machines
@@ -41,23 +41,23 @@ struct shared_view {
     const char *_Atomic host;
 
     struct sleeping_thread thread;
-    atomic_long clock_error, clock_offset; // of the common clock
+    atomic_long clock_error, clock_offset; // error_ms and offset_ms of `clock`
     // A machine migrates from or to this host, so changes of client hosts concern its agent, too.
     // The agent sets this while it reads the view.
     atomic_bool migrates;
     atomic_ulong changed_at; // the revision of the last change for FOLLOWS_RECORDS
     atomic_ulong all_until;  // all records are needed until this time (CLOCK_BOOTTIME)
 
-    pthread_rwlock_t lock; // guards these; readers hold it while they use the view
+    pthread_rwlock_t lock; // guards the fields below; readers hold it while they use the view
     struct record_view view;
     bool is_filtered;
     json_t *absent;                // set of machines in the filter that may have no records
     struct record_view migrations; // with a filter: owner records of migrating machines
-    uint64_t changes;              // of hosts, machines and settings, since the start
+    uint64_t changes;              // counts changes of hosts, machines and settings
     char recent[SHARED_VIEW_RECENT][UUID_TEXT_SIZE]; // a ring: see shared_view_changed_machine()
     uint64_t rereads;                                // how often everything was read
-    // Called for each operation that is written, because views don't hold operations. After
-    // everything was read again, some may have been missed.
+    // Called for each operation record that is written, because views don't hold operations. When
+    // `rereads` grows, some operations may have been missed.
     void (*operation)(void *context, const struct record *record);
     void *context;
 
@@ -65,14 +65,14 @@ struct shared_view {
     // use them.
     struct machine_counts counts;
     bool has_counts; // false: the next reader has to count all machines
-    // Sets of machines. "HOST": see shared_view_machines_naming(). "HOST/disks": those whose own
-    // disks it would have. "/TENANT": those of a tenant. "/": the unsettled ones. NULL: the next
-    // use visits all machines.
+    // An index: sets of machines' UUIDs by key. "HOST": see shared_view_machines_naming().
+    // "HOST/disks": the machines with that own_disks_holder(). "/TENANT": the tenant's machines.
+    // "/": the unsettled machines. If `sets` is NULL, the next use rebuilds it.
     json_t *sets;
 
-    pthread_mutex_t progress; // guards these
+    pthread_mutex_t progress; // guards the fields below
     pthread_cond_t progressed;
-    uint64_t through;    // the view has all changes up to this revision; 0: it was never read
+    uint64_t through;    // the view has all changes up to this revision; 0: it isn't up to date
     uint64_t wanted;     // another thread waits for this revision; 0: none
     uint32_t generation; // of the store
     bool has_all;        // the view is unfiltered
@@ -83,9 +83,9 @@ struct shared_view {
     struct store_client *watch; // NULL: the watch has ended
     unsigned resumes;           // how many more times the watch may be resumed
     bool filter_refused;        // the watched member has refused the filter
-    uint32_t client_hosts;      // their number at the last filtered read
+    uint32_t client_hosts;      // number of client hosts at the last filtered read
     unsigned failures;          // consecutive failures of a full read
-    uint64_t asked;             // the watch has to report this revision
+    uint64_t asked;             // the revision of the last progress request
     uint64_t silent_since;      // time of the last progress request or event (CLOCK_BOOTTIME)
     struct common_clock clock;
     uint64_t changes_here;   // counts the changes that concern this host's agent
@@ -99,7 +99,7 @@ int shared_view_start(struct shared_view *shared, const struct record_client *re
 // No thread may use the view any more.
 void shared_view_stop(struct shared_view *shared);
 
-// Sets the threads that changes wake. NULL: none.
+// Sets the thread to wake for one kind of changes. NULL: none.
 void shared_view_set_follower(struct shared_view *shared, enum shared_view_follower which,
                               const struct sleeper *sleeper);
 // Sets the callback for operations. NULL: they are dropped.
@@ -137,9 +137,9 @@ const struct machine_entry **shared_view_machines_naming(struct shared_view *sha
                                                          const char *host);
 // Like shared_view_machines_of(), for the machines with machine_is_unsettled().
 const struct machine_entry **shared_view_unsettled(struct shared_view *shared);
-// Returns the UUID of the machine whose record was replaced when `changes` had this number. NULL:
-// a machine came or went, something else has changed, or it was too long ago. Call it before
-// shared_view_end().
+// Returns the UUID of the machine whose record was replaced by change `number`, as counted by
+// `changes`. Returns NULL if that change added or removed a machine, didn't concern a machine, or
+// is no longer in `recent`. Call it before shared_view_end().
 const char *shared_view_changed_machine(const struct shared_view *shared, uint64_t number);
 // Asks for these machines to be added to the filter, even if none of their records names this host.
 // Takes ownership of the array of UUIDs, which replaces the previous array.

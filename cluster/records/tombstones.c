@@ -39,7 +39,7 @@ static void find_own_files(const char *text, bool has_arrived, char out[RECORD_F
     json_decref(description);
 }
 
-// Adds all writable disks. Those that stay belong to no machine any more.
+// Lists all writable disks, so that the disks that are kept can be released for other machines.
 static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
 {
     json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
@@ -56,7 +56,7 @@ static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
     json_decref(description);
 }
 
-// Whole paths wouldn't fit into the record.
+// Lists the description's volumes by their keys, because whole paths wouldn't fit into the record.
 static void tombstone_list_volumes(struct tombstone_record *tombstone, const char *text)
 {
     json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
@@ -82,7 +82,8 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     tombstone->epoch = entry->owner.epoch;
     snprintf(tombstone->name, sizeof(tombstone->name), "%s", entry->machine.name);
     snprintf(tombstone->tenant, sizeof(tombstone->tenant), "%s", entry->machine.tenant);
-    // The machine may have arrived after the backup. Then no other cluster has its disks.
+    // An inbound migration may have completed after the backup. Then this cluster has the only copy
+    // of the disks, so they are kept.
     bool may_have_arrived = entry->owner.restored && owner_is_arriving(&entry->owner);
     const struct machine_record *machine = &entry->machine;
     tombstone->disks = entry->owner.disks;
@@ -114,8 +115,9 @@ bool tombstone_is_named_for(const char *path, const char *name)
            strrchr(volume, '-') == volume + strlen(name);
 }
 
-// Only the pool knows for which machine of that name a volume was made. A disk that another machine
-// writes to is that machine's by its epoch file, and stays in any case.
+// Whether the description `text` uses a file that would be removed with `deleted`. This goes by the
+// file's name, because only the pool knows for which machine a volume was made. Another machine's
+// writable disks don't count: their epoch files name that machine, so they are never removed.
 static bool tombstone_deletes_disk_in(const char *text, const struct machine_record *deleted,
                                       bool is_own)
 {

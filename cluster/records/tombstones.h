@@ -15,8 +15,9 @@ enum deleted_disks {
     DELETE_ALL_DISKS,     // also detached disks and diverged copies
 };
 
-// Adds the machine's tombstone to a change, and returns it. It names the files that the cluster has
-// made for the machine, unless they all stay, or the records are those of an offer from a backup.
+// Adds the machine's tombstone to a change, and returns it. The tombstone lists the files to
+// remove. No files are removed with DELETE_NO_DISKS, or if the records are from a backup and show
+// an unfinished inbound migration.
 struct tombstone_record *change_add_tombstone(struct change *change,
                                               const struct machine_entry *entry,
                                               enum deleted_disks which);
@@ -24,5 +25,6 @@ struct tombstone_record *change_add_tombstone(struct change *change,
 // delete with it.
 bool tombstone_deletes_disk_of(const struct machine_entry *entry,
                                const struct machine_record *user);
-// Whether the path is or lies in "POOL:NAME-1f2e3d4c", as ferry names files for such a machine.
+// Whether the path is "POOL:NAME-1f2e3d4c" or lies below it. The cluster generates such paths for
+// the machine called `name`.
 bool tombstone_is_named_for(const char *path, const char *name);

@@ -13,9 +13,10 @@
 // interval. A host whose clock is far from that of most others uses their time
 // (cluster/records/common_clock.h). The code here has no clock: record_view.time_ms is its input.
 //
-// A machine on a lost host counts as running until its deadline: the host's last renewal, and D
-// later. Until then it may have run, and after that it certainly hasn't. When it really stopped
-// can't be known: perhaps only the host's network failed, and the machine was used to the end.
+// A machine on a lost host counts as running until its deadline: the host's last renewal, plus the
+// deadline period. Until then it may have run, and after that it certainly hasn't. When it really
+// stopped can't be known: perhaps only the host's network failed, and the machine was used to the
+// end.
 //
 // Ended intervals are added to sums, one for each month (UTC) and machine. The transaction that
 // adds a part to its month also removes it from the interval.

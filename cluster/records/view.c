@@ -340,7 +340,7 @@ bool record_view_owner_has_stopped(const struct record_view *view, const struct 
 {
     if (!record_view_owner_is_over(view, owner))
         return false;
-    // A declaration says nothing about an earlier host with the same name.
+    // Declaring a host dead says nothing about an earlier host with the same name.
     const struct host_status_record *status = &record_view_host(view, owner->host)->status;
     return !owner->unbounded || (status->declared_dead && owner->incarnation >= status->first);
 }

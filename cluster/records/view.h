@@ -78,8 +78,8 @@ const struct host_entry *record_view_host(const struct record_view *view, const 
 const struct machine_entry *record_view_machine(const struct record_view *view, const char *uuid);
 const struct tenant_entry *record_view_tenant(const struct record_view *view, const char *name);
 const struct network_entry *record_view_network(const struct record_view *view, const char *name);
-// Returns the machines whose UUIDs are the keys of `set`, in the view's order, and then NULL. The
-// caller frees the array. Returns NULL if out of memory.
+// Returns the machines whose UUIDs are the keys of `set`, as a NULL-terminated array in the view's
+// order. The caller frees the array. Returns NULL if out of memory.
 const struct machine_entry **record_view_select(const struct record_view *view, json_t *set);
 // Returns the index of the first machine after this UUID, for lists that are read in pages.
 size_t record_view_machines_after(const struct record_view *view, const char *uuid);
