@@ -176,8 +176,9 @@ static void image_context_describe_image(const struct image *image,
     snprintf(about->firmware, sizeof(about->firmware), "%s", firmware_names[image->firmware]);
 }
 
-// Anybody can put a trusted disk into an archive. So an imported machine doesn't replace the name
-// that another host has given to its first disk.
+// Whether this host may replace the name `present` in the image's record. An imported machine may
+// not replace a name that another host has given: anybody can put a copy of a trusted image into an
+// archive, as the machine's first disk.
 static bool image_context_may_rename(const struct image_context *context, const struct image *image,
                                      const struct image_copy_record *copy, const char *present)
 {

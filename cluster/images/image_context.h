@@ -55,7 +55,7 @@ int image_context_read_copy(struct image_context *context, const char *digest,
 // Writes this host's copy record, including the host's address.
 int image_context_write_copy(struct image_context *context, const char *digest,
                              const struct image_copy_record *copy, struct error *err);
-// Removes this host's copy record. The image's own record is removed with its last copy.
+// Removes this host's copy record. If no other copy remains, the image's record is removed too.
 int image_context_remove_copy(struct image_context *context, const char *digest, struct error *err);
 // Records that this host has the image, which offers it to other hosts. Writes nothing if the
 // records are up to date. `name` is used if the image has no name yet. `has_work`: the caller holds

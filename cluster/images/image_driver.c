@@ -17,8 +17,8 @@
 #include "cluster/images/image_context.h"
 #include "cluster/worker/worker_program.h"
 
-#define RETRY_NS NSEC_PER_SEC       // doubles with each failure
-#define POLL_NS  (2 * NSEC_PER_SEC) // while the kernel can't report changes
+#define RETRY_NS NSEC_PER_SEC       // first delay after a failure; doubles each time
+#define POLL_NS  (2 * NSEC_PER_SEC) // poll interval if inotify or pidfd isn't available
 #define IDLE_NS  (3600 * NSEC_PER_SEC)
 
 struct image_runner {

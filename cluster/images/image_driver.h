@@ -15,5 +15,5 @@ int image_driver_start(struct image_driver **driver, const json_t *cluster,
 // Ends the thread and its workers. NULL is allowed.
 void image_driver_stop(struct image_driver *driver);
 
-// For image_server_create(), with the shared view as its context.
+// The `migrates` callback for image_server_create(). Its context is the shared view.
 bool image_driver_host_migrates(void *shared, const char *host);

@@ -17,8 +17,8 @@
 
 enum {
     LINKS = 8,
-    LINKS_TO_PEER = 3, // if there are no other peers
-    EMPTY_ANSWERS = 4, // before a link switches peers; the first link switches at once
+    LINKS_TO_PEER = 3, // most links to one peer, used only if other peers are scarce
+    EMPTY_ANSWERS = 4, // NOTHING answers until a link switches peers; the first link needs one
     PEERS_LIMIT = 128, // larger clusters are sampled
 };
 #define PATIENCE_NS (30 * NSEC_PER_SEC) // longest wait for a piece; longer than the wait for a turn
@@ -89,7 +89,8 @@ static void fetch_check_end(struct fetch *fetch)
 // ---- peers ----
 
 // Chooses among the peers with the fewest links. The first link prefers a host that has the whole
-// image, so that no group of receivers only knows each other. The caller holds the lock.
+// image. Otherwise, a group of receivers that all lack the same pieces might only ask each other.
+// The caller holds the lock.
 static struct fetch_peer *fetch_choose_peer(struct fetch *fetch, bool prefers_complete)
 {
     const uint64_t now = clock_monotonic_ns();
@@ -289,7 +290,8 @@ static int fetch_link_receive(struct fetch_link *link, struct error *err)
         int answer = image_wire_send(link->stream, IMAGE_WANT, link->wanted, link->wanted_length);
         if (!answer)
             answer = image_wire_receive(link->stream, offer, sizeof(offer), &length);
-        // The peer is receiving, too. Waiting for it is cheaper than a new connection.
+        // A peer with nothing to offer is still receiving the image itself. Waiting for its next
+        // piece is cheaper than a new connection.
         empty = answer == IMAGE_NOTHING ? empty + 1 : 0;
         if (empty >= (link == link->fetch->links ? 1 : EMPTY_ANSWERS))
             break;
@@ -329,7 +331,7 @@ static void fetch_link_use(struct fetch_link *link, struct fetch_peer *peer)
     }
     tls_stream_close(stream);
     peer->links--;
-    // A host that is receiving may just have begun.
+    // Retry sooner after -ENOENT: the peer may only just have begun to receive the image.
     peer->retry_ns = clock_monotonic_ns() + (r && r != -ENOENT ? 2 * NSEC_PER_SEC : 2 * TICK_NS);
     if (peer->state == PEER_DROPPED || (fetch->ends && r != -EBADMSG))
         return;

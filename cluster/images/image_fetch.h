@@ -2,15 +2,17 @@
 //
 // Several threads each ask one randomly chosen host, and switch to another if that host has nothing
 // new. Each piece is verified before it is written, and then other hosts can get it from here. A
-// host that sends something wrong isn't asked again, and this host's copy record names it.
+// host that sends wrong data isn't asked again, and is listed as dropped in this host's copy
+// record.
 #pragma once
 
 #include "cluster/images/image_context.h"
 
 struct image_fetch_request {
     const char *digest;
-    const struct cluster_image_record *about; // including the list of pieces
-    // The caller can download the image. So the fetch ends as soon as all holders have failed.
+    const struct cluster_image_record *about; // the image's record; its `list` must be set
+    // The caller can download the image instead, so the fetch gives up as soon as all peers have
+    // failed.
     bool has_other_source;
     const struct image_pull_options *options;
 };

@@ -22,8 +22,8 @@ enum { TURNS = 3 };
 #define TURN_NS (2 * NSEC_PER_SEC)   // longest turn, so that a slow receiver can't block others
 #define WAIT_NS NSEC_PER_SEC         // longest wait for a piece or a turn
 #define POLL_NS (25 * NSEC_PER_MSEC) // first poll interval for pieces of an arriving image
-// Delay between pieces while a machine migrates: about 1 MiB/s from a host, and at most as much to
-// a host.
+// Delays between pieces while this host (HERE) or the receiver (PEER) migrates a machine. They
+// limit the image traffic from and to such a host to about 1 MiB/s.
 #define PACE_HERE_NS (250 * NSEC_PER_MSEC)
 #define PACE_PEER_NS (2 * NSEC_PER_SEC)
 

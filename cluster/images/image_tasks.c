@@ -15,21 +15,22 @@
 #include "host/machines/saved_machine.h"
 
 enum {
-    WAIT_SECONDS = 3600, // longest wait for another host's download, which may be a false claim
-    IMPORT_SECONDS = 3,  // for the record of an image that was imported a moment ago
+    WAIT_SECONDS = 3600, // longest wait for another host that claims to be downloading
+    IMPORT_SECONDS = 3,  // wait for the record of an image that was only just imported
     REMOVAL_TRIES = 15,  // one each second
     SPARE_PART = 20,     // 1/20 of the file system is kept free by evicting images
 };
 
-// The next ferryd starts workers of its own.
+// The worker dies with ferryd, because a restarted ferryd starts its own workers.
 static void image_task_begin(void)
 {
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     background_begin();
 }
 
-// The report of this host's images opens each of them for a moment, which prevents a removal.
-// This polls, because flock() can't wait with a timeout, and nothing else reports a free lock.
+// Removes an image, with retries: image_task_report() locks each image for a moment, which makes a
+// removal fail. This polls, because flock() can't wait with a timeout, and nothing else reports a
+// free lock.
 static int image_task_remove(struct image_context *context, const char *digest, struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
@@ -173,7 +174,7 @@ static int obtaining_fetch(struct obtaining *obtaining, struct image *image, str
                                                 .about = &obtaining->found.value.image,
                                                 .has_other_source = obtaining->version->url[0],
                                                 .options = obtaining->options};
-    // Hosts that wait for this host can receive, too.
+    // Withdraw the claim to download, so that hosts that wait for this host fetch from peers too.
     if (obtaining->claim)
         image_records_write(&obtaining->context->records, RECORD_IMAGE_COPY, obtaining->id,
                             obtaining->context->host, NULL, obtaining->claim, err);
@@ -207,7 +208,7 @@ static void obtaining_await_record(struct obtaining *obtaining)
 static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image, struct error *err)
 {
     const bool has_address = obtaining->version->url[0];
-    bool has_failed = false; // since the last wait
+    bool has_failed = false; // a fetch has failed since the last wait
     for (uint64_t waited = 0; waited < WAIT_SECONDS * NSEC_PER_SEC;) {
         if (obtaining_read(obtaining, err)) {
             err->code = EAGAIN;
@@ -266,7 +267,7 @@ static int image_task_get(struct image_context *context, const struct image_vers
     char key[IMAGE_WORK_KEY_SIZE];
     struct image_work work;
     if (!image_name_is_valid(version->name) || !image_checksum_id(version->checksum, obtaining.id))
-        // Reports the error.
+        // This call fails too, with a message about the invalid name or checksum.
         return image_store_pull_version(context->store, version, options, image, err);
     image_context_work_key(obtaining.id, key);
     int r = image_work_open(context->store, key, &work, obtaining_report_waiting, &obtaining, err);
@@ -357,7 +358,7 @@ static int image_task_report_all(struct image_context *context, struct error *er
     return r ? r : -err->code;
 }
 
-// A host without images gets no directory for them.
+// Doesn't create the image store's directory if this host has none yet.
 int image_task_report(json_t *cluster, struct error *err)
 {
     struct image_store store = {.fd = -1};
@@ -373,7 +374,7 @@ int image_task_report(json_t *cluster, struct error *err)
     return r;
 }
 
-// ---- orders ----
+// ---- image jobs ----
 
 static int image_task_take_job(void *opaque, const struct record *record, struct error *err)
 {

@@ -30,7 +30,7 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
                             deadline, err);
     if (r)
         return r;
-    // Otherwise a host could be blamed for another host's pieces.
+    // Verify the peer's name, so that no host is blamed for wrong pieces from another host.
     if (!tls_session_subject((*stream)->session, &subject) || subject.client ||
         strcmp(subject.name, host) != 0)
         r = error_set(err, EPERM, "another computer answers at %s", address);

@@ -22,8 +22,9 @@ struct member_backend {
     // Reports this member's Raft status. With etcd, a member acts as a cluster of one, and is its
     // leader while etcd answers.
     void (*inspect)(const struct member *member, struct raft_status *status);
-    // Finds out which changes came before the read with this number, and before all earlier reads.
-    // Then calls member_reads_confirm(), unless it returns a refusal.
+    // Determines the position (log index or etcd revision) that the reads up to `number` must wait
+    // for to be linearizable, and passes it to member_reads_confirm(). If it returns a refusal,
+    // that call doesn't follow.
     enum store_status (*confirm)(struct member *member, uint64_t number);
     // Executes a transaction that store_txn_check() has accepted. Returns a refusal, or STORE_OK if
     // the client gets the outcome later. `request` is NULL if no client waits for it.
@@ -34,8 +35,8 @@ struct member_backend {
     // Handles the requests that depend on the back end. A request without a handler is invalid.
     request_handler *handlers[REQUEST_KINDS];
 
-    // The fields that only this back end has, in the description of the store, and in that of a
-    // member. The caller owns the objects.
+    // Return this back end's additional JSON fields for the status of the store and of a member.
+    // The caller owns the objects.
     json_t *(*describe)(struct member *member);
     json_t *(*describe_member)(struct member *member, const struct member_record *record);
     // Returns the location and login of the external store, for a new member (a borrowed

@@ -122,7 +122,7 @@ bool client_host_may_replace(const struct tls_subject *who, enum record_kind kin
                              const union record_value *before, const union record_value *after)
 {
     switch (kind) {
-    case RECORD_HOST: // decides who is dialled, and which certificate a removal revokes
+    case RECORD_HOST: // hosts trust the client flag, and a removal revokes the certificate
         return after->host.client && tls_subject_is(who, after->host.certificate);
     case RECORD_MACHINE:
         return path_policy_is_kept(before ? &before->machine : NULL, &after->machine);
@@ -183,8 +183,8 @@ static enum store_status client_host_check_put(struct member *member, const stru
     struct record_key key;
     if (op->kind != STORE_PUT || record_key_parse(op->key, &key))
         return STORE_OK;
-    // Not for a renewal: a host that was replaced still sends renewals, and would flag its
-    // successor.
+    // Only a registration sets the client flag, not a renewal. A replaced client host still sends
+    // renewals, and would flag the member that has taken over its name.
     if (key.kind == RECORD_HOST_STATUS)
         return client_host_require_flag(member, who);
     if (key.kind != RECORD_MACHINE && key.kind != RECORD_TENANT && key.kind != RECORD_AUDIT &&
@@ -192,7 +192,8 @@ static enum store_status client_host_check_put(struct member *member, const stru
         return STORE_OK;
     const struct mvcc_version next = {.value = (uint8_t *)(uintptr_t)op->value.data,
                                       .length = (uint32_t)op->value.length};
-    // The flag is encoded in an unusual way.
+    // stored_host_is_client() searches the text, so refuse a record in which it can't find the
+    // client flag.
     if (key.kind == RECORD_HOST && !stored_host_is_client(&next))
         return STORE_DENIED;
     const struct mvcc_version *version = member_stored(member, op->key.data, op->key.length);

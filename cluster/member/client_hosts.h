@@ -28,9 +28,9 @@ bool client_host_may_txn(const struct tls_subject *who, const struct store_txn *
 // host, and name its own certificate.
 bool client_host_may_replace(const struct tls_subject *who, enum record_kind kind,
                              const union record_value *before, const union record_value *after);
-// Returns STORE_DENIED unless the two functions above allow all of the transaction. A host can't
-// register before its host record flags it as a client host. If the flag is missing, this function
-// proposes it, and returns STORE_BUSY or the reason why it couldn't.
+// Returns STORE_DENIED unless client_host_may_txn() and client_host_may_replace() allow all of the
+// transaction. A host can't register before its host record flags it as a client host. If the flag
+// is missing, this function proposes it, and returns STORE_BUSY or the reason why it couldn't.
 enum store_status client_host_check_txn(struct member *member, const struct tls_subject *who,
                                         const struct store_txn *txn);
 // `filter_host` is the host whose filtered watch is requested (watch_filter.h), or NULL.
@@ -42,7 +42,8 @@ bool member_find_client_host(struct member *member, uint64_t id, struct member_r
 void member_each_client_host(struct member *member,
                              void (*each)(void *context, const struct member_record *record),
                              void *context);
-// The lists that client hosts poll, and the renewal of their certificates.
+// Handle a client host's poll of the access lists (members, removed hosts, revoked certificates),
+// and the renewal of its certificate.
 enum store_status member_request_access(struct member *member, const struct request *request,
                                         struct byte_reader *body);
 enum store_status member_request_host_renew(struct member *member, const struct request *request,

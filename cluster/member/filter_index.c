@@ -129,7 +129,7 @@ bool filter_index_update(struct filter_index *index, const struct mvcc *mvcc)
     }
     for (; done && at < mvcc->event_count; at++) {
         const struct mvcc_event *event = mvcc_event_at(mvcc, at);
-        // Only the key's latest event.
+        // Index each key only once, at its latest event.
         if (event->revision == event->key->versions[event->key->count - 1].mod)
             done = filter_index_take(index, mvcc, event->key);
     }

@@ -14,8 +14,8 @@ enum { RECORD_NAMES_MAX = 24 }; // indexed strings per record; legitimate record
 
 // All zero is an empty index. The sets are JSON objects, of which only the keys count.
 struct filter_index {
-    uint64_t revision; // of the store; 0: empty
-    json_t *by_name;   // for each text that could be a host's name: the set of keys that have it
+    uint64_t revision; // the store's revision at the last update; 0: the index is empty
+    json_t *by_name;   // maps each possible host name to the keys of the records that contain it
     // Keys that every filter must check: migrations, and records with too many strings.
     json_t *for_all;
     json_t *members; // names of the hosts that aren't known to be client hosts
@@ -28,7 +28,8 @@ void filter_index_clear(struct filter_index *index);
 
 // ---- what records say, without decoding them; a version may be NULL ----
 
-// This may also be true for a record that has the name in another field.
+// Whether the record contains the host's name. This is a text search, so it also matches a field
+// that doesn't refer to a host.
 bool stored_record_names(const struct mvcc_version *version, const char *host);
 // Finds the next text that could be a host's name, from the offset `*at` on. Begin with 0.
 bool stored_record_next_name(const struct mvcc_version *version, size_t *at,

@@ -16,12 +16,11 @@ struct member_options;
 // Writes a file in the folder "tls", which it creates if necessary (host_file_write()).
 int member_write_tls_file(const char *directory, const char *name, const char *text,
                           struct error *err);
-// Writes the host's key, its certificate chain (`own`, followed by the CA's certificate) and the
-// CA's certificate.
+// Writes the host's key, its certificate `own` and the CA's certificate.
 int member_write_host_tls(const char *directory, const char *ca, const char *own, const char *key,
                           struct error *err);
 // Creates the host's key and a certificate signed by `ca`, and writes both with the CA's
-// certificate.
+// certificate and key.
 int member_make_tls(const struct member_options *options, const struct certificate_pair *ca,
                     uint64_t member_id, struct error *err);
 

@@ -7,9 +7,10 @@
 // and the last committed entry that it has acknowledged. The peer had both on its disk before it
 // sent them, and neither ever decreases, because committed entries are never replaced.
 //
-// When a peer has restarted (its hello has another run id), it is reminded of the values of its
-// earlier processes. It compares them with what was on its disk at the start, because it may have
-// received the entries again since then.
+// When a peer has restarted (its hello has another run id), this member sends it a reminder with
+// the two values of its earlier processes. The peer compares them with what its disk held at
+// startup, not with its current state, because it may have received the lost entries again since
+// then.
 //
 // A member that detects a loss stops for good, and writes the reason to a file in its directory.
 #pragma once
@@ -43,8 +44,8 @@ int lost_writes_check(const char *directory, struct error *err);
 // Remembers the state that a message from the peer `id` relies on.
 void lost_writes_note(struct lost_writes *lost_writes, const struct member *member, uint64_t id,
                       const struct raft_message *message);
-// Notes which process of the peer is connected; 0: it didn't say. Returns whether the peer must get
-// the reminder in `frame`, as soon as this member is connected to it.
+// Notes the run id of the peer's connected process (0: the peer sent none). Returns whether the
+// reminder in `frame` must be sent to the peer once the outgoing connection is up.
 bool lost_writes_peer_connected(struct lost_writes *lost_writes, const struct member *member,
                                 uint64_t id, uint64_t run, uint8_t frame[LOST_WRITES_FRAME]);
 // Handles a reminder from another member. Returns false if it is malformed.

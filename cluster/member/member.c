@@ -241,8 +241,8 @@ bool member_exists(const char *directory)
     return found;
 }
 
-// From now on, the log holds this member's id. If the log were lost but this file were kept, the
-// host would join again with the same id, but without its earlier votes and entries.
+// From now on, the log holds this member's id. If the log were lost but the file "joining" were
+// kept, the host would join again with the same id, but without its earlier votes and entries.
 static int forget_joining(const struct member_options *options, struct error *err)
 {
     char path[PATH_MAX];
@@ -282,7 +282,7 @@ static int open_member(struct member *member, struct error *err)
     r = create_data(member, err);
     if (r)
         return r;
-    // The file may still exist if the process that prepared the directory was killed.
+    // The file "joining" may still exist if the process that prepared the directory was killed.
     if (forget_joining(o, err))
         return -err->code;
     if (etcd_file_exists(o->directory))

@@ -65,8 +65,8 @@ struct member_options {
     const char *tls_certificate, *tls_key, *tls_ca; // all or none
     const char *tls_name; // the name that other members' certificates must have; NULL: any name
     uint64_t certificate_seconds; // lifetime of new certificates for hosts
-    // Clients' certificates are valid only for `remote`. Otherwise, clients have the same rights as
-    // hosts.
+    // If set, clients' certificates are valid only for the protocols of `remote`, not for the
+    // store. If not, clients have the same rights as hosts.
     bool hosts_only;
     // Takes over a connection that speaks PROTOCOL_CONTROL or PROTOCOL_STREAM. `refusal` is the
     // reason why its certificate isn't valid for that, or NULL if it is. Without this callback, the
@@ -100,7 +100,8 @@ void member_options_default(struct member_options *options);
 // Checks the options as far as that is possible without a member. Returns 0, or a negative errno
 // and the message in `err`.
 int member_options_check(const struct member_options *options, struct error *err);
-// Whether the directory holds a member's log, even a damaged one, or says where its etcd is.
+// Whether the directory holds a member's log, even a damaged one, or the file with the location of
+// its etcd.
 bool member_exists(const char *directory);
 // Creates or joins a cluster if the directory is empty, and does nothing otherwise. Returns -ENOENT
 // if the directory is empty and the options ask for neither. Joining blocks until the cluster

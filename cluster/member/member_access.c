@@ -167,7 +167,8 @@ static enum store_status propose_client(struct member *member, const struct requ
     return status;
 }
 
-// Writes what the certificate says about its owner's rights, or "" for all rights (member.h).
+// Writes the certificate's organisational unit (OU), which states its owner's rights (member.h). ""
+// means all rights.
 static void format_unit(const struct client_record *record, char unit[TLS_NAME_SIZE])
 {
     bool tenant = record->tenant[0];

@@ -20,8 +20,8 @@ enum store_status member_ca_sign(struct member *member, const char *request, uin
 // again.
 enum store_status member_ca_sign_host(struct member *member, const struct member_record *record,
                                       const char *request, char **certificate);
-// Whether a peer has the CA's key, can read it in the store, or doesn't need it. If not, this sends
-// the key. `peer` may be NULL if it isn't known.
+// Whether a peer has the CA's key, or doesn't need it because the cluster has no CA of its own. If
+// it lacks the key, this sends it. `peer` may be NULL if it isn't known.
 bool member_ca_is_with(struct member *member, struct peer *peer);
 // Handles a message about the CA's key from the member `from`. `peer` is NULL if it isn't known.
 // Returns false if the message is malformed.

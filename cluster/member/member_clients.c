@@ -24,9 +24,9 @@ enum {
     CLIENTS_MAX = 1024,   // connections, besides those of client hosts
     HOST_CLIENTS = 8,     // extra connections per client host; an idle host has four
     PASSES_MAX = 32,      // handshakes per second that may skip the queue
-    // Limits for all clients together: unread answers, watches.
+    // Unread answers of all clients together, in bytes.
     QUEUED_MAX = 128 << 20,
-    WAITING_BYTES_MAX = 64 << 20, // watches and waiting reads
+    WAITING_BYTES_MAX = 64 << 20, // memory of all watches and waiting reads
     READING_BYTES = 4 << 20,      // waiting reads of one client
     JOIN_SECONDS = 60,            // time for a joining host to finish
     // A client host sends its own keepalive probes. A member's probes only free the connection
@@ -75,7 +75,7 @@ bool member_client_may_wait(const struct client *client, size_t bytes)
     const struct client *other;
     size_t own = 0;
     if (clients->waiting_bytes + bytes <= WAITING_BYTES_MAX / 4)
-        return true; // even if all waiting bytes belong to this certificate
+        return true; // within the share, even if this certificate had all waiting bytes
     LIST_FOREACH (other, &clients->list, link)
         if (other == client || has_same_certificate(other, client))
             own += other->reading_bytes + other->watch_bytes;
@@ -249,7 +249,7 @@ static void client_closed(void *owner, struct connection *connection, const char
 {
     struct client *client = owner;
     struct member *member = client->member;
-    // The connection never got as far as a request, so the log explains why.
+    // Log the reason only if the connection ended before its first request.
     if (!client->asked)
         member_log_refusal(member, connection, "a client", reason);
     member_clients_client_free(client);
@@ -271,8 +271,8 @@ static size_t member_clients_limit(const struct member *member)
     return files.rlim_cur / 4 * 3 > CLIENTS_MAX ? files.rlim_cur / 4 * 3 : CLIENTS_MAX;
 }
 
-// Counts the connection of a client host, and returns whether it may stay. Such a host always gets
-// the connections that were added for it, and half of the rest.
+// Counts the connection of a client host, and returns whether it may stay. Each client host may
+// have HOST_CLIENTS connections, and half of the rest.
 static bool client_host_count_connection(struct client *client)
 {
     struct clients *clients = client->member->clients;
@@ -283,7 +283,7 @@ static bool client_host_count_connection(struct client *client)
     const struct client *other;
     size_t limit = member_clients_limit(client->member), own = 0;
     if (clients->count <= limit / 4)
-        return true; // even if all waiting bytes belong to this certificate
+        return true; // within the share, even if this host had all connections
     LIST_FOREACH (other, &clients->list, link)
         own += other != client && has_same_certificate(other, client);
     return own < HOST_CLIENTS || share_allows(limit, clients->count - 1, own, 1);
@@ -332,7 +332,8 @@ static void client_ready(void *owner, struct connection *connection)
         member_log_refusal(member, connection, "a client's certificate", fault);
 }
 
-// The answer comes when the client host has something new to poll. It has no content.
+// A long poll: the empty answer is sent when the access lists no longer match the client host's
+// checksum.
 static enum store_status request_access_wait(struct member *member, const struct request *request,
                                              struct byte_reader *body)
 {
@@ -510,7 +511,7 @@ void member_client_accept(uv_stream_t *listener, int status)
     }
     connection_limit_silence(client->connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC,
                              false);
-    if (connection_is_ready(client->connection)) { // without TLS, no connection is authenticated
+    if (connection_is_ready(client->connection)) { // no TLS, so no handshake to wait for
         connection_identified(client->connection);
         connection_limit_frames(client->connection, CONNECTION_FRAME_MAX);
     }

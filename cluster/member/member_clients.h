@@ -36,7 +36,7 @@ struct byte_writer *member_begin_answer(struct member *member);
 // Whether the client may get further answers. That depends on how much this client and all clients
 // together have left unread.
 bool member_client_has_capacity(const struct client *client);
-// Whether all clients together have left so little unread that each of them has capacity.
+// Whether the unread answers of all clients together are below their common limit.
 bool member_clients_keep_up(const struct member *member);
 // Counts a request in progress, with the bytes that it occupies. Returns false if the client, or
 // all clients with its certificate, already occupy too many.
@@ -46,11 +46,11 @@ void member_client_end(struct client *client, size_t bytes);
 const struct tls_subject *member_client_subject(const struct client *client);
 // Whether the client may get a new certificate now. It may get the next one a second later.
 bool member_client_may_renew(struct client *client);
-// Calls member_end_token() for the client host that polls, until its token is gone. So each poll
-// repeats a removal that has failed, and the polls after that cost no search.
+// Calls member_end_token() at each poll of a client host, until its join token is gone. So a failed
+// removal is retried, and later polls don't have to search the tokens.
 void member_client_end_token(struct client *client, uint64_t id);
-// Returns member_access_sum(), usually without making the lists. A member's new address may take a
-// second to show.
+// Returns member_access_sum(), usually from a cache. A member's new address may take a second to
+// show.
 uint32_t member_clients_access_sum(struct member *member);
 
 // Whether no leader has been known for so long that clients shouldn't wait any more.

@@ -34,7 +34,7 @@ struct client {
     // knows.
     struct request access_request;
     uint32_t access_sum;
-    struct txn_base base; // for REQUEST_TXN_PATCH
+    struct txn_base base; // its last transaction, to which a REQUEST_TXN_PATCH applies
 };
 
 enum { HOST_COUNTERS = 1 << 14 };
@@ -42,11 +42,11 @@ enum { HOST_COUNTERS = 1 << 14 };
 struct clients {
     LIST_HEAD(, client) list;
     unsigned count;
-    unsigned client_hosts; // in the store
+    unsigned client_hosts; // number of client hosts in the store
     unsigned passed;       // handshakes that have skipped the queue in this second
     // Connections of client hosts, by a hash of the name. Several hosts may share a counter.
     unsigned of_hosts[HOST_COUNTERS];
-    // The clients that a tick may have work for. The others cost no time.
+    // The clients that a tick may have work for. Ticks skip all other clients.
     LIST_HEAD(, client) attended;
     LIST_HEAD(, watch) watches; // of all clients
     // Bytes that clients had not read at the last tick, and those added since.
@@ -60,8 +60,8 @@ struct clients {
     uint64_t leaderless_ticks;
 };
 
-// member_clients.c: Has the following ticks service the client, until it has read everything and
-// waits for nothing.
+// member_clients.c: Adds the client to the list `attended`. Each tick then serves the client, until
+// it has read everything and waits for nothing.
 void member_client_attend(struct client *client);
 // Whether a request of this size may be queued for the client. Each certificate has its own share
 // of the limit.

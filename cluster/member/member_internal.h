@@ -102,7 +102,7 @@ enum store_status member_propose_txn(struct member *member, const struct store_t
 // Answers the client of a change, if it is still there. `answer` comes from the state machine.
 void member_answer_write(struct member *member, const struct request *request,
                          enum store_status status, const struct byte_writer *answer);
-// Answers with a hash of this member's copy at that position of its history.
+// Answers with the hash of this member's copy of the store at `position` (a log index or revision).
 enum store_status member_answer_hash(struct member *member, const struct request *request,
                                      uint64_t position, uint64_t hash);
 
@@ -118,7 +118,8 @@ enum store_status member_read(struct member *member, const struct request *reque
                               read_handler *answer, const void *body, size_t length);
 // Like member_read(), for a read that may take long, and may be answered later. Other reads
 // overtake it, and the loop answers one bulk read at a time. So hosts keep their leases while many
-// others start. `continues`: the client has begun to read that revision.
+// others start. `continues`: this is a further page of a revision that the client has begun to
+// read.
 enum store_status member_read_bulk(struct member *member, const struct request *request,
                                    read_handler *answer, bool continues, const void *body,
                                    size_t length);
@@ -128,7 +129,7 @@ void member_reads_confirm(struct member *member, uint64_t number, uint64_t posit
 // Answers the reads up to the position that the copy has reached. Returns false if there are more
 // than the loop has time for.
 bool member_reads_answer(struct member *member, uint64_t reached);
-// Refuses the reads that wait for a later position.
+// Refuses the reads that wait for a position after `reached`.
 void member_reads_give_up(struct member *member, uint64_t reached);
 void member_reads_forget_client(struct member *member, const struct client *client);
 
@@ -154,12 +155,12 @@ enum store_status member_propose(struct member *member, struct byte_writer *comm
 // renewals of many hosts into few disk writes.
 enum store_status member_propose_later(struct member *member, struct byte_writer *command,
                                        const struct request *request);
-// Functions of the back end.
+// The callbacks confirm() and forget_client() of raft_backend.
 enum store_status member_raft_confirm(struct member *member, uint64_t number);
 void member_forget_client(struct member *member, const struct client *client);
-// Renews the store lease whose id is in `body`. This member was still the leader after it had
-// received the request, so no other leader can have ended the lease by then. The new time starts
-// now, which is later than the holder assumes, so the lease can't end too early.
+// Renews the key lease whose id is in `body`. This member was still the leader after it had
+// received the request, so no other leader can have ended the lease by then. The TTL restarts now,
+// which is later than the holder assumes, so the lease can't end too early.
 read_handler member_renew_lease;
 // Call it when a snapshot that ends with `last` has replaced entries that were never applied here.
 void member_pending_skipped(struct member *member, struct raft_position last);

@@ -22,8 +22,8 @@
 enum {
     TOKEN_PREFIX = 7,
     TOKEN_KEY_SIZE = TOKEN_PREFIX + SECRET_DIGEST_SIZE - 1,
-    TOKEN_UNUSED = 8, // length of the value: the time of expiry
-    TOKEN_USED = 16,  // length of the value: the time of expiry, and the member's id
+    TOKEN_UNUSED = 8, // size of an unused token's value: the expiry time
+    TOKEN_USED = 16,  // size of a used token's value: the expiry time and the member's id
     EXPIRED_AT_ONCE = 16,
     CERTIFICATE_PREFIX = 13,
     CERTIFICATE_KEY_SIZE = CERTIFICATE_PREFIX + 16,
@@ -141,8 +141,9 @@ static void compare_name(void *context, const struct member_record *other)
         namesake->found = true;
 }
 
-// The rights of a client host depend on its name, so no other host may have that name. (Members
-// with equal names are distinguished by their ids, and their hosts when they register.)
+// The rights of a client host depend on its name, so no other host may have that name. (Two members
+// may have the same name here: their ids differ, and the conflict is handled when their hosts
+// register.)
 static bool name_is_taken(struct member *member, const struct member_record *record,
                           const struct member_record *members, unsigned count)
 {

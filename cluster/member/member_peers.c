@@ -195,7 +195,8 @@ static bool decode_hello(struct hello *hello, const uint8_t *payload, size_t len
     return !r.failed && hello->from != 0;
 }
 
-// As the leader, such a member could remove voters that the others need for a majority.
+// Whether the peer lacks PEER_REQUIRED. As the leader, such an old member could remove voters that
+// the others need for a majority.
 static bool hello_is_too_old(const struct hello *hello)
 {
     return (hello->abilities & PEER_REQUIRED) != PEER_REQUIRED;
@@ -283,12 +284,12 @@ static void meet(struct peer *peer, uint64_t run)
         connection_send(peer->connection, PROTOCOL_PROMISED, reminder, sizeof(reminder));
 }
 
-// Returns how long the other side of a connection may be silent. On a broken connection that still
-// looks open, votes and heartbeats would wait longer than that and arrive too late.
+// Returns how long a peer may be silent before its connection is closed. Votes and heartbeats that
+// wait longer than an election timeout on a broken connection would arrive too late anyway.
 static uint64_t silence_limit(const struct member *member)
 {
     uint64_t limit = member->options.election_max_ns;
-    // TCP retransmits its SYN after this time.
+    // At least a second, because TCP only retransmits a lost SYN after that time.
     return limit > NSEC_PER_SEC ? limit : NSEC_PER_SEC;
 }
 
@@ -549,7 +550,7 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
     else if (hello.newest_command < member->state_machine->version)
         why = REFUSED_VERSION;
     else if (fault) {
-        // The certificate is refused for every id.
+        // A refused certificate stays refused, whichever member id the hello claims.
         member_log_refusal(member, inbound->connection, "a caller at the port for members", fault);
         return false;
     } else if (hello_is_too_old(&hello)) {

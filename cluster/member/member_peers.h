@@ -32,8 +32,8 @@ bool member_peer_is_heard(const struct member *member, uint64_t id);
 // Returns the newest command version that all members understand, or 0 if it isn't known for all of
 // them.
 uint32_t member_peers_understand(struct member *member);
-// Sets the addresses that the member itself has reported. They may be newer than its record.
-// Returns false if it hasn't reported them.
+// Sets `peer` and `client` to the addresses that the member `id` itself has reported. They may be
+// newer than its record. Returns false if it hasn't reported any.
 bool member_peer_addresses(struct member *member, uint64_t id, const char **peer,
                            const char **client);
 // Returns the index of the entry that last changed an address in a member's record.
@@ -43,15 +43,16 @@ uint64_t member_peers_addresses_index(const struct member *member);
 
 enum {
     PEER_HOLDS_CA = 2,
-    // Each member sends these two flags, and the previous release acts on them: it accepts the
-    // frames for certificates (1), and as the leader it removes only members without a vote (4).
+    // Two flags that every member sends, because the previous release checks them. 1: the sender
+    // accepts the frames for certificates. 4: as the leader, the sender removes only members
+    // without a vote.
     PEER_REQUIRED = 1 | 4,
 };
 // Returns which of these flags the peer has reported.
 uint8_t member_peer_abilities(const struct peer *peer);
 void member_peer_set_holds_ca(struct peer *peer, bool holds);
-// Whether the peer may get a frame of this type (PROTOCOL_CA_KEY or PROTOCOL_CERTIFICATE) now. The
-// next one may follow `ticks` later.
+// Rate limit: whether a frame of this type (PROTOCOL_CA_KEY or PROTOCOL_CERTIFICATE) may be sent to
+// the peer now. If so, the next one is allowed `ticks` later.
 bool member_peer_may_get(struct peer *peer, uint16_t type, uint64_t ticks);
 // Sends a frame that contains a text, if the peer is connected.
 void member_peer_send_text(struct peer *peer, uint16_t type, const char *text);

@@ -25,7 +25,7 @@ struct pending {
     TAILQ_ENTRY(pending) link;
     struct raft_position position;
     struct request request;
-    struct byte_writer command; // while it is in driver.held
+    struct byte_writer command; // only set while the proposal is in driver.held
 };
 
 struct driver {
@@ -35,7 +35,7 @@ struct driver {
     struct {
         uint64_t index, chain;
     } chains[CHAINS];
-    uint64_t lease_term;    // the term in which this member keeps deadlines of store leases
+    uint64_t lease_term;    // the term in which this member keeps deadlines of key leases
     uint64_t compact_asked; // last revision that automatic compaction proposed
     uint32_t version_asked; // command version that this leader proposed in its term
     uint64_t write_number;
@@ -158,7 +158,7 @@ enum store_status member_propose(struct member *member, struct byte_writer *comm
     struct pending *pending = pending_create(command, request);
     if (!pending)
         return STORE_BUSY;
-    propose_held(member); // in the same write to the disk
+    propose_held(member); // held renewals share this proposal's disk write
     enum store_status status = pending_propose(member, pending);
     if (status == STORE_OK)
         return STORE_OK;
@@ -169,7 +169,8 @@ enum store_status member_propose(struct member *member, struct byte_writer *comm
 }
 
 // For how many ticks renewals are gathered: a tenth of their interval, in whole heartbeats, and a
-// second at most. A renewal's waiting time is lost from the deadline that it grants.
+// second at most. The delay must be short, because it reduces the time left until the machine
+// deadline that the renewal grants.
 static uint64_t member_raft_hold_ticks(const struct member *member)
 {
     const char *key = record_kind_prefix(RECORD_SETTINGS);
@@ -275,8 +276,8 @@ static void note_lease(struct member *member)
     lease->expiring = false;
 }
 
-// Restarts the TTL of all store leases. The previous leader may have granted or renewed each of
-// them just before it failed.
+// Restarts the TTL of all key leases. The previous leader may have granted or renewed each of them
+// just before it failed.
 static void take_over_leases(struct member *member, uint64_t term)
 {
     struct store_lease *lease;
@@ -303,7 +304,7 @@ static bool member_raft_apply_entry(struct member *member, const struct raft_ent
         answer && !member_client_has_capacity(pending->request.client) ? 0 : STORE_ANSWER_BYTES_MAX;
     int r = state_machine_apply(machine, entry->index, entry->data, command ? entry->length : 0,
                                 answer);
-    machine->answer_bytes = STORE_ANSWER_BYTES_MAX; // other clients' reads follow
+    machine->answer_bytes = STORE_ANSWER_BYTES_MAX; // restore the limit for later reads
     if (r) {
         member_end(member, -r,
                    r == -EPROTONOSUPPORT
@@ -336,7 +337,7 @@ enum store_status member_raft_confirm(struct member *member, uint64_t number)
     return r == RAFT_ERROR_NOT_READY ? STORE_BUSY : member_status_of(r);
 }
 
-// Only the leader knows the deadlines of store leases.
+// Only the leader knows the deadlines of key leases.
 static bool keeps_leases(const struct member *member)
 {
     struct raft_status status;

@@ -111,8 +111,8 @@ void member_reads_confirm(struct member *member, uint64_t number, uint64_t posit
     }
 }
 
-// Answers one large read. Clients that have begun come first: if all took turns, each would need so
-// long that its revision is compacted before it has everything.
+// Answers one large read. Clients that are in the middle of a paged read come first. If all clients
+// took turns, each would be so slow that its revision is compacted before its last page.
 static void member_reads_answer_large(struct member *member, struct reading *bulk,
                                       struct reading *continuation)
 {

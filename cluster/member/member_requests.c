@@ -64,8 +64,9 @@ enum store_status member_request_txn(struct member *member, const struct request
                : of_client_host && reads_ranges(&member->txn->txn)
                    ? member_read_bulk(member, request, member_answer_read, is_past, bytes, length)
                    : member_read(member, request, member_answer_read, bytes, length);
-    // If etcd doesn't have the earlier state, only the etcd member that was asked refuses the
-    // transaction. The other etcd members carry it out, and etcd's data differs from then on.
+    // A transaction that writes must not read an earlier revision. If etcd has compacted that
+    // revision, only the etcd member that was asked refuses the transaction. The other etcd members
+    // carry it out, and their copies diverge.
     if (is_past || reads_past(member->txn->txn.otherwise, member->txn->txn.otherwise_count))
         return STORE_INVALID;
     return member->backend->write(member, &member->txn->txn, request);

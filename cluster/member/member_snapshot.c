@@ -21,7 +21,7 @@ struct snapshots {
     struct store_snapshot *taking;
     bool taking_done;
     uint64_t again;  // after a failure: take no snapshot before this tick
-    uint64_t size;   // of the last snapshot since startup; 0: none
+    uint64_t size;   // bytes of the last snapshot since startup; 0: none
     uint64_t logged; // bytes of the entries that were applied since that snapshot began
     // The batch of a received snapshot. It waits until the store is decoded.
     struct wal_batch *installing;
@@ -109,8 +109,9 @@ void member_snapshot_tick(struct member *member)
     struct snapshots *s = member->snapshots;
     struct raft_status status;
     raft_inspect(member->raft, &status);
-    // A starting member knows the others' addresses only from its snapshot. It can apply later
-    // entries only when there is a leader, and it needs the addresses to find one.
+    // A changed address also requires a snapshot. A starting member knows the others' addresses
+    // only from its snapshot. It can apply later entries only when there is a leader, and it needs
+    // the addresses to find one.
     bool due = is_snapshot_due(member, &status) ||
                status.snapshot.index < member_peers_addresses_index(member);
     if (due && !s->taking && !s->installing && member->ticks >= s->again &&

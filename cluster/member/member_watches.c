@@ -171,7 +171,8 @@ static bool serve_watch(struct watch *watch, const struct changed_names *changed
             through = mvcc->revision;
         if (count || reports)
             count += watch_add_lazy(watch, mvcc, through, w);
-        // A filtered watch can't retry, because its filter has changed.
+        // Out of memory: retry later. A filtered watch can't, because collecting the events has
+        // already changed its filter.
         if (w->failed && !watch->has_filter)
             break;
         watch->next = through + 1;
@@ -234,7 +235,7 @@ static enum store_status watch_decode(struct watch *wanted, struct byte_reader *
         !client_host_may_watch(subject, wanted->key, wanted->span, wanted->end,
                                wanted->has_filter ? wanted->filter.host : NULL))
         return STORE_DENIED;
-    // A filtered watch needs more memory than other watches.
+    // A filtered watch needs much memory, so it is only allowed to a client without other watches.
     return client->watch_count >= (wanted->has_filter ? 1 : WATCHES_MAX) ? STORE_TOO_LARGE
                                                                          : STORE_OK;
 }
@@ -327,7 +328,8 @@ enum store_status member_request_watch_cancel(struct member *member, const struc
     return STORE_OK;
 }
 
-// The answer is a frame of the watch.
+// On success there is no separate answer: the watch reports its progress in a PROTOCOL_EVENTS
+// frame.
 enum store_status member_request_progress(struct member *member, const struct request *request,
                                           struct byte_reader *body)
 {

@@ -20,8 +20,8 @@ struct membership {
     // Removals that this member has begun as the leader of `term`. They aren't stored, so a removal
     // that is abandoned leaves nothing behind.
     uint64_t term;
-    uint64_t leads_since;   // the last tick in which it didn't lead yet
-    uint64_t removal_index; // of the last removal that it has proposed
+    uint64_t leads_since;   // the last tick in which this member wasn't the leader
+    uint64_t removal_index; // log index of the last removal that this member has proposed
     struct leaving {
         uint64_t id, until; // the member `id` gets no vote before the tick `until`
     } leaving[RAFT_MEMBERS_MAX];
@@ -151,7 +151,8 @@ static void correct_addresses(struct member *member)
         member->membership->addresses_again = member->ticks + member_ticks_of(member, 1);
 }
 
-// The search visits each token that was removed since the last compaction, so it is rare.
+// Removes the join tokens of members that are up. This runs only once a second, because the search
+// also visits all tokens that were deleted since the last compaction.
 static void membership_end_used_tokens(struct member *member)
 {
     struct member_record records[RAFT_MEMBERS_MAX];
@@ -199,7 +200,8 @@ static bool membership_is_leaving(const struct member *member, uint64_t id)
     return false;
 }
 
-// Uses the member's entry, or else the oldest one.
+// Keeps the member `id` without a vote for LEAVING_SECONDS. Reuses its entry in `leaving`, or else
+// the oldest entry.
 static void membership_set_leaving(struct member *member, uint64_t id)
 {
     struct leaving *leaving = member->membership->leaving, *entry = leaving;
@@ -277,8 +279,8 @@ static void fill_to_odd(struct member *member, struct plan *plan)
         target = MEMBER_VOTERS_AUTO;
     if (target > 0 && target % 2 == 0) // it is 0 if the only voter leaves and no other is ready
         target--;
-    // Either all of them become voters or none, because some of them alone could make the number
-    // even.
+    // Promote all of the chosen learners or none. Promoting only some could leave an even number of
+    // voters.
     unsigned more = target > plan->voters ? target - plan->voters : 0;
     bool ready = true;
     for (unsigned i = 0; i < more; i++)
@@ -445,7 +447,7 @@ static enum store_status membership_take_votes(struct member *member, const uint
     if (count >= member_list_records(member, plan.records, RAFT_MEMBERS_MAX))
         return STORE_LAST_MEMBER;
     if (member->backend->location)
-        return STORE_OK; // etcd's own members vote
+        return STORE_OK; // with etcd, ferry's members have no votes
     const struct membership before = *member->membership;
     for (unsigned i = 0; i < count; i++) {
         membership_set_leaving(member, ids[i]);
@@ -456,7 +458,7 @@ static enum store_status membership_take_votes(struct member *member, const uint
     plan_make(member, &status, &plan);
     if (majority_is_alive(member, &plan))
         return STORE_BUSY;        // membership_reconcile() follows this plan
-    *member->membership = before; // removals by other requests go on
+    *member->membership = before; // undo this request, but keep the removals of other requests
     if (!plan_has_candidate(&plan))
         return STORE_LAST_VOTER;
     return plan_may_gain_majority(member, &plan) ? STORE_BUSY : STORE_TOO_FEW_VOTERS;

@@ -149,8 +149,8 @@ static void raft_backend_inspect(const struct member *member, struct raft_status
     raft_inspect(member->raft, status);
 }
 
-// Whether the operations need memory beyond that of older revisions. A full store still replaces
-// small values, because hosts would otherwise lose their leases.
+// Whether the operations add a key or write a large value. A full store refuses those, but still
+// replaces small values, because hosts would otherwise lose their leases.
 static bool writes_more(const struct member *member, const struct store_op *ops, size_t count)
 {
     for (size_t i = 0; i < count; i++) {

@@ -9,8 +9,8 @@
 #include "store/net/connection.h"
 
 enum {
-    NAMES_MAX = 4096,                // in a filter
-    FIRST_NAMES_MAX = NAMES_MAX / 2, // at the start, leaving space to grow
+    NAMES_MAX = 4096,                // most host and machine names in a filter
+    FIRST_NAMES_MAX = NAMES_MAX / 2, // most names at the start, so that the filter can grow
     NAME_BYTES = 128,                // memory for one name in a jansson object
     DECODED_MAX = 2 << 20,           // bytes decoded for one answer, which blocks the member's loop
 };
@@ -29,7 +29,7 @@ struct filter_writer {
     uint64_t revision;
     struct byte_writer *w;
     uint32_t count;
-    size_t decoded; // bytes
+    size_t decoded; // bytes of records decoded so far; see DECODED_MAX
 };
 
 void watch_event_encode(struct byte_writer *w, uint8_t kind, const struct mvcc_key *key,
@@ -187,7 +187,7 @@ static void filter_consider(struct filter_writer *out, const struct record_key *
         filter_write_machine(out, key->name);
 }
 
-// Writes all records of a kind whose names begin with `host` and a slash, if `host` isn't NULL.
+// Writes all records of a kind. If `host` isn't NULL, writes only those named "HOST/...".
 static void filter_write_range(struct filter_writer *out, enum record_kind kind, const char *host)
 {
     char prefix[RECORD_KEY_SIZE];
@@ -287,7 +287,7 @@ uint32_t watch_filter_write_change(struct watch_filter *filter, const struct mvc
     return out.count;
 }
 
-// ---- news ----
+// ---- changed names ----
 
 static bool changed_names_add(struct changed_names *changed, uint64_t revision, uint16_t bit)
 {

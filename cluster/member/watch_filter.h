@@ -9,7 +9,8 @@
 // Nothing is ever removed from the filter. So after each revision, the client has either all
 // records of a host or machine, or none.
 //
-// The client also learns which machines of the whole cluster are sending their memory.
+// The client also learns which machines of the whole cluster are in the memory transfer of a live
+// migration.
 #pragma once
 
 #include <jansson.h>
@@ -38,8 +39,8 @@ void watch_filter_free(struct watch_filter *filter);
 // Returns the approximate memory use of the filter's names.
 size_t watch_filter_bytes(const struct watch_filter *filter);
 
-// Writes the events that make up the present state, and returns their number. Call it first.
-// It updates `index`, which belongs to this store.
+// Writes the events that make up the present state, and returns their number. Call it before
+// watch_filter_write_change(). It updates `index`, which belongs to this store.
 uint32_t watch_filter_write_state(struct watch_filter *filter, const struct mvcc *mvcc,
                                   struct filter_index *index, struct byte_writer *w);
 // Writes the events that follow from a change, and returns their number.

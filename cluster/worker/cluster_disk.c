@@ -209,7 +209,8 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
                            "and its cloud-init seed last");
 }
 
-// The disk comes last: if it exists, all other files do.
+// Creates all files except the system disk, and chooses that disk's size. The disk is created last,
+// so its existence shows that all other files exist.
 static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_t *size,
                                 struct error *err)
 {
@@ -286,11 +287,11 @@ int cluster_disk_make(json_t *description, cluster_image_source *source, struct 
 struct machine_removal {
     struct pool_removal volumes;
     struct disk_expectation expected;
-    bool has_departed; // no user has deleted the machine: another cluster has it
+    bool has_departed; // the machine wasn't deleted, but has migrated to another cluster
 };
 
-// Fails if the file may have data that the machine lacked, or that hasn't reached the other
-// cluster.
+// Fails if deleting the file could lose data: it may have diverged from the machine's disk, or may
+// not have been copied to the other cluster.
 static int cluster_disk_check_data(const struct machine_removal *removal, const char *path,
                                    struct error *err)
 {
@@ -316,7 +317,8 @@ static int cluster_disk_check_removal(const struct pool_removal *volumes, const 
     return r ? r : volumes_may_remove(path, &volumes->machine, err);
 }
 
-// Beside a diverged copy, there may be snapshots that the machine didn't have.
+// If one of the disks may have diverged, the snapshots beside it may exist nowhere else. Then they
+// are only removed if a migration has copied them.
 static int cluster_disk_remove_snapshots(const struct machine_removal *removal, const json_t *disks,
                                          struct error *err)
 {
@@ -329,7 +331,8 @@ static int cluster_disk_remove_snapshots(const struct machine_removal *removal, 
     return cluster_snapshots_remove_all(disks, &removal->volumes.machine, only_old, err);
 }
 
-// A copy that stays because of its data keeps its epoch file: the removal may be repeated.
+// Releases the machine's claims on its disks. A copy that cluster_disk_check_data() protects keeps
+// its epoch file, so that a repeated removal protects it again.
 static int cluster_disk_give_up(const struct machine_removal *removal, const json_t *disks,
                                 struct error *err)
 {

@@ -19,13 +19,15 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
                                  const struct image_pull_options *options, struct image *image,
                                  struct error *err);
 
-// `description` is the machine's, with "volumes" to make in pools, and what to "restore"
-// (cluster_snapshots.h). The description is modified. Writes a line to standard output for each
-// step. If the description has "cluster", its image comes from `source`. If its "image" has
-// "only_fills", this only completes a disk. Returns 0 or -errno with a message.
+// Creates a machine's files. `description` is the machine's description, plus the "volumes" to
+// create in pools and the snapshot to "restore" (cluster_snapshots.h). The description is modified.
+// Writes a line to standard output for each step. If the description has "cluster", its image comes
+// from `source`. If its "image" has "only_fills", this only completes a disk. Returns 0 or -errno
+// with a message.
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
-// `made` has the machine's "uuid", and what to remove: its "directory", its volumes in "pools", its
-// right to "disks", and those "copies" that are stale according to "expected". With "keys" (struct
-// pool_removal), other volumes and diverged copies stay. With "departed", only what a migration has
-// copied is removed. Returns 0 or -errno with a message.
+// Removes a deleted machine's files. `made` has the machine's "uuid", and what to remove: its
+// "directory", its volumes in "pools", its claims on "disks", and those "copies" that are stale
+// according to "expected". With "keys" (struct pool_removal), volumes with other keys and diverged
+// copies are kept. With "departed" (the machine has migrated to another cluster), only files that
+// the migration has copied are removed. Returns 0 or -errno with a message.
 int cluster_disk_remove(json_t *made, struct error *err);

@@ -21,13 +21,13 @@ struct survey {
     const json_t *request, *machines;
     // Indexed by inode, because machines can have several names for a file. Each has "path",
     // "file", "local" and "uses" as in the request. If a pool has marker files for it: "marked",
-    // and perhaps "made_for". A directory of "snapshots" is listed like a file. An unused volume of
-    // other storage than a directory has its name as "file", and "pool" and "size".
+    // and perhaps "made_for". A directory of "snapshots" is listed like a file. An unused volume in
+    // a pool that isn't a directory has its name as "file", and "pool" and "size".
     json_t *files;
-    json_t *problems; // of pools
+    json_t *problems; // messages about pools that can't be read and files that can't be pruned
 };
 
-// What is known about one of these files.
+// What is known about one of the survey's files.
 struct finding {
     const json_t *entry;
     const char *file;
@@ -125,7 +125,8 @@ struct volume_scan {
     const json_t *pool;
 };
 
-// A machine can name a volume by its pool, its device or its address. Each has the volume's key.
+// A machine can refer to a volume by its pool, its device path or its URL. All three forms contain
+// the volume's key.
 static bool survey_is_unused_volume(void *opaque, const char *name)
 {
     const struct volume_scan *scan = opaque;
@@ -150,8 +151,8 @@ static void survey_add_volume(void *opaque, const struct pool_volume *volume)
                          "size", (json_int_t)(volume->size & INT64_MAX)));
 }
 
-// Such storage has no copies, and may be slow. So only a list asks it, and a request for its
-// volumes.
+// Scans a pool that isn't a directory. Such a pool has no stale copies, and may be slow. So it is
+// only scanned for "list", or if the request names one of its volumes.
 static void survey_scan_volumes(struct survey *survey, const json_t *object)
 {
     const char *name = json_field_text(object, "name"),
@@ -217,8 +218,8 @@ static void finding_choose_machine(struct finding *f, const struct survey *surve
     disk_expectation_from_json(&f->expected, json_object_get(f->machine, "expected"));
 }
 
-// Whether the machine only has the path in common with the file, because its disk is on another
-// host.
+// Whether another host holds the machine's local disk. The file at the same path on this host then
+// isn't the disk that the machine uses.
 static bool survey_is_elsewhere(const struct survey *survey, const json_t *use)
 {
     const json_t *expected = json_object_get(survey_machine_of(survey, use), "expected");
@@ -298,7 +299,8 @@ static bool finding_is_file(const struct finding *f)
     return managed_disk_is_file(&(struct disk_config){.path = (char *)f->file});
 }
 
-// With `lock`, the result holds until the caller closes the lock. Only then can this fail.
+// Examines a file. If `lock` isn't NULL, the file is locked, and the finding stays valid until the
+// caller closes *lock. Without `lock`, this can't fail.
 static int finding_make(struct finding *f, const struct survey *survey, const json_t *entry,
                         int *lock, struct error *err)
 {
@@ -502,7 +504,7 @@ static int survey_remove(const struct survey *survey, json_t **result, struct er
     r = deletes ? finding_delete(&f, err) : disk_files_check_deletion(f.file, &f.facts, err);
     if (r == -EPERM && !deletes) // a confined path doesn't open a file with several hard links
         r = 0;
-    if (!r && !deletes) // a user's file is only forgotten
+    if (!r && !deletes) // keep a user's file, and remove only its epoch file
         r = disk_files_delete_side_file(f.file, ".epoch", err);
     *result = r ? NULL : json_pack("{s:b}", "deleted", deletes);
     return r;
@@ -539,7 +541,7 @@ static int survey_outdate(const struct survey *survey, json_t **result, struct e
 }
 
 // Whether this host has a copy of one of the machine's disks that isn't known to be old. The
-// machine may then run from a backup, without its snapshots.
+// machine may then be running from a backup, so the snapshots here may be the only ones.
 static bool survey_has_doubt(const struct survey *survey, const json_t *machine)
 {
     const char *key;
@@ -558,8 +560,9 @@ static bool survey_has_doubt(const struct survey *survey, const json_t *machine)
     return false;
 }
 
-// With "old", the user confirms that the current snapshots and the disks of stopped machines exist.
-// While their holder is lost, an old copy may be all that is left.
+// With "old", the user confirms that the current versions of snapshots and of stopped machines'
+// disks exist, so their old copies may be deleted. The holder must also be alive: otherwise an old
+// copy may be all that is left.
 static bool finding_may_be_pruned(struct finding *f, const struct survey *survey)
 {
     f->facts.is_requested = f->is_copy && f->facts.state == DISK_STATE_OLD &&

@@ -1,11 +1,11 @@
 // New machines of a cluster, as `ferry vm create` and `vm.create` describe them for its hosts.
 //
-// The own disk of a machine from an image begins as a copy of the image, and is in a pool, like
+// The system disk of a machine from an image begins as a copy of the image, and is in a pool, like
 // other disks of the cluster. So only the host that starts a machine for the first time needs the
 // image: later hosts find all files in the pool. Before the first start, ferryd makes the files
 // there (cluster/worker/cluster_disk.h). Everything needed for that is in the description:
 //
-//   "disks"   the first one is the machine's own, the last one is its seed (host/images/seed.h)
+//   "disks"   the first one is the system disk, the last one is its seed (host/images/seed.h)
 //   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
 //             user_data}}: the exact version of the image, the size of the disk if the user has
 //             chosen it, and what the seed will say. `user_data` is in Base64.
@@ -25,7 +25,7 @@ struct cluster_machine {
     const char *pool;     // where its disk will be: a pool, or a directory; NULL: the only pool
     const json_t *hosts;  // with an image: the hosts and their pools, from cluster.hosts
     const json_t *images; // the cluster's images, from image.copies; may be NULL
-    struct image_pull_options transfer; // how the search for the image is shown
+    struct image_pull_options transfer; // reports the progress of the image lookup
     bool for_others; // don't reveal anything about this host's files to the caller
 };
 

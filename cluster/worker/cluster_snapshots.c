@@ -41,8 +41,8 @@ struct snapshot_dir {
     char directory[PATH_MAX];
 };
 
-// The disk that has given the directory its name may have left the machine. So any directory with
-// the machine's UUID counts, if it lies beside `disk`.
+// Finds the path of the snapshot directory. It is named after a disk that may have been detached
+// since. So any directory beside `disk` whose name ends with the machine's UUID counts.
 static int snapshot_dir_name(const char *disk, const struct uuid *machine, char out[PATH_MAX],
                              struct error *err)
 {
@@ -93,8 +93,8 @@ int cluster_snapshots_remove_directory(const char *directory, bool only_old, str
     return r ? error_set_errno(err, -r, "removing the snapshots in '%s'", directory) : 0;
 }
 
-// The paths aren't confined. Only a directory with this machine's UUID shows that it has had the
-// disk.
+// The paths in `disks` aren't confined, so they could name any file. Only a snapshot directory with
+// this machine's UUID proves that the disk was the machine's.
 int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine, bool only_old,
                                  struct error *err)
 {
@@ -160,7 +160,8 @@ static int job_begin(const struct snapshot_dir *location, const char *verb, cons
                : error_set_errno(err, -r, "%s in '%s'", doing, location->directory);
 }
 
-// The next command may begin when the caller has the result.
+// Records the result and unlocks explicitly, because the parent process may still have the file
+// open. So the next command can begin as soon as the caller has the result.
 static int job_end(int job, int result, const struct error *err)
 {
     job_write(job, result ? "failed" : "done", result ? err->message : "");
@@ -386,7 +387,8 @@ static int snapshot_op_list(const struct snapshot_op *op, bool has_free_slot, js
     return 0;
 }
 
-// A disk that shares its blocks with its base, or has arrived without it, has no map.
+// Clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
+// reflink copy, or a migration has copied it in full.
 static void snapshot_op_forget_unused_bases(struct machine_config *config)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
@@ -567,7 +569,8 @@ static int restore_replace(const struct snapshot_dir *location, int job, const c
         r = snapshot_restore_claim(&restore, err);
     if (!r) // the locks keep the machine from starting until the files are replaced
         r = snapshot_has_run_since(&location->home, restore.record, epoch, err);
-    // If this host was cut off from NFS for long, another host may have removed the copies.
+    // Test with a write that the job's lock still holds. If this host was cut off from NFS for
+    // long, another host may have taken the lock and removed the prepared copies.
     if (!r && (pwrite(job, "b", 1, 0) != 1 || fdatasync(job) != 0))
         r = error_set_errno(err, errno, "the lock of the snapshots may be lost");
     if (!r && json_object_set_new(restore.record, "epoch", json_integer((json_int_t)epoch)) != 0)

@@ -28,7 +28,7 @@
 // paths, the "runtime_dir", whether it "runs", what is "expected" of its disks, and its
 // "new_disks". *result is the method's result.
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
-// Does what disk_export_open() does, for the machine of such a request.
+// Does what disk_export_open() does, for the machine of a request as in cluster_snapshots_ask().
 int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
                                 disk_export_sink *sink, void *opaque, struct error *err);
 // Removes DISK.ferry-UUID with all snapshots. With `only_old`, fails with -EPERM instead unless a
@@ -44,13 +44,13 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 // socket to the machine. Returns at once, and a detached process does the work.
 int cluster_snapshots_send(json_t *description, struct error *err);
 // For a machine of version 0.2.0, which can't send snapshots: asks the sender process through its
-// socket, and fails if there are snapshots. The process is of no use afterwards.
+// socket, and fails if there are snapshots. The sender process can't be used again afterwards.
 int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err);
 // Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
 // each disk that is copied. Otherwise this host reaches them already.
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);
-// Receives these snapshots.
-// `removed` has the IDs of removed snapshots, as in the machine's record.
+// Receives the snapshots of an arriving machine. `removed` has the IDs of removed snapshots, as in
+// the machine's record.
 void cluster_snapshots_receive(int socket, const struct machine_config *config,
                                const char *removed);
 
@@ -61,7 +61,7 @@ void cluster_snapshots_receive(int socket, const struct machine_config *config,
 // written.
 
 void cluster_restore_format(const char *snapshot, uint64_t epoch, char *out, size_t size);
-// Whether the text is such a request, and not a file.
+// Whether `request` has the form NAME@EPOCH, rather than being the path of a file.
 bool cluster_restore_is_named(const char *request);
 // Replaces the disks of a stopped machine. Returns 0 or -errno with a message.
 int cluster_restore_disks(const struct machine_config *config, const char *request,

@@ -63,8 +63,9 @@ static int disk_filler_lock(struct disk_filler *filler, int flags, struct error 
                : r;
 }
 
-// When a host has lost its NFS locks, the server only refuses I/O to files that were locked. So
-// take a probe lock, which doesn't conflict with the machine's lock.
+// When a host has lost its NFS locks, its writes to the disk must fail. But the server only refuses
+// I/O to files that were locked. So take a probe lock, which doesn't conflict with the machine's
+// lock.
 static void disk_filler_take_disk(struct disk_filler *filler, int fd)
 {
     filler->disk = fd;
@@ -131,7 +132,8 @@ static int disk_filler_write_files(struct disk_filler *filler, uint64_t size)
                : sync_directory_of(filler->path);
 }
 
-// The link comes last. Without it, no machine has used the other files.
+// The symbolic link at the disk's path is created last. While it is missing, no machine can have
+// used the other files, so they may be overwritten.
 bool disk_filler_create(struct disk_filler *filler, uint64_t size)
 {
     struct stat st;
@@ -152,7 +154,8 @@ void disk_filler_tidy(const char *path)
     struct block_incomplete_header header;
     struct stat st;
     auto_close int chunks = disk_filler_open_file(path, BLOCK_INCOMPLETE_CHUNKS, 0);
-    // The machine stops syncing chunk flags when it reads the header, so the name must be durable.
+    // The machine stops syncing chunk flags once the header says "complete". So the disk's rename
+    // must be durable before the header is written.
     if (chunks < 0 || lstat(path, &st) != 0 || !S_ISREG(st.st_mode) || sync_directory_of(path))
         return;
     if (block_incomplete_read_header(chunks, &header) == 0) {

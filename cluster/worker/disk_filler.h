@@ -22,8 +22,8 @@ struct disk_filler {
     struct piece_source source;
     struct piece_list list;
     uint8_t *have, *is_used, *buffer; // the first two have a byte for each piece
-    // The pieces that the guest has used, in that order. Those before `copied` are in the disk, and
-    // the receiver of the image knows those before `asked`.
+    // The pieces that the guest has used, oldest first. Those before the index `copied` are in the
+    // disk. Those before the index `asked` were requested from the process that receives the image.
     uint32_t *used, used_count, copied, asked;
 };
 
@@ -36,8 +36,9 @@ int disk_filler_open(struct disk_filler *filler, struct error *err);
 // Opens or reopens the image. Returns 0 even if the image store has none of it yet. `list.entries`
 // is set once the image was found.
 int disk_filler_set_image(struct disk_filler *filler, const char *digest, struct error *err);
-// Makes an incomplete disk of `size` bytes for that image. Returns false if it can't, for example
-// because another host is faster, or the file system has no symbolic links.
+// Makes an incomplete disk of `size` bytes for the image of disk_filler_set_image(). Returns false
+// if it can't, for example because another host is faster, or the file system has no symbolic
+// links.
 bool disk_filler_create(struct disk_filler *filler, uint64_t size);
 // Copies some of the pieces that have arrived. Returns their number.
 int disk_filler_step(struct disk_filler *filler, struct error *err);

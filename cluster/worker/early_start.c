@@ -115,7 +115,8 @@ static void early_run_show_disk(struct early_run *run, uint64_t now)
 
 // ---- the disk ----
 
-// The files of the image change when it is complete, or when another process continues.
+// Opens the image, and reopens it while no pieces arrive: its files are replaced when it is
+// complete, or when another process resumes the transfer.
 static int early_run_open_image(struct early_run *run, uint64_t now, struct error *err)
 {
     const struct early_start *start = run->start;
@@ -211,7 +212,7 @@ static int early_run_loop(struct early_run *run, struct image *image, struct err
             early_run_await(run);
     }
     r = r < 0 ? r : disk_filler_finish(filler, err);
-    if (!r) // the child is still storing the image, but the machine needn't wait
+    if (!r) // let the child finish storing the image; the disk is complete, so ignore errors
         early_run_collect(run, 0, &(struct error){0});
     return r;
 }

@@ -10,7 +10,7 @@
 #define EARLY_START_LINE "its disk is incomplete"
 
 struct early_start {
-    const char *path; // of the disk. It may exist already, if it is incomplete
+    const char *path; // the disk's path; an incomplete disk may exist there already
     const struct image_store *store;
     const struct image_version *version;
     const struct image_pull_options *options; // for the progress before the machine can start

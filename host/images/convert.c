@@ -183,7 +183,8 @@ static int convert_take_head(const void *bytes, size_t length, void *opaque)
     return head->length == SECTOR ? -ECANCELED : 0;
 }
 
-// Errors show when the whole file is unpacked.
+// Unpacks only the first sector. Errors are ignored here, and reported when the whole file is
+// unpacked.
 bool convert_is_compressed_archive(const struct image_store *store, int fd)
 {
     enum image_format format = image_format_of(fd);
@@ -262,7 +263,7 @@ static bool refers_to_files(const json_t *value)
     return false;
 }
 
-// A delta disk need not name its parent's file.
+// Refuses a VMDK delta disk by its parent CID, because it need not name its parent's file.
 static int convert_check_vmdk(const json_t *info, struct error *err)
 {
     const json_t *vmdk = json_object_get(json_object_get(info, "format-specific"), "data");
@@ -300,7 +301,8 @@ static int convert_examine(int box, uint64_t limit, struct conversion *c, uint64
     return r ? r : convert_check_vmdk(info, err);
 }
 
-// qemu-img reads zeros behind the end of a file, so a conversion doesn't notice damage.
+// Runs `qemu-img check`. A conversion alone doesn't notice a truncated file, because qemu-img reads
+// zeros beyond its end.
 static int convert_check_tables(int box, struct conversion *c, struct error *err)
 {
     enum { ONLY_LEAKS = 3, NOT_SUPPORTED = 63 };
@@ -314,8 +316,8 @@ static int convert_check_tables(int box, struct conversion *c, struct error *err
                               program.complaint);
 }
 
-// Whether the data of a line of `qemu-img map` are in their file. Compressed data have no offset,
-// and their conversion fails if they are missing.
+// Whether the range in a line of `qemu-img map` lies within its file. Compressed ranges have no
+// offset and pass: if they are missing, the conversion fails.
 static bool convert_has_range(const struct conversion *c, const char *line)
 {
     const struct convert_request *request = c->request;
@@ -343,7 +345,8 @@ static int convert_take_map(const void *bytes, size_t length, void *opaque)
     return r;
 }
 
-// `qemu-img check` doesn't support each format, and misses a part of the last block.
+// Detects a truncated file with `qemu-img map`. `qemu-img check` doesn't support all formats, and
+// doesn't notice if only a part of the last block is missing.
 static int convert_check_length(int box, struct conversion *c, struct error *err)
 {
     const char *const arguments[] = {QEMU_IMG,       "map",    "--output=json",
@@ -619,8 +622,9 @@ static uint64_t convert_needed_size(int fd)
     return (uint64_t)bytes_get_u32(ext + EXT_BLOCKS) << (10 + ext[EXT_BLOCK_SHIFT]);
 }
 
-// Only the content shows that a raw file is cut off. Other formats have proved to be complete, so
-// their authors have made the disk like this.
+// Checks that the partitions or the file system fit into the disk. For a raw file, that is the only
+// way to detect truncation. Files in other formats are known to be complete by now, so they only
+// get a note.
 static int convert_check_content(const struct image_work *work, bool was_raw, uint64_t size,
                                  const struct conversion *c, struct error *err)
 {
@@ -678,7 +682,8 @@ static int convert_file(const struct image_work *work, struct conversion *c, uin
     if (r)
         return r;
     const bool was_raw = format == IMAGE_FORMAT_RAW;
-    const uint64_t data = sparse_data_size(c->source); // holes cost an attacker nothing
+    // Without holes, which could inflate the limit.
+    const uint64_t data = sparse_data_size(c->source);
     if (!packed_size || data < packed_size)
         c->allowed = growth_start + GROWTH * data;
     if (!was_raw)

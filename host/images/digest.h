@@ -2,9 +2,9 @@
 //
 // An image's digest is the SHA-256 of the file that it was made from. Large raw disks are an
 // exception: they are mostly zeros, and to hash these would take longer than all other work. Their
-// digest is the SHA-256 of their data (base/files/digest_input.h). A file that consists of those
-// very bytes is refused, so the two kinds of digests never name different images alike. A prefix
-// couldn't achieve that, because a file can have any prefix.
+// digest is the SHA-256 of their data (base/files/digest_input.h). A file whose bytes equal the
+// hash input of such a disk is refused, so the two kinds of digests never collide. A prefix in the
+// hash input couldn't achieve that, because a file can have any prefix.
 #pragma once
 
 #include <stdbool.h>

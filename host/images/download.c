@@ -16,7 +16,7 @@
 
 enum {
     TRIES = 4,         // attempts without progress; the delay doubles each time
-    CONNECTIONS = 100, // at most
+    CONNECTIONS = 100, // most attempts in total, even with progress
     CONNECT_SECONDS = 30,
     SILENCE_SECONDS = 60, // a transfer without data for this long has failed
     REDIRECTIONS = 10,

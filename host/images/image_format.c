@@ -15,7 +15,8 @@ struct magic {
     const char *refusal; // why such files are refused; NULL for formats that are supported
 };
 
-// A tar archive begins with any name, and a bzImage like a boot sector. So these come first.
+// The signatures of tar and bzImage come first. These files begin with a file name or a boot
+// sector, which could match another signature.
 static const struct magic magics[] = {
     {257, 5, "ustar", IMAGE_FORMAT_ARCHIVE, NULL},
     {0x202, 4, "HdrS", IMAGE_FORMAT_KERNEL, NULL}, // Linux boot protocol
@@ -64,7 +65,7 @@ static const struct {
     {0x400, 4, "\xe2\xe1\xf5\xe0"}, // EROFS
 };
 
-// A disk may also be empty.
+// Whether the bytes have one of these signatures, or are all zeros like an empty disk.
 static bool is_disk(const uint8_t *bytes, size_t length)
 {
     if (length >= 512 && bytes[0] == 0 && memcmp(bytes, bytes + 1, length - 1) == 0)
@@ -132,7 +133,7 @@ static bool image_format_is_xml(const uint8_t *bytes, size_t length)
         at++;
     if (at == length || bytes[at] != '<')
         return false;
-    for (; at + 1 < length && at < 512; at++) // any data may begin with that character
+    for (; at + 1 < length && at < 512; at++) // binary data may begin with '<', too
         if (bytes[at] ? iscntrl(bytes[at]) && !isspace(bytes[at]) : !bytes[at + 1])
             return false;
     return true;

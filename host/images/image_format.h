@@ -41,8 +41,8 @@ enum { IMAGE_FORMAT_BYTES = 68 * 1024 }; // how much of a file is read
 
 // Finds the format by a file's first bytes, and by what boot_disk_probe() has found. Returns 0, or
 // a message and one of these errors: -EINVAL if the format isn't supported, or if the disk needs a
-// parent; -ENODATA if nothing in the file is known. That may still be the disk of a guest that uses
-// it without a file system.
+// parent; -ENODATA if the file has no known signature. That may still be the disk of a guest that
+// uses it without a file system.
 int image_format_find(const uint8_t *bytes, size_t length, const struct boot_disk *disk,
                       enum image_format *format, struct error *err);
 // The same for an open file. `disk` receives what boot_disk_probe_fd() has found.
@@ -50,7 +50,8 @@ int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format 
                               struct error *err);
 // The format's name. For disks, it is the one that qemu-img uses.
 const char *image_format_name(enum image_format format);
-// Returns an open file's format without checks: IMAGE_FORMAT_RAW if nothing in the file is known.
+// Returns an open file's format without checks: IMAGE_FORMAT_RAW if the file has no known
+// signature.
 enum image_format image_format_of(int fd);
 // Whether the bytes of such a file need no conversion.
 bool image_format_is_plain(enum image_format format);

@@ -111,14 +111,15 @@ struct image_progress {
 struct image_pull_options {
     // Called when a step begins, and then several times a second; may be NULL.
     void (*progress)(const struct image_progress *progress, void *opaque);
-    // Gets a sentence about something that the image has lost. NULL: it is logged.
+    // Receives a message for the user about something that wasn't imported. If this is NULL, the
+    // message is logged.
     void (*note)(const char *text, void *opaque);
     void *opaque;
     bool allow_http;     // allow http:// URLs
     uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
-    // An import reads the files that a description names only with the user's consent: they or
-    // their directory are in this list, which ends with NULL, or ask() returns true for their
-    // paths. Both may be NULL.
+    // An import needs the user's consent to read the files that a description names. Either a file
+    // or its directory is in `allowed_files` (NULL-terminated), or ask() returns true for the
+    // paths. Both fields may be NULL.
     const char *const *allowed_files;
     bool (*ask)(const char *const *paths, unsigned count);
 };
@@ -158,9 +159,9 @@ int image_store_import(const struct image_store *store, const char *file, const 
                        const struct image_pull_options *options, struct image *image,
                        struct error *err);
 
-// Returns what else an imported machine had, or NULL. That belongs to the import and to
-// its name: anybody can put a trusted disk into an archive. So the same image has none of it if it
-// was found by another name, or by its digest.
+// Returns the hardware and further disks of an imported machine, or NULL. They belong to the
+// import's name, not to the image, because anybody can put a copy of a trusted disk into an
+// archive. So this returns NULL if the same image was found by another name, or by its digest.
 json_t *image_read_machine(const struct image *image);
 
 // Records that the machine with this data directory uses the image: with a link in the store, and

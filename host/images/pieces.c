@@ -100,7 +100,7 @@ static int piece_list_read(int dir, struct piece_list *list)
     return 0;
 }
 
-// The file is complete as soon as it has its name, even after a power failure.
+// Writes the list atomically, so that a power failure leaves no partial file.
 static int piece_list_write(int dir, const struct piece_list *list, struct error *err)
 {
     auto_close int fd =
@@ -175,7 +175,8 @@ static int arriving_image_resume(struct arriving_image *arriving, uint8_t *have)
         size_t length = piece_length(list, offset);
         have[i] = file_range_read_all(arriving->disk, piece, length, offset) == 0 &&
                   !bytes_are_zero(piece, length) && piece_list_verify(list, i, piece, length);
-        // The piece's zeros won't be written, so wrong bytes would stay there.
+        // Zero each missing piece. arriving_image_write() skips blocks of zeros, so it wouldn't
+        // overwrite all stale bytes.
         int r = have[i] ? 0 : file_range_zero(arriving->disk, length, offset);
         if (r)
             return r;
@@ -204,7 +205,7 @@ int arriving_image_open(struct arriving_image *arriving, const struct image_stor
         unlinkat(dir, "pieces", 0);
         unlinkat(dir, "disk", 0);
     }
-    (void)!fchmodat(dir, "disk", 0600, 0); // image_store_add() may have begun
+    (void)!fchmodat(dir, "disk", 0600, 0); // image_store_add() may have made it read-only
     arriving->disk = openat(dir, "disk", flags, 0600);
     arriving->have = arriving->disk < 0 ? -1 : openat(dir, "have", flags, 0600);
     arriving->asked = arriving->have < 0 ? -1 : openat(dir, "asked", flags, 0600);

@@ -187,8 +187,8 @@ static int pull_fetch(struct pull *pull, struct image_record *record, struct ima
     return r ? r : store_disk(pull, record, image, err);
 }
 
-// A process that was killed during the conversion has left the file in the box, which the next step
-// empties.
+// Recovers the downloaded file from the box, where a process that was killed during the conversion
+// has left it. The next work_box_open() would delete it.
 static void rescue_source(const struct image_work *work)
 {
     if (faccessat(work->fd, "source", F_OK, AT_SYMLINK_NOFOLLOW) != 0)
@@ -229,7 +229,8 @@ static int pull_published(struct pull *pull, struct image *image, struct error *
         return r;
     rescue_source(&pull->work);
     r = pull_present(pull, image, &keep, err);
-    // The files didn't match, because they were replaced in the meantime.
+    // The checksum didn't match because the distribution has published a new image meanwhile. Try
+    // once more.
     if (r == -EBADMSG && has_changed(pull)) {
         err->code = 0;
         r = pull_present(pull, image, &keep, err);
@@ -335,9 +336,9 @@ int image_store_find_version(const struct image_store *store, const char *refere
     return 0;
 }
 
-// A machine's record may name a large raw disk by the checksum of all its bytes. A host that
-// imports the same file skips the zeros, and has it under another digest. So it gets a second
-// image.
+// A machine's record may name a large raw disk by the checksum of all its bytes. But an import of
+// the same file skips the zeros, and so gives it another digest. This imports that image again with
+// the record's checksum, as a second image.
 static int pull_import_again(struct pull *pull, struct image_record *record, struct image *image)
 {
     struct image present;

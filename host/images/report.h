@@ -23,6 +23,7 @@ static inline void image_report_begin(struct image_report *report, enum image_st
     image_report_update(report, 0, 0);
 }
 
-// Tells the user about something that an image has lost. The text may be hostile.
+// Tells the user about something that wasn't imported. The text may be untrusted: it is made
+// printable.
 void image_report_note(const struct image_report *report, const char *format, ...)
     __attribute__((format(printf, 2, 3)));

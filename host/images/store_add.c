@@ -74,7 +74,7 @@ static int store_add_prepare(struct image_work *work, struct image_record *recor
     return r;
 }
 
-// Takes over the record of the machines that use a damaged image, and the hardware of its names.
+// Moves the directories "users" and "machines" of a damaged image to its replacement.
 static void keep_users(const struct image_store *store, const struct image_work *work,
                        const char *damaged)
 {

@@ -8,9 +8,9 @@
 #include "host/images/digest.h"
 #include "host/images/sparse.h"
 
-// The digest is that of the original, and the converters get a copy. So a converter that the file
-// has compromised can't change what is hashed, and the sandbox's user needs no access to the
-// original. Both have the same bytes, unless the original changes before both are complete.
+// The digest is computed from the original file, and the converters get a copy. So a converter that
+// the file has compromised can't change what is hashed, and the sandbox's user needs no access to
+// the original. import_look_up() checks that the original hasn't changed meanwhile.
 struct file_import {
     const struct image_store *store;
     struct image_work work;
@@ -101,8 +101,8 @@ static int import_store(struct file_import *import, bool is_raw)
                                             .is_needless = import_needs_no_disk,
                                             .opaque = import};
     struct error failure = {0};
-    // `ferry run FILE` imports the same file repeatedly, and should not write a second copy of the
-    // disk.
+    // Wait for the digest before converting if the store probably has the image. `ferry run FILE`
+    // imports the same file repeatedly, and shouldn't convert it each time.
     bool waits = !import->digest || is_raw || image_store_has_source(import->store, record->source);
     import->known = waits ? import_look_up(import, import->report) : 1;
     if (import->known <= 0)

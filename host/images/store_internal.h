@@ -88,7 +88,7 @@ struct image_record {
     struct image image;   // without its path, name and lock
     const char *checksum; // as published: "sha512:..."; or NULL
     const char *source;   // the address or the file it came from
-    json_t *machine;      // for the name: the hardware of an imported machine, or NULL
+    json_t *machine;      // an imported machine's hardware, stored with the name; or NULL
     const char *torrent;  // the digest of the torrent that it came from, or NULL
     // For struct convert_request.
     uint64_t packed_size;

@@ -191,7 +191,8 @@ void image_set_machine(struct image *image, const json_t *machine)
     json_dumpb(machine, image->machine, sizeof(image->machine) - 1, JSON_COMPACT);
     if (json_is_true(json_object_get(machine, "uefi")))
         image->firmware = FIRMWARE_UEFI;
-    // A BIOS is the default of descriptions, also of those whose authors forgot to ask for UEFI.
+    // Descriptions default to BIOS, even if their author only forgot to ask for UEFI. So check that
+    // the disk can boot with a BIOS.
     if (json_is_true(json_object_get(machine, "bios"))) {
         auto_close int disk = regular_file_open(image->lock, "disk");
         image->firmware = boot_disk_choose_firmware(disk, FIRMWARE_BIOS);

@@ -48,7 +48,7 @@ struct writing {
     struct byte_writer answer;
     uint64_t tag, had; // the write's random tag, and the copy's last change when it was sent
     struct etcd_change change; // the resulting change, once etcd has answered; else 0
-    bool wrote;                // the transaction wasn't read-only
+    bool wrote;                // the branch that etcd has executed contains a write
     struct etcd_rights rights;
     size_t length;
     uint8_t txn[];
@@ -293,7 +293,7 @@ static void answer_writing(struct writing *writing)
     struct etcd_store *store = member->etcd;
     const struct mvcc *mvcc = &member->state_machine->mvcc;
     const struct etcd_change change = writing->change;
-    // The answer's data comes from the copy.
+    // The answer to an administrative request is built from the copy, which must be up to date.
     bool has_data = writing->request.kind >= REQUEST_STATUS;
     if ((writing->wrote || has_data) && (!store->copy.loaded || change.revision > mvcc->revision))
         return;
@@ -326,7 +326,8 @@ static size_t count_ops(const struct store_txn *txn, bool succeeded, const struc
     return succeeded ? txn->then_count : txn->otherwise_count;
 }
 
-// Handles etcd's answer. An answer from an older state than this host has seen proves nothing.
+// Handles etcd's answer to a write. If its revision is older than what this host had already seen,
+// the outcome counts as unknown.
 static void etcd_backend_take_answer(struct writing *writing, const struct etcd_result *result)
 {
     struct member *member = writing->member;
@@ -448,7 +449,7 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
     if (writing->rights.takes && !may_take(member, writing->rights)) {
         json_decref(writing->unsent);
         free(writing);
-        return STORE_UNKNOWN; // after a refusal, clients would retry at once
+        return STORE_UNKNOWN; // a plain refusal would make clients retry at once
     }
     LIST_INSERT_HEAD(&store->writings, writing, link);
     TAILQ_INSERT_TAIL(&store->unsent, writing, waiting);
@@ -499,7 +500,8 @@ static void find_loss(struct member *member)
     store->loss_noted = noted;
 }
 
-// A host that runs on confirmations reaches no member, so it can't note a loss itself.
+// Writes the loss report for another host whose owner record etcd has lost. That host runs in
+// failsafe mode and reaches no member, so it can't report the loss itself.
 static void etcd_backend_note_lost_claim(struct member *member)
 {
     struct error err = {0};
@@ -592,7 +594,7 @@ static void save_work(uv_work_t *work)
 {
     struct etcd_store *store = ((struct member *)work->data)->etcd;
     store->save_fault = (struct error){0};
-    (void)etcd_memory_save(&store->memory, store->saving, &store->save_fault); // for saved()
+    (void)etcd_memory_save(&store->memory, store->saving, &store->save_fault); // see saved()
 }
 
 static void saved(uv_work_t *work, int status)
@@ -654,14 +656,15 @@ static json_t *etcd_backend_describe(struct member *member)
                      "etcd_lost", lost ? host : NULL, "fault", describe_fault(store));
 }
 
-// Members have no connections with each other.
+// With etcd, members have no connections with each other, so all of them are shown as alive.
 static json_t *etcd_backend_describe_member(struct member *member,
                                             const struct member_record *record)
 {
     return json_pack("{s:s, s:n, s:b}", "role", "member", "match", "alive", true);
 }
 
-// Copies have no log, and each begins at a different revision.
+// Hashes only the current keys. The members' copies have no log, and their histories begin at
+// different revisions.
 static enum store_status answer_hash(struct member *member, const struct request *request,
                                      struct byte_reader *body)
 {
@@ -730,7 +733,7 @@ static void etcd_backend_tick(struct member *member)
     if (member->ticks % ticks_of(member, 1) != 0)
         return;
     if (!store->asking)
-        etcd_backend_ask(member); // a host without requests also notices that etcd is lost
+        etcd_backend_ask(member); // detects a loss of contact even without client requests
     if (!store->copy.loaded)
         return;
     etcd_backend_note_lost_claim(member);

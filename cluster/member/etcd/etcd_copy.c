@@ -103,7 +103,7 @@ static int etcd_copy_take_key(struct etcd_copy *copy, const json_t *object,
     return mvcc_restore(mvcc, kv->key, &version);
 }
 
-// The copy has all changes up to now.
+// Passes the new copy to the owner, once it has all changes up to `target`.
 static void finish_loading(struct etcd_copy *copy)
 {
     struct state_machine *machine = copy->filled;
@@ -120,8 +120,8 @@ static void finish_loading(struct etcd_copy *copy)
     stop_watch(copy);
 }
 
-// All keys are there as of an earlier revision. The watch adds what has changed since, so that the
-// copy also has that history.
+// Called when all keys have been read as of an earlier revision. The watch then adds the changes
+// since, so that the copy also has their history.
 static void etcd_copy_follow(struct etcd_copy *copy)
 {
     struct mvcc *mvcc = &copy->filled->mvcc;
@@ -237,7 +237,7 @@ static void begin_loading(struct etcd_copy *copy)
 // The events of one answer.
 struct batch {
     uint64_t before; // the copy had all changes up to this revision
-    uint32_t sub;    // changes of the present revision
+    uint32_t sub;    // number of events applied so far in the current revision
 };
 
 // Whether the watch continues what the copy has. The watch begins with the copy's last change. If
@@ -297,8 +297,8 @@ void etcd_copy_again(struct etcd_copy *copy, const char *reason)
     copy->expected = 0;
 }
 
-// The watch began at a revision that etcd doesn't have any more. Some keys may have been read
-// before the compaction, and are gone by now.
+// Reads all keys as of etcd's oldest revision, because the requested revision was compacted. Pages
+// that were read before are discarded: their keys may have been deleted since.
 static void take_oldest(struct etcd_copy *copy, uint64_t oldest)
 {
     stop_watch(copy);

@@ -19,7 +19,7 @@ struct etcd_copy {
     uint64_t history;               // revisions of history to load
     struct state_machine **machine; // the copy
     void (*changed)(void *context); // after changes were applied
-    // Called after a full reread. The owner adopts `machine` as its state machine, or returns
+    // Called after all keys were read. The owner adopts `machine` as its state machine, or returns
     // false.
     bool (*replaced)(void *context, struct state_machine *machine);
     void *context;
@@ -38,20 +38,20 @@ struct etcd_copy {
     json_t *parts;             // the events of an answer that isn't complete yet
     struct etcd_change joined; // the watch must deliver this change first; 0: done
     uint64_t again;            // no new attempt before this tick
-    uint64_t expected;         // a change that etcd has confirmed
+    uint64_t expected;         // the newest revision that etcd is known to have
     uint64_t behind;           // the tick since which expected events have been overdue
     char fault[300];           // why the keys can't be read, or ""
 };
 
 // Starts the read or the watch, unless it is running. `second` is the number of ticks in a second.
 void etcd_copy_tick(struct etcd_copy *copy, uint64_t now, uint64_t second);
-// Reports a change that etcd has. If the watch doesn't deliver the change, it is restarted at
-// another endpoint, because its etcd member may be cut off from the others.
+// Notes that etcd has a change with this revision. If the watch doesn't deliver the change, it is
+// restarted at another endpoint, because its etcd member may be cut off from the others.
 void etcd_copy_expect(struct etcd_copy *copy, uint64_t revision);
 // Returns the last change from the answer to etcd_change_request(), or 0.
 struct etcd_change etcd_copy_change_in(const char *prefix, const json_t *answer);
-// Returns the last change of the whole store. Other programs may have changed individual keys in
-// etcd.
+// Returns the last change that ferry has made, according to etcd_change_key(). The copy's revision
+// may be higher if other programs have changed keys in etcd.
 struct etcd_change etcd_copy_last_change(const struct mvcc *mvcc);
 // Whether the copy's history includes this change. Also true if the history doesn't go back that
 // far.

@@ -73,7 +73,8 @@ static int etcd_create_write_all(const struct etcd_file *file, const struct stat
                                  struct error *err)
 {
     struct store_op ops[KEYS_AT_ONCE + 1];
-    // Each transaction writes this key, so only the first transaction can find that it is missing.
+    // Fails if the prefix is in use. Only the first transaction checks this, because every
+    // transaction writes the change key.
     const struct store_compare none = {
         .target = STORE_VERSION, .relation = STORE_EQUAL, .key = etcd_change_key()};
     struct mvcc_key *key =

@@ -9,14 +9,15 @@ static const struct mvcc_version *newest_of(const struct mvcc *mvcc, struct stor
     return mvcc_newest(mvcc_find(mvcc, key));
 }
 
-// At the end of a migration both hosts take part, and remember it if they have done so before.
+// Whether writing this owner record starts a machine. The end of a migration doesn't count: source
+// and target both take part in it, and would remember an earlier end that etcd has lost.
 static bool starts_machine(const struct mvcc *mvcc, const struct store_op *op)
 {
     const struct mvcc_version *before = newest_of(mvcc, op->key);
     union record_value old = {0}, new;
     if (record_decode(RECORD_OWNER, op->value, &new, NULL) ||
         (before && record_decode(RECORD_OWNER, mvcc_value(before), &old, NULL)))
-        return true; // a record of a later version
+        return true; // from a newer ferry: assume that it starts the machine
     if (host_is_cluster(old.owner.host))
         return true; // the change decides which of two clusters owns the machine
     return new.owner.stage ==
@@ -120,7 +121,7 @@ static bool etcd_rights_event_is_claimed(const struct mvcc_event *event, struct 
     struct record_key key;
     if (!version || record_key_parse(event->key->key, &key) || key.kind != RECORD_OWNER)
         return false;
-    // A record of a later version is no sign of a loss.
+    // A record that can't be decoded is from a newer ferry, which is no sign of a loss.
     return record_decode(RECORD_OWNER, mvcc_value(version), &value, NULL) ||
            owner_claim_of(key.name, value.owner.epoch, event->revision).digest == claim.digest;
 }

@@ -70,7 +70,7 @@ static int appliance_run(void *arguments, struct error *err)
 HELPER_KIND(appliance_helper, .name = "ferry-ovf", .prepare = appliance_prepare,
             .run = appliance_run);
 
-// The description may have taken the helper over.
+// Validates the helper's result, because a malicious description may have compromised the helper.
 static int appliance_check_result(struct appliance *a, struct error *err)
 {
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)

@@ -27,7 +27,7 @@ struct appliance_disk {
     uint64_t address;               // the guest sees its disks in the order of this number
     uint64_t boot_order;            // the lowest one boots; 0: none
     uint32_t sector_size;           // 0: unknown
-    bool is_raw;                    // according to the description
+    bool is_raw;                    // the description says that the file is raw
     bool read_only;
 };
 
@@ -45,15 +45,15 @@ struct appliance {
     char append[4096];
     char settings[APPLIANCE_SETTINGS_SIZE]; // JSON of `ferry snapshot export`, unchecked; or ""
     // Lists for users, in which each line ends with a newline.
-    char dropped[APPLIANCE_LIST_SIZE];  // what guests do without
-    char reported[APPLIANCE_LIST_SIZE]; // what the guest or its user may miss
+    char dropped[APPLIANCE_LIST_SIZE];  // omitted settings that guests don't need
+    char reported[APPLIANCE_LIST_SIZE]; // changes that the guest or its user may notice
 };
 
-// Parses a hostile description in this process, and opens none of its files. Returns 0, -ENOTSUP if
-// the machine can't work with ferry, or another -errno; with a message.
+// Parses an untrusted description in this process, and opens none of its files. Returns 0, -ENOTSUP
+// if the machine can't work with ferry, or another -errno; with a message.
 int appliance_parse(const char *text, size_t length, struct appliance *appliance,
                     struct error *err);
-// The same in a confined process.
+// Like appliance_parse(), but in a confined process.
 int appliance_read(const char *text, size_t length, struct appliance *appliance, struct error *err);
 // Adds a line to appliance->reported, unless the list has that line already.
 void appliance_report(struct appliance *appliance, const char *format, ...)

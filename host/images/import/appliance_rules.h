@@ -1,5 +1,6 @@
-// What the readers of descriptions share. A reader of XML is a table of rules. The first rule that
-// matches an element or an attribute decides about it. What no rule matches is reported.
+// Code shared by the readers of descriptions. A reader of XML is a table of rules. The first rule
+// that matches an element or an attribute applies. Nodes that match no rule are reported to the
+// user.
 #pragma once
 
 #include "host/images/import/appliance.h"
@@ -7,10 +8,10 @@
 
 enum rule_class {
     RULE_MAPPED, // ferry has a counterpart. The node's attributes and children need rules, too.
-    // The other classes include all that is inside the node.
-    RULE_DROPPED,  // guests do without it
-    RULE_REPORTED, // the guest or its user may miss it
-    RULE_REFUSED,  // the machine can't work without it
+    // The following classes also cover the node's attributes and children.
+    RULE_DROPPED,  // ignored: guests don't need it
+    RULE_REPORTED, // ignored with a note: the guest or its user may miss it
+    RULE_REFUSED,  // the import fails: the machine can't work without it
 };
 
 enum { RULE_SKIP_CHILDREN = 1 };

@@ -82,7 +82,7 @@ static bool archive_send_member(const struct archive_library *lib, struct archiv
     la_int64_t offset;
     int status = ARCHIVE_FATAL;
     bool sent = name && archive_send(RECORD_NAME, 0, name, strnlen(name, PATH_MAX - 1));
-    // A wrong CRC is only a warning for libarchive.
+    // Accept only ARCHIVE_OK, because libarchive reports a wrong CRC as a mere warning.
     while (sent && (status = lib->read_data_block(archive, &bytes, &length, &offset)) == ARCHIVE_OK)
         for (size_t at = 0; at < length && sent; at += PIECE)
             sent = archive_send(RECORD_DATA, (uint64_t)offset + at, (const char *)bytes + at,
@@ -124,7 +124,7 @@ HELPER_KIND(archive_helper, .name = "ferry-archive", .prepare = archive_prepare,
 struct archive_receiver {
     struct import_files *files;
     struct sparse_writer writer; // of the present member; `stored` counts all members
-    uint64_t blocks;             // each byte of a sparse member can take a whole block
+    uint64_t blocks;             // counts seeks: after each, even one byte can take a whole block
 };
 
 static int archive_begin_member(struct archive_receiver *receiver, const char *name,

@@ -3,6 +3,6 @@
 
 #include "host/images/import/import_files.h"
 
-// Makes the regular files of the uncompressed archive `fd` the members of `files`. Returns 0, or
-// -errno with a message.
+// Unpacks the regular files of the uncompressed archive `fd`, and adds them to `files` as members.
+// Returns 0, or -errno with a message.
 int archive_unpack(struct import_files *files, int fd, struct error *err);

@@ -35,7 +35,7 @@ static int import_description(struct import_files *files, const char *path,
 
 // ---- the members of archives and torrents ----
 
-// The only member with the highest rank is imported.
+// The member with the highest rank is imported. A tie is an error.
 enum member_rank { RANK_NONE, RANK_PACKED, RANK_DISK, RANK_DESCRIPTION };
 
 static enum member_rank import_rank_member(const struct import_files *files, const char *path)
@@ -220,7 +220,7 @@ static int import_torrent(struct import_files *outer, int fd, struct import_targ
     r = image_store_adopt(outer->store, &target->record, target->name, target->image, err);
     if (r == -ENOENT)
         r = import_download(outer, &work, fd, target, err);
-    if (!r) // a download stays, also if its machine fails to start
+    if (!r) // keep the downloaded image, even if its machine fails to start
         json_array_clear(outer->store->added);
     target->record.torrent = NULL;
     image_work_close(outer->store, &work, r != -EAGAIN);

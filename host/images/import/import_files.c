@@ -155,7 +155,8 @@ bool import_files_is_public_sibling(const char *description, const char *path)
 
 // ---- reading ----
 
-// The path has no links, unless somebody has made one since the user's consent.
+// The path was resolved before the user consented. Refuse the file if a part of the path has become
+// a symbolic link since.
 static int import_files_open_of_host(const char *path, struct error *err)
 {
     char link[32], opened[PATH_MAX] = "";

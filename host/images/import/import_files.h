@@ -13,9 +13,9 @@ struct import_files {
     const struct image_store *store;
     struct image_report *report;
     const char *source;   // the file that the user has named
-    uint64_t limit;       // bytes of one file or disk
-    uint64_t packed_size; // bytes of the outermost archive, which limit the growth; 0: no archive
-    json_t *members;      // the file in `directory` for each name; NULL: the files are the host's
+    uint64_t limit;       // maximum size of one file or disk, in bytes
+    uint64_t packed_size; // size of the outermost archive, for convert_check_growth(); 0: none
+    json_t *members;      // maps member names to files in `directory`; NULL: read the host's files
     int directory;
     json_t *used;      // the set of the paths that were opened
     json_t *checksums; // of a manifest, by path
@@ -26,7 +26,8 @@ void import_files_free(struct import_files *files);
 // Adds a member. `file` returns the name under which the caller stores it in the directory.
 int import_files_add_member(struct import_files *files, const char *name,
                             char file[MEMBER_FILE_SIZE], struct error *err);
-// Finds the file that the file at the path `referrer` calls `name`.
+// Resolves `name`, which appears in the file at the path `referrer`, and writes the result to
+// `path`.
 int import_files_find(const struct import_files *files, const char *referrer, const char *name,
                       char *path, struct error *err);
 // Asks the user whether these files may be read, unless they are members, or allowed by an option.
@@ -40,8 +41,8 @@ int import_files_read_manifest(struct import_files *files, const char *descripti
                                struct error *err);
 // Opens a file, and compares it with the manifest. Returns a descriptor.
 int import_files_open(struct import_files *files, const char *path, struct error *err);
-// The same without the manifest, and the file doesn't count as used.
+// Like import_files_open(), but doesn't check the manifest or count the file as used.
 int import_files_peek(const struct import_files *files, const char *path, struct error *err);
-// Reads a description. The caller frees *text, which has a zero behind its end.
+// Reads a description. The caller frees *text, which is NUL-terminated.
 int import_files_read(struct import_files *files, const char *path, char **text, size_t *length,
                       struct error *err);

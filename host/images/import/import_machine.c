@@ -31,8 +31,9 @@ static int import_store_file(const struct import_files *files, int fd,
                                    &record, target->image, err);
 }
 
-// A guest can write any header to its raw disk, which must not be interpreted. Nor may such a file
-// be stored as it is: its digest stands for the disk that the header describes.
+// Refuses a raw disk that looks like another format. A guest can write any header to its disk, so
+// the header must not be interpreted. Nor can the file be stored as raw: an import that converts
+// the same file would get the same digest for a different disk.
 static int import_check_raw(int fd, struct error *err)
 {
     const enum image_format format = image_format_of(fd);
@@ -128,7 +129,7 @@ static json_t *import_describe_hardware(const struct appliance *a)
                      "disks", disks, "nets", nets);
 }
 
-// Adds "hardware" to the record, and "export" for a machine of ferry.
+// Adds "hardware" to the record, and "export" for a machine from `ferry snapshot export`.
 static int import_add_hardware(const struct appliance *a, json_t *record, struct error *err)
 {
     json_auto_t *export = *a->settings ? json_loads(a->settings, 0, NULL) : NULL;
@@ -153,8 +154,9 @@ static int import_add_hardware(const struct appliance *a, json_t *record, struct
 
 // ---- the machine ----
 
-// If a description names nothing but the disk that boots, its author has no code in the guest that
-// could read another machine's data. docs/reference/threat-model.md has the other conditions.
+// A description that names only its boot disk may need no consent. Even if that disk is another
+// machine's, the description's author has no code in the guest that could read it.
+// docs/reference/threat-model.md has the other conditions.
 static bool import_needs_no_consent(const struct machine_import *m, const char *description)
 {
     const struct appliance *a = m->appliance;
@@ -206,7 +208,7 @@ static int import_parts(struct machine_import *m, const struct import_target *ta
                          IMAGE_MACHINE_SIZE);
     part = *target;
     part.record.machine = record;
-    part.record.torrent = NULL; // the disk alone doesn't stand for the download
+    part.record.torrent = NULL; // a lookup by torrent would find the disk without its machine
     part.record.has_any_content = *a->files[APPLIANCE_KERNEL] || *a->settings;
     return r ? r : import_machine_disk(m, a->boot_disk, &part, err);
 }

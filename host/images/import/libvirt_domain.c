@@ -67,7 +67,7 @@ static int libvirt_take_os(struct appliance *a, const struct xml_node *os, struc
     return r;
 }
 
-// Without the attribute, the name of the device tells.
+// Returns the disk's bus. Without the attribute "bus", it follows from the device name.
 static const char *libvirt_bus_of(const struct xml_node *disk)
 {
     const char *bus = xml_text(disk, "target/@bus");
@@ -160,7 +160,7 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_DROPPED, .path = "domain/@type|@id|name|title|description|metadata"},
     {RULE_REPORTED, "domain/uuid|genid|hwuuid", .text = "the machine's identity"},
     {RULE_REPORTED, "domain/sysinfo", .text = "SMBIOS data, such as serial numbers"},
-    // How the old host ran its process.
+    // How the old host ran the machine's process.
     {RULE_DROPPED, .path = "domain/resource|iothreads|iothreadids|defaultiothread|perf"},
     {RULE_DROPPED, .path = "seclabel|alias|emulator"},
 

@@ -20,7 +20,7 @@ static const struct xml_node *ovf_first(const struct xml_node *node, const char 
     return xml_next(node, patterns);
 }
 
-// The same for a node that has the text `id` at the path `key`.
+// Like ovf_first(), for a node that has the text `id` at the path `key`.
 static const struct xml_node *ovf_find(const struct xml_node *node, const char *patterns,
                                        const char *key, const char *id)
 {
@@ -30,7 +30,8 @@ static const struct xml_node *ovf_find(const struct xml_node *node, const char *
     return node;
 }
 
-// Whether the node belongs to the default one of an appliance's sizes, such as "small".
+// Whether the node applies to the appliance's default configuration. OVF can offer several, such as
+// "small" and "large".
 static bool ovf_is_chosen(const struct xml_node *node)
 {
     const char *word = xml_text(node, "@configuration");
@@ -50,8 +51,8 @@ static bool ovf_is_chosen(const struct xml_node *node)
     return false;
 }
 
-// An item for some configurations changes the general item that has its InstanceID. Returns the
-// other item of such a pair, or NULL.
+// An item with the attribute "configuration" overrides fields of the general item with the same
+// InstanceID. Returns the other item of such a pair, or NULL.
 static const struct xml_node *ovf_partner_of(const struct xml_node *item)
 {
     const char *id = xml_text(item, "InstanceID");
@@ -231,7 +232,7 @@ static const char *ovf_virtualbox_mac(const struct xml_node *item, unsigned card
 static int ovf_take_card(struct appliance *a, const struct xml_node *item, struct error *err)
 {
     const char *mac = ovf_field(item, "Address"), *network = ovf_field(item, "Connection");
-    if (*a->settings) // which have the cards, too
+    if (*a->settings) // the settings of a ferry export already list the cards
         return 0;
     if (*network && strcasecmp(network, "NAT") != 0)
         appliance_report(a, "net%u gets --net user instead of the network '%.80s'", a->card_count,
@@ -259,7 +260,8 @@ static int ovf_take_screen(struct appliance *a, const struct xml_node *item, str
     return 0;
 }
 
-// By the resource types of CIM_ResourceAllocationSettingData. Guests do without the controllers.
+// Handlers by the resource type of CIM_ResourceAllocationSettingData. Controllers need none,
+// because all disks become virtio disks.
 static const struct {
     unsigned type;
     int (*take)(struct appliance *a, const struct xml_node *item, struct error *err);
@@ -416,7 +418,8 @@ static const struct appliance_rule ovf_rules[] = {
     {0},
 };
 
-// Without a boot order, the old firmware chose between controllers of different types.
+// Warns if the disks are on controllers of different types and there is no boot order. The old
+// firmware chose the boot disk then, and ferry may choose another.
 static void ovf_report_unclear_boot(struct appliance *a)
 {
     bool differ = false;

@@ -111,7 +111,7 @@ static int split_vmdk_copy_extent(struct import_files *files, struct split_vmdk 
         return error_set_errno(err, -r, "copying the extent '%s'", vmdk->paths[i]);
     vmdk->extents[i].file_size = writer.offset;
     *copied += sparse_data_size(to);
-    // A descriptor can name one member many times.
+    // Limit the total size, because a descriptor can name the same archive member many times.
     return files->packed_size ? convert_check_growth(files->packed_size, *copied, err) : 0;
 }
 

@@ -94,7 +94,8 @@ static int torrent_list_files(struct torrent *t, struct error *err)
 
 // ---- the download ----
 
-// The space that the directory takes is the progress. It also limits a program that was taken over.
+// Reports the directory's disk usage as the progress. Also stops a compromised aria2c from filling
+// the disk.
 static int torrent_check_progress(void *opaque)
 {
     const struct torrent *t = opaque;
@@ -105,7 +106,7 @@ static int torrent_check_progress(void *opaque)
         if (fstatat(t->files->directory, *name, &st, AT_SYMLINK_NOFOLLOW) == 0)
             stored += (uint64_t)st.st_blocks * 512 + 4096;
     image_report_update(t->files->report, stored < t->size ? stored : t->size, t->size);
-    // XFS reserves space behind the end of a growing file.
+    // Allow twice the size, because XFS preallocates space beyond the end of a growing file.
     return stored / 2 > t->size + TORRENT_LIMIT ? -EFBIG : 0;
 }
 

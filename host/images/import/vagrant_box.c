@@ -18,7 +18,7 @@ static void vagrant_report_others(struct appliance *a, json_t *object)
 
 static int vagrant_add_disk(struct appliance *a, json_t *entry, const char *path, struct error *err)
 {
-    // The size is rounded up to whole GiB.
+    // virtual_size is rounded up to whole GiB, so the disk may be up to 1 GiB smaller.
     const uint64_t size = (uint32_t)json_field_number(entry, "virtual_size");
     struct appliance_disk disk = {.capacity = size ? (size - 1) << 30 : 0};
     vagrant_report_others(a, entry);

@@ -18,7 +18,7 @@ struct xml_node {
 // Loads expat, which a process must do before it enters a sandbox. Returns 0, or -ENOSYS with a
 // message.
 int xml_tree_load_library(struct error *err);
-// Parses a hostile document. Returns 0, or -errno with a message. The caller frees *root with
+// Parses an untrusted document. Returns 0, or -errno with a message. The caller frees *root with
 // xml_tree_free(), also after a failure.
 int xml_tree_parse(const char *text, size_t length, struct xml_node **root, struct error *err);
 void xml_tree_free(struct xml_node *root);
@@ -26,9 +26,10 @@ void xml_tree_free(struct xml_node *root);
 // Returns the first node at a path such as "target/@bus", or NULL. The empty path is `node` itself,
 // which may be NULL.
 const struct xml_node *xml_find(const struct xml_node *node, const char *path);
-// Returns the text of that node, or "" if there is no such node.
+// Returns the text of the node at `path`, or "" if there is no such node.
 const char *xml_text(const struct xml_node *node, const char *path);
-// Whether that text matches one of the shell patterns in a list such as "pc|pc-*", in any case.
+// Whether the text at `path` matches one of the shell patterns in a list such as "pc|pc-*",
+// ignoring case.
 bool xml_is(const struct xml_node *node, const char *path, const char *patterns);
 // Whether the node's path ends with `patterns`, which has such a list for each level:
 // "disk|interface/alias".
