@@ -39,8 +39,8 @@ const struct network_entry *addressing_find_network(struct api_call *call, const
 
 struct addressing {
     const struct machine_record *before, *after;
-    json_t *cards;     // of `after`; each gets its "ip"
-    json_t *addresses; // those of `after`
+    json_t *cards;     // the network cards of `after`; each gets an "ip"
+    json_t *addresses; // the new value of after->addresses
 };
 
 static bool addressing_have_same(const json_t *card, const json_t *other, const char *key)
@@ -86,7 +86,8 @@ static int addressing_check_unique(const json_t *card, const json_t *others, str
     return 0;
 }
 
-// A card that is in both descriptions gets one address.
+// Chooses a free address. A card that is in both the current and the next description gets the same
+// address in both.
 static int addressing_choose(struct addressing *state, const struct subnet *subnet, json_t *card,
                              const json_t *others, struct error *err)
 {
@@ -120,7 +121,7 @@ static int addressing_admit(struct api_call *call, struct addressing *state,
     return r ? r : addressing_check_unique(card, others, &call->err);
 }
 
-// Gives the cards that the machine had their addresses first, so that no new card takes one.
+// Lets existing cards keep their addresses. This runs first, so that no new card takes one of them.
 static void addressing_keep(const struct machine_entry *entry, struct addressing *state)
 {
     char key[NETWORKS_KEY_SIZE], other[NETWORKS_KEY_SIZE];

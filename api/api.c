@@ -66,7 +66,7 @@ void api_call_open(struct api_call *call, const struct api *api, uint64_t timeou
     record_view_init(&call->view);
 }
 
-// Gives back what api_read() has shared, and the placement of the view.
+// Releases the shared view, if the call holds it, and the view's placement.
 static void release_view(struct api_call *call)
 {
     placement_destroy(call->placement);
@@ -368,8 +368,8 @@ int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct 
             api_operation_end(call);
             return 0;
         }
-        // After a refusal the record has changed. If the outcome is unknown, the next read shows
-        // it.
+        // Retry. A refusal means that a compared record has changed. If the outcome is unknown, the
+        // next read shows whether the change was committed.
         if (outcome == CHANGE_UNKNOWN && i + 1 == TRIES)
             return -EAGAIN;
     }
@@ -405,8 +405,8 @@ static bool is_same_caller(const struct api_caller *a, const struct api_caller *
     return strcmp(a->tenant, b->tenant) == 0 && (a->tenant[0] || strcmp(a->name, b->name) == 0);
 }
 
-// Whether the request may have to wait for a thread. Quick local requests never do: slow methods
-// run programs that ask this ferryd themselves.
+// Whether the request may have to wait for a thread. Quick local requests never do, because slow
+// methods run programs that send such requests, and would deadlock.
 static bool is_limited(const struct job *job)
 {
     return is_remote(job) || job->is_slow;

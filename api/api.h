@@ -2,9 +2,9 @@
 // docs/reference/cluster.md has the methods. The server code is shared with the machines' control
 // sockets.
 //
-// methods.h has the table of all methods, and runs them for the socket and for HTTPS. A thread of
-// the loop's pool serves each request of the socket, with its own connection to the store. So a
-// request that has to wait doesn't delay others.
+// methods.h has the table of all methods, and runs them for the socket and for HTTPS. Each request
+// on the socket runs on a thread of libuv's pool, with its own connection to the store, so a
+// request that has to wait doesn't block the loop.
 #pragma once
 
 #include <jansson.h>
@@ -49,14 +49,14 @@ struct api_caller {
     const struct api *api;
     enum api_role role;
     char name[API_CALLER_NAME_SIZE];            // "client 'alice'"; "" is a user of this host
-    char peer_address[CONNECTION_ADDRESS_TEXT]; // its address, or ""
+    char peer_address[CONNECTION_ADDRESS_TEXT]; // the caller's network address, or ""
     char tenant[NAME_LIMIT + 1]; // the caller only sees this tenant's machines; "": all
 };
 
 struct api {
     // Set before the start, and constant afterwards.
     const char *host;
-    const struct runtime_dir *dir; // of this host's machines
+    const struct runtime_dir *dir; // the runtime directory of this host's machines
     const char *address;           // this host's address for remote clients
     struct record_client records;  // addresses and certificates for api_call.records
     struct shared_view *shared;
@@ -68,8 +68,9 @@ struct api {
     bool admins_add_hosts;              // an admin's token may make tokens with which hosts join
     bool unprotected;                   // ferryd listens on loopback without certificates
     const struct control_service *more; // further methods for the Unix socket, or NULL
-    struct sampler *sampler;            // live numbers of this host and its machines
-    struct host_lease *_Atomic lease;   // this host's; NULL until it takes part in the cluster
+    struct sampler *sampler;            // live statistics of this host and its machines
+    // The host lease; NULL until this host takes part in the cluster.
+    struct host_lease *_Atomic lease;
     uv_loop_t *loop;
     char socket[LOCAL_SOCKET_PATH_LIMIT]; // path of the API's own socket
     struct api_caller here;
@@ -108,7 +109,7 @@ struct api_call {
     struct record_client records;
     struct record_view view;
     bool shares;                 // the view belongs to api->shared, and must not be changed
-    char found[UUID_TEXT_SIZE];  // the machine that api_read_machine() has found, or ""
+    char found[UUID_TEXT_SIZE];  // UUID of the machine that api_read_machine() found, or ""
     bool holds_cache;            // the call holds the lock of api->placement
     struct placement *placement; // built for an unshared view; or NULL
     // How api_change() reads the view. NULL: api_read().
@@ -119,13 +120,13 @@ struct api_call {
     struct usage_report disk_usage; // for a stopped machine whose disks the call changes
     char disks[DISK_SIZES_SIZE];
     const struct usage_report *usage;  // points to `disk_usage`, or NULL
-    char *text;                        // a text that a change borrows; owned
-    char *addresses;                   // a machine's addresses, which a change borrows; owned
-    char id[RECORD_NAME_SIZE];         // of the operation, or ""
+    char *text;                        // a string that the change points to; freed with the call
+    char *addresses;                   // a machine's addresses in the change; freed with the call
+    char id[RECORD_NAME_SIZE];         // the operation's ID, or ""
     struct operation_record operation; // the operation's record; owns its strings
     bool recorded;                     // the operation is in the store
     struct audit_record audit;         // (audit.h)
-    char audit_id[AUDIT_ID_SIZE];      // "": the method only reads
+    char audit_id[AUDIT_ID_SIZE];      // the audit entry's ID; "": the call isn't audited
     bool audit_written;
     json_t *result; // set by the method
     struct error err;
@@ -137,16 +138,17 @@ void api_call_close(struct api_call *call);
 // Reads the parameters of `cluster.init`, and checks whether they are consistent.
 int api_take_settings(const json_t *params, uint64_t election_max_ns,
                       struct settings_record *settings, struct error *err);
-// Returns a string parameter, or NULL if there is none. The table of methods says which there are.
+// Returns a string parameter, or NULL if it is missing. method_table.h lists each method's
+// parameters.
 const char *api_text(const struct api_call *call, const char *name);
-// Returns a number, or `fallback` if there is none.
+// Returns an integer parameter, or `fallback` if it is missing.
 uint64_t api_number(const struct api_call *call, const char *name, uint64_t fallback);
 // Sends a request to the store whose answer is JSON. Returns NULL on an error.
 json_t *api_store_json(struct api_call *call, enum protocol_request kind);
 // Reads the status of this host's own member, which also answers without a leader. NULL on an
 // error.
 json_t *api_store_status(struct api_call *call);
-// Whether the leader has contact with one of its `members`.
+// Whether the leader is in contact with `member`, an entry of the store's list "members".
 bool api_member_is_alive(const json_t *member);
 bool api_member_votes(const json_t *member);
 
@@ -157,22 +159,21 @@ struct host_sums {
 };
 // Returns the sums of all hosts, in the order of the view, in newly allocated memory.
 struct host_sums *api_host_sums(const struct record_view *view);
-// Fails if the other voters that are up aren't a majority without this host.
+// Fails if the voters that are up wouldn't be a majority without the host `name`.
 int api_check_removal(struct api_call *call, const json_t *members, const char *name);
-// Fails if the host has the only disks of machines, unless it was declared dead.
+// Fails if the host has the only copy of a machine's disks, unless the host was declared dead.
 int api_check_disks(struct api_call *call, const struct host_entry *host);
 // Checks that this host can leave its cluster, and adds a comparison to *change. Returns 0, or
 // -EBUSY with a message.
 int api_leave_check(struct api_call *call, struct change *change);
 // Removes the records of a host that is fenced or leaves, and has no machines.
 int api_remove_host(struct api_call *call, const char *name);
-// Whether the caller may know what belongs to this tenant ("": to none).
+// Whether the caller may see objects of this tenant. "" stands for objects without a tenant.
 bool api_sees(const struct api_call *call, const char *tenant);
-// Returns the tenant to whom something new will belong: the caller's own, or the parameter "tenant"
-// of callers that see all. "" is none, and NULL an error.
+// Returns the tenant that will own a new object: the caller's tenant, or the parameter "tenant" if
+// the caller has none. Returns "" for no tenant, and NULL on an error.
 const char *api_choose_tenant(struct api_call *call);
-// Fails if there is no such tenant, or if a host is too old for tenants. call->view must have
-// everything.
+// Fails if there is no such tenant. call->view must have the tenants' records.
 int api_check_tenant(struct api_call *call, const char *tenant);
 // Writes the full name of a machine (record_name_of()). "web" is the caller's own machine, and
 // "acme/web" that of a tenant.
@@ -184,22 +185,22 @@ const struct machine_entry *api_search_machine(const struct api_call *call, cons
 // Finds the machine of the parameter `name` (a name or UUID) in call->view. Returns NULL on an
 // error.
 const struct machine_entry *api_find_machine(struct api_call *call);
-// Fails if the parameter `revision` isn't that of the machine's record. api_change() also does
-// this.
+// Fails if the parameter `revision` is given and differs from the revision of the machine's record.
+// api_change() also checks this.
 int api_check_revision(struct api_call *call, const struct machine_entry *entry);
 // Returns the trust level for paths that the caller adds (path_policy.h).
 enum trust_level api_trust_level(const struct api_call *call);
-// Fails if one of the machine's texts is too long for the store, or lets the guest reach what only
-// an administrator can allow.
+// Fails if the machine's descriptions, placement rules or path access policy are too long for the
+// store, or give the guest access that only an administrator can grant.
 int api_check_texts(struct api_call *call, const struct machine_record *machine);
-// quota_reserve(), with the error's code. call->view must have all machines of the
+// Calls quota_reserve() with call->view and call->err. call->view must have all machines of the
 // tenant.
 int api_reserve(struct api_call *call, const char *uuid, const struct machine_record *after,
                 struct change *change);
-// Reads all records into call->view. Quick methods that change nothing share them, and must not
-// change the view. Fails if the cluster isn't initialised.
+// Reads all records into call->view. Read-only methods that aren't `slow` get the shared view
+// instead of a copy, and must not modify it. Fails if the cluster isn't initialised.
 int api_read(struct api_call *call);
-// Like api_read(), but for a method that makes changes, other tenants' machines are left out.
+// Like api_read(), but if the view is copied, other tenants' machines are left out.
 int api_read_machines_of(struct api_call *call, const char *tenant);
 // Like api_read(), for a method that needs no machines.
 int api_read_hosts(struct api_call *call);
@@ -209,8 +210,9 @@ int api_read_machine(struct api_call *call);
 int api_read_tenant(struct api_call *call);
 // Like api_read_machine(), plus all hosts.
 int api_read_machine_and_hosts(struct api_call *call);
-// Puts call->view aside into `own`, and reads all records, without a copy if possible. The caller
-// must not change them or wait for anything. It must call api_all_end(), even after an error.
+// Saves call->view in `own`, and replaces it by a view of all records, the shared one if possible.
+// The caller must not modify that view or wait for anything. It must call api_all_end(), even after
+// an error.
 int api_all_begin(struct api_call *call, struct record_view *own);
 void api_all_end(struct api_call *call, const struct record_view *own);
 // Returns the placement of call->view, which must have all records; or NULL if out of memory. If
@@ -232,14 +234,15 @@ int api_set_cpu_time(struct api_call *call);
 
 // Chooses the operation's ID: the request's ID, or a new ID if the method is long-running.
 int api_operation_begin(struct api_call *call);
-// Finds the record of an earlier call with this ID, or of an earlier try with an unknown outcome.
-// Returns 1 with the result of that call, 0 if there is none, or an error.
+// Looks for an operation record with this call's ID, written by an earlier call or by an attempt
+// whose outcome was unknown. Returns 1 with the result of that call, 0 if there is none, or an
+// error.
 int api_operation_find(struct api_call *call);
-// Notes the machine of the operation.
+// Stores in call->operation which machine the operation is about.
 void api_operation_note(struct api_call *call, const struct machine_entry *entry);
-// Adds the record to the change.
+// Adds the operation's record to the change.
 int api_operation_add(struct api_call *call, struct change *change);
-// The change is committed. Adds the ID to the result.
+// Called after the change is committed. Adds the operation's ID to the result.
 void api_operation_end(struct api_call *call);
 // Records the operation of a method that doesn't use api_change().
 int api_operation_record(struct api_call *call);

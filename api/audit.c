@@ -149,7 +149,7 @@ void api_audit_end(struct api_call *call, int r)
         log_info("%s%s%s: %s %s: refused or failed: %s", audit->who,
                  audit->peer_address[0] ? " at " : "", audit->peer_address, audit->method,
                  audit->target, err.message);
-    // The change and its entry were one transaction, or there was nothing to change.
+    // The entry was already written, in the same transaction as the change.
     if (!r && call->audit_written && !call->method->several_steps)
         return;
     set_result(call, !r ? "done" : err.code == EPERM ? "refused" : "failed", r ? err.message : "");
@@ -245,7 +245,8 @@ static int audit_read_list(struct page *page, enum record_kind kind, const char 
     return r;
 }
 
-// Moves the earliest entry of both lists to `out`, unless one of them hasn't been read that far.
+// Merges the two lists: moves the earliest entry to `out`. Returns false if there is none, or if
+// the other list may have an earlier entry that wasn't read yet.
 static bool take_next(struct page pages[2], json_t *out)
 {
     const char *first = id_of(pages[0].list, 0), *second = id_of(pages[1].list, 0);

@@ -28,13 +28,13 @@ struct audit {
 };
 void audit_init(struct audit *audit);
 
-// Describes a call that may change something.
+// Prepares the call's audit entry. Does nothing for read-only methods.
 void api_audit_begin(struct api_call *call);
 // Writes the entry before the first of several steps. Returns 0, or an error: then the call must
 // not go on.
 int api_audit_first(struct api_call *call);
-// Names the subject of the change by its name, where the caller has used its ID. So the entry can
-// be read when the subject is gone.
+// Sets the entry's target to a name, for callers that gave an ID. So the entry still makes sense
+// after the machine or token is deleted.
 void api_audit_name(struct api_call *call, const char *tenant, const char *name);
 // Adds the entry to the transaction that makes the change.
 void api_audit_add(struct api_call *call, struct change *change);

@@ -3,7 +3,7 @@
 
 #include "api/methods.h"
 
-// What an entry leaves out is zero.
+// Members that a table entry omits are zero.
 #pragma GCC diagnostic ignored "-Wmissing-field-initializers"
 
 // Lists of fields, in which `optional` is the fourth member. A macro can't have parentheses around
@@ -434,7 +434,7 @@ static const struct api_field operation_fields[] = {OPERATION_FIELDS, {0}};
             .values = "day|week"                                                                   \
     }
 
-// Each list has one value for each time.
+// Each list has one value for each entry of "time_ms".
 static const struct api_field host_samples[] = {
     {"time_ms", API_INTEGERS, "since 1970"},
     {"cpu_user", API_INTEGERS, "thousandths of a CPU, summed over all CPUs"},

@@ -119,7 +119,8 @@ static const char *api_call_budget(const struct api_call *call, char name[BUDGET
     return name;
 }
 
-// The last step before a call may change something.
+// The last step before a call may change something: checks the tenant's budget, and writes the
+// audit entry if the method has several steps.
 static int api_call_admit(struct api_call *call)
 {
     char name[BUDGET_NAME_SIZE];
@@ -215,7 +216,7 @@ int api_step(struct api_call *call, const char *method, json_t *params, json_t *
     step.method = api_find_method(method);
     step.params = params;
     int r = params ? step.method->call(&step) : error_set(&step.err, ENOMEM, "out of memory");
-    // The audit names the machine as the step has found it.
+    // If the step has resolved the machine's name, the call's audit entry uses that name.
     if (step.audit.target[0])
         memcpy(call->audit.target, step.audit.target, sizeof(call->audit.target));
     *result = step.result;

@@ -25,10 +25,10 @@ struct api_field {
     const char *help;               // a phrase for the reference page
     bool optional;                  // may be left out
     bool nullable;                  // may be null
-    int64_t min, max;               // of a number, or a string's length; max 0: no upper limit
+    int64_t min, max;               // range of a number or of a string's length; max 0: no limit
     bool is_size;                   // the number counts bytes
-    bool is_setting;                // an optional boolean that stays as it is if it is left out
-    const char *values;             // the only values of a string: "always|never"
+    bool is_setting;                // an optional boolean; omitting it keeps the current value
+    const char *values;             // the allowed values of a string: "always|never"
     const struct api_field *fields; // of an object, or of the objects in a list; NULL: not listed
 };
 
@@ -68,7 +68,7 @@ struct api_method_entry {
     // cluster.
     bool by_agreement;
     bool operation;          // the change continues after the method has returned
-    const char *verb, *path; // of HTTP: "POST", "/v1/hosts/{host}/drain"; NULL: none
+    const char *verb, *path; // HTTP route: "POST", "/v1/hosts/{host}/drain"; NULL: none
     const char *summary;     // a sentence for the reference page
     // The method of the machine's own process that does this (docs/reference/control.md). NULL:
     // none. The relay passes it on for callers on other hosts.
@@ -94,7 +94,7 @@ static inline bool api_method_is_here(const struct api_method_entry *method)
 {
     return method->call || method->change;
 }
-// Whether ferryd has the method, and not only the machine's process.
+// Whether clients can call the method on ferryd. The other entries are only relayed to machines.
 static inline bool api_method_is_served(const struct api_method_entry *method)
 {
     return method->path || !method->machine;
@@ -111,7 +111,7 @@ static inline bool api_may_call(const struct api_caller *caller,
 bool api_match_path(const char *pattern, const char *path, const char **part, size_t *length);
 // Finds the method for an HTTP request, by its verb and decoded path, and adds the parameters in
 // the path to `params`. Returns NULL if there is none. Then `*allowed` is "" if nothing is at that
-// path, or the verbs that are possible there, as the header Allow has them.
+// path, or the verbs that are possible there, formatted for the Allow header.
 enum { API_ALLOWED_SIZE = 64 };
 const struct api_method_entry *api_find_route(const char *verb, const char *path, json_t *params,
                                               char allowed[API_ALLOWED_SIZE]);
@@ -136,9 +136,10 @@ int api_run(const struct api_caller *caller, const char *method, const json_t *p
             json_t **result, struct error *err);
 
 // Lets a caller begin a stream of the machine with this name or UUID, such as a console. `method`
-// is the stream's entry in the table, which decides about rights, the budget and the audit as for
-// api_run(). Then it calls `open`, unless that is NULL, and returns its result, which may be a
-// descriptor. Otherwise it returns a negative errno, and the error.
+// is the stream's entry in the table, by which the caller's rights, the tenant's budget and the
+// audit log are handled as in api_run(). If the stream is allowed, this calls `open`, unless that
+// is NULL, and returns its result, which may be a descriptor. Otherwise it returns a negative
+// errno, and the error.
 int api_run_stream(const struct api_caller *caller, const char *method, const char *machine,
                    api_method *open, struct error *err);
 
@@ -153,14 +154,16 @@ json_t *api_openapi(void);
 // *description.
 int api_image_describe(struct api_call *call, json_t **description);
 
-// Finds the present version of an image, as "image" of a description. The caller releases it.
+// Looks up an image's current version, in the format of a description's "image" field. The caller
+// releases *version.
 int api_image_find_version(struct api_call *call, const char *name, json_t **version);
 // Fails if downloading a description's "image" (may be NULL) would bind a name of the cluster or of
 // the catalogue to different contents.
 int api_image_check_version(struct api_call *call, const json_t *version);
-// Reads the list of image.copies. The caller releases it.
+// Reads the list of images that image.copies returns. The caller releases *images.
 int api_image_read_copies(struct api_call *call, json_t **images);
-// Replaces a description's CPU model by that of the cluster's hosts, if it is "common" or missing.
+// If a description's CPU model is "common" or missing, replaces it by the best model that all hosts
+// support.
 int api_cpu_model_resolve(struct api_call *call, json_t *description);
 // Records in a description which hosts have its image, for placement.
 void api_image_add_holders(struct api_call *call, json_t *description);

@@ -250,7 +250,7 @@ int api_add_text(const struct api_method_entry *method, const char *name, const 
     const struct api_field *field = find_param(method, name);
     if (!field)
         return unknown_param(method, name, err);
-    // A list is a parameter that is repeated.
+    // A list is passed by repeating the parameter.
     json_t *list = field->type == API_STRINGS ? json_object_get(params, name) : NULL;
     json_auto_t *value = value_of_text(field->type, text);
     if (!value)

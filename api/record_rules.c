@@ -56,7 +56,8 @@ static bool record_rules_is_plain_card(const json_t *card)
     return count == json_object_size(card) && json_object_get(card, "network");
 }
 
-// A network of the tenant, or one of the machine's own without ports on the host.
+// Whether each card is in a named network, or is a plain "user" or "none" card, which publishes no
+// ports on the host.
 static bool record_rules_are_plain_nets(const json_t *nets)
 {
     const json_t *net;
@@ -86,7 +87,8 @@ int record_rules_check_request(struct api_call *call, const json_t *members)
     return 0;
 }
 
-// Reads the members as a host will. `is_whole`: they must describe a machine that can start.
+// Parses description fields as a host will. With `is_whole`, also checks that they describe a
+// machine that can start.
 static int record_rules_parse(const json_t *members, bool is_whole, struct error *err)
 {
     struct machine_config config;
@@ -95,7 +97,7 @@ static int record_rules_parse(const json_t *members, bool is_whole, struct error
         return error_set(err, ENOMEM, "out of memory");
     json_object_del(copy, "image"); // only hosts understand this field
     int r = machine_config_from_json(&config, copy, err);
-    snprintf(config.name, sizeof(config.name), "machine"); // a description has none
+    snprintf(config.name, sizeof(config.name), "machine"); // the description has no name
     if (!r && is_whole)
         r = machine_config_check(&config, err);
     machine_config_free(&config);
@@ -104,7 +106,7 @@ static int record_rules_parse(const json_t *members, bool is_whole, struct error
     return r;
 }
 
-// A tenant decides which ports of its machine are open.
+// Removes the cards' open ports before descriptions are compared, because tenants may change them.
 static void record_rules_drop_ports(json_t *description)
 {
     const json_t *cards = json_object_get(description, "nets");
@@ -112,8 +114,8 @@ static void record_rules_drop_ports(json_t *description)
         json_object_del(json_array_get(cards, i), "open");
 }
 
-// Each member that is added, changed or removed must be allowed for tenants. That excludes the
-// network cards, because an operator may have limited or removed them.
+// Each description field that is added, changed or removed must be allowed for tenants. Network
+// cards aren't allowed, because an operator may have limited or removed them.
 static int record_rules_check_difference(struct api_call *call, const json_t *before,
                                          const json_t *after)
 {
@@ -130,7 +132,8 @@ static int record_rules_check_difference(struct api_call *call, const json_t *be
         if (json_object_get(after, key))
             json_object_set(changed, key, value);
     }
-    // What an operator has left incomplete isn't the tenant's fault.
+    // If an operator has left the description incomplete, check only the fields that the tenant
+    // changed.
     const bool was_whole = record_rules_parse(before, true, &(struct error){0}) == 0;
     return record_rules_parse(was_whole ? after : changed, was_whole, &call->err);
 }
@@ -179,7 +182,8 @@ static int record_rules_check_texts(struct api_call *call, const struct machine_
     if (!r)
         r = record_rules_check_description(call, record_rules_next(before),
                                            record_rules_next(after));
-    // If the machine has no host, the next description takes effect at once.
+    // If the machine has no host, the next description has replaced the current one, and was
+    // checked above.
     if (!r && (entry->owner.stage != OWNER_NONE || after->next))
         r = record_rules_check_description(call, before->description, after->description);
     return r;
@@ -195,7 +199,8 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     if (!api_sees(call, after->tenant) ||
         (before->mod && strcmp(before->tenant, after->tenant) != 0))
         return error_set(&call->err, EPERM, "a machine's tenant can't be changed");
-    // A machine that breaks a newer rule can still be stopped and migrated.
+    // Only edited texts are checked, so that a machine that breaks a newer rule can still be
+    // stopped and migrated.
     const bool is_edited = !record_rules_same_text(before->description, after->description) ||
                            !record_rules_same_text(before->next, after->next) ||
                            !record_rules_same_text(before->placement, after->placement);

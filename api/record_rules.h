@@ -4,15 +4,16 @@
 
 #include "api/api.h"
 
-// Bytes of a description or of placement rules that a tenant writes. 64 KiB of user data fit.
+// The size limit in bytes for a tenant's description or placement rules. It allows for 64 KiB of
+// user data.
 enum { TENANT_TEXT_LIMIT = 128 << 10 };
 
 // Checks the change against call->view, and adds machines' addresses and what the tenant's quota
 // needs. Returns 0, or -errno with a message in call->err.
 int record_rules_check(struct api_call *call, struct change *change);
-// Returns about how many bytes of machines' texts the change stores.
+// Returns roughly how many bytes of machine descriptions and other JSON texts the change stores.
 uint64_t record_rules_size(const struct change *change);
 
-// Refuses members of a request that no tenant may choose. For methods that act on a request before
+// Refuses description fields that tenants may not set. For methods that act on a request before
 // they write, for example by asking a host about its paths.
 int record_rules_check_request(struct api_call *call, const json_t *members);

@@ -16,8 +16,8 @@
 #include "base/tls/tls.h"
 #include "store/net/connection.h"
 
-// The total, of which each tenant or certificate gets a share. The rest of CONTROL_CLIENTS_LIMIT is
-// for this host's users.
+// The limit of remote connections. Each tenant or certificate gets a share. The rest of
+// CONTROL_CLIENTS_LIMIT is for this host's users.
 enum { REMOTE_CLIENTS_MAX = 48 };
 
 struct remote_client;

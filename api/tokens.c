@@ -11,7 +11,7 @@
 #include "base/text/hex.h"
 
 #define REREAD_NS NSEC_PER_SEC
-// A token that was just created may be missing from the list.
+// An unknown token causes an earlier reread, because it may have just been created.
 #define REREAD_UNKNOWN_NS (100 * NSEC_PER_MSEC)
 #define RETRY_NS          NSEC_PER_SEC // after the store gave no answer
 
@@ -37,7 +37,7 @@ const char *api_role_name(enum api_role role)
     return role_names[role];
 }
 
-// Return -EINVAL if there is no such role for tokens.
+// Returns -EINVAL if tokens can't have this role.
 static int api_role_parse(const char *text, enum api_role *role)
 {
     for (int i = API_VIEWER; i <= API_ADMIN; i++)
@@ -114,7 +114,7 @@ static const struct token_record *find_token(const struct token_cache *cache, co
     return NULL;
 }
 
-// Reads the list again. The caller holds the lock, which others can take meanwhile.
+// Reads the list again. The caller holds the lock, which is released during the read.
 static void tokens_read_list(struct token_cache *cache)
 {
     struct error err;

@@ -13,12 +13,12 @@ enum {
     TOKEN_ID_SIZE = 17,               // 64 bits as hexadecimal digits
     TOKEN_SIZE = 6 + 16 + 1 + 64 + 1, // the whole text
     TOKENS_LIMIT = 4096,              // in a cluster
-    TOKENS_TENANT_LIMIT = 256,        // of one tenant, whose admins create them
+    TOKENS_TENANT_LIMIT = 256,        // per tenant, because a tenant's admins can create tokens
 };
 #define TOKEN_PREFIX          "ferry_"
 #define TOKEN_SECONDS_DEFAULT (UINT64_C(90) * 24 * 3600)
 #define TOKEN_SECONDS_MAX     (UINT64_C(10) * 365 * 24 * 3600)
-// While the store has no majority, a host accepts the tokens that it knew for this long. A token
+// While the store has no majority, a host keeps accepting its cached tokens for this long. A token
 // may have been revoked elsewhere meanwhile, but nothing can be changed through this host either.
 #define TOKENS_KEPT_NS (UINT64_C(600) * 1000 * 1000 * 1000)
 
@@ -39,7 +39,7 @@ struct token_cache {
 // Checks a token, and fills in who its owner is, except for the peer address. Returns 0, -EPERM if
 // the token isn't valid (any more), or -EAGAIN if the store doesn't answer. It may have to wait for
 // the store, so the loop's thread must not call it. Any other thread may. Without `may_ask`, a
-// token that is unknown here isn't valid.
+// token that isn't in the cache is rejected without asking the store.
 int api_token_check(const struct api *api, const char *token, bool may_ask,
                     struct api_caller *caller, struct error *err);
 

@@ -21,16 +21,16 @@
 
 enum {
     TICK_MS = 200,
-    DENIALS = 3, // consecutive denials; a single one may come from a lagging member
+    DENIALS = 3, // consecutive denials that mean removal; one may come from a lagging member
     HINT_BYTES = 512,
     PATIENCE_MAX = 5,
 };
 
 #define POLL_INTERVAL_NS NSEC_PER_SEC // minimum time between polls
 #define POLL_IDLE_NS     (CLIENT_HOST_IDLE_SECONDS * NSEC_PER_SEC)
-#define DIAL_NS          NSEC_PER_SEC       // then the relay tries another member
+#define DIAL_NS          NSEC_PER_SEC       // connect timeout; then another member is tried
 #define AVOID_NS         (2 * NSEC_PER_SEC) // time for which an unreachable member is tried last
-#define RELAY_NS         (5 * NSEC_PER_SEC) // then the local connection is closed
+#define RELAY_NS         (5 * NSEC_PER_SEC) // timeout for reaching any member
 #define CALLER_NS        (10 * NSEC_PER_SEC)
 
 // A local connection that is relayed to the store.
@@ -59,8 +59,8 @@ struct client_host {
     struct client_host_file file;
     uint64_t avoided[CLIENT_HOST_MEMBERS]; // until when each member of `file` is avoided
     unsigned next; // the next member to try while the first member is avoided
-    // Doublings of DIAL_NS and RELAY_NS for a member that accepts connections, but is slow with
-    // their handshakes. A new connection would only wait at the end of its queue.
+    // How many times DIAL_NS and RELAY_NS are doubled for a member that accepts connections, but is
+    // slow with their handshakes. A new connection would only wait at the end of its queue.
     unsigned patience;
     struct tls_credentials *tls;
     struct retired_list retired;
@@ -242,7 +242,8 @@ static void member_reached(void *owner, struct connection *connection)
     struct relayed *one = owner;
     struct tls_subject subject;
     one->connection = NULL;
-    // Behind the relay, the store's client can't see who answers. The next tick dials again.
+    // Reject a client host that answers at a member's address. The store's client can't check this
+    // itself, because the relay hides the certificate. The next tick dials again.
     if (connection_subject(connection, &subject) && subject_is_client_host(&subject)) {
         connection_close(connection);
         avoid(one);
@@ -302,7 +303,7 @@ static void relay_accept(uv_poll_t *poll, int status, int events)
     one->begun = clock_monotonic_ns();
     LIST_INSERT_HEAD(&host->relayed, one, link);
     dial(one);
-    client_host_poll_soon(host); // the last connection may have ended with the leader
+    client_host_poll_soon(host); // a reconnect may mean that the leader has changed
 }
 
 static void relay_tick(struct client_host *host, uint64_t now)

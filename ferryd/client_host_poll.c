@@ -200,7 +200,7 @@ static void host_poll_renew(struct client_host_poll *poll)
         return;
     }
     poll->renewed = true;
-    store_client_destroy(poll->client); // it uses the old certificate
+    store_client_destroy(poll->client); // its connection uses the old certificate
     poll->client = NULL;
 }
 

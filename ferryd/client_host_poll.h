@@ -26,7 +26,8 @@ struct client_host_lists {
 struct client_host_poll {
     const struct member_options *options; // set once
     struct store_route *route;            // set once
-    // The current members. An answer with other members changes this and the file in the directory.
+    // The current members. When they change, the poll updates this copy and its file in the data
+    // directory.
     struct client_host_file file;
     uint32_t known; // checksum of the lists that the caller already has
     // The result.

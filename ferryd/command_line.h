@@ -14,7 +14,7 @@ struct command_line {
     int log_level; // enum log_level
     const char *config;
     struct options_file file;  // must exist as long as `member` and `host`
-    bool given[OPTIONS_LIMIT]; // on the command line
+    bool given[OPTIONS_LIMIT]; // which options were on the command line
 };
 
 // Sets the defaults, and parses the options and the configuration file. Returns OPTIONS_GO, or the

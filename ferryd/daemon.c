@@ -46,7 +46,7 @@ struct host_daemon {
     struct shared_view shared;
     struct placement_cache placement;
     struct host_lease lease;
-    struct store_route *route; // of a client host; else NULL
+    struct store_route *route; // NULL unless this is a client host
     struct agent_driver agent;
     struct manager_driver manager;
     struct record_cleaner cleaner;
@@ -159,7 +159,8 @@ static int take_facts(struct host_daemon *daemon, const json_t *given, struct er
         json_decref(facts);
         return r;
     }
-    // The cluster's own keys are in directories with a private marker file.
+    // Keep machines from reading the key files. The cluster's own keys need no rule, because their
+    // directory is marked as private.
     if (!daemon->options.own_tls)
         path_policy_protect(facts, daemon->options.key);
     path_policy_protect(facts, daemon->options.web_key);
@@ -281,7 +282,7 @@ static int set_agent_options(struct host_daemon *daemon, struct error *err)
     if (!options)
         return error_set(err, ENOMEM, "out of memory");
     options->stop_timeout_ns = daemon->options.stop_timeout_ns;
-    options->facts = json_deep_copy(daemon->options.facts); // for another thread
+    options->facts = json_deep_copy(daemon->options.facts); // the agent's thread needs its own copy
     daemon_describe_host(daemon, &options->about);
     agent_driver_set_options(&daemon->agent, options);
     return 0;
@@ -304,7 +305,7 @@ int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_opti
     return host_daemon_publish(daemon, err);
 }
 
-// No machine depends on this, so an error is only logged.
+// Starts sharing images with other hosts. No machine depends on that, so an error is only logged.
 static void daemon_start_images(struct host_daemon *daemon)
 {
     const struct record_client records = record_client_of(daemon);
@@ -382,7 +383,7 @@ void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, prom
 {
     if (daemon->api.lease)
         heartbeat_link_promises(&daemon->lease.link, since, visit, opaque);
-    else // the heartbeat of an earlier ferryd may run
+    else // unknown, because an earlier ferryd's heartbeat may still be running
         visit(opaque, NULL, clock_boottime_ns(), OWNER_CLAIM_UNKNOWN);
 }
 
@@ -395,8 +396,8 @@ void host_daemon_member_ended(struct host_daemon *daemon, int error)
     heartbeat_kill(daemon->options.data);
 }
 
-// Finds out whether the cluster's data is in etcd. No file tells a client host, so it asks the
-// member that has just sent the settings. Returns false if that member doesn't answer.
+// Finds out whether the cluster's data is in etcd. A client host has no file that says so, so it
+// asks the member that has just sent the settings. Returns false if that member doesn't answer.
 static bool daemon_identify_store(struct host_daemon *daemon, struct error *err)
 {
     json_auto_t *status = NULL;
@@ -607,7 +608,8 @@ void host_daemon_accept(void *daemon, struct connection *connection,
 static void join_threads(uv_work_t *work)
 {
     struct host_daemon *daemon = work->data;
-    // Requests of clients can take a minute, and need the other threads.
+    // Wait for clients' requests first. They can take a minute, and need the other threads
+    // meanwhile.
     front_stop(daemon->web);
     front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
@@ -657,7 +659,7 @@ void host_daemon_free(struct host_daemon *daemon)
 {
     if (!daemon)
         return;
-    record_client_close(&daemon->lease.records); // if its thread never began
+    record_client_close(&daemon->lease.records); // in case the lease's thread never started
     sampler_free(daemon->api.sampler);
     api_free(&daemon->api);
     placement_cache_free(&daemon->placement);

@@ -19,18 +19,18 @@ struct member;
 struct tls_subject;
 
 struct host_daemon_options {
-    const char *host;                      // the member's name
-    const char *data;                      // its directory, which also holds the host's identity
-    const char *runtime_dir;               // NULL: the default
-    const char *boot_id;                   // NULL: the kernel's
-    json_t *facts;                         // of the host (cluster/records/facts.h), or NULL; copied
-    const char *metrics;                   // HOST:PORT of the port for metrics; NULL: none
-    const char *web;                       // ADDRESS:PORT of the web server; NULL: none
-    const char *web_certificate, *web_key; // the web server's own; NULL: this host's
-    const char *trace;                     // NULL; for tests (docs/internals/leases.md)
+    const char *host;        // the member's name
+    const char *data;        // the data directory, which also holds the host's identity
+    const char *runtime_dir; // NULL: the default
+    const char *boot_id;     // NULL: the kernel's
+    json_t *facts;           // the host's facts (cluster/records/facts.h), or NULL; copied
+    const char *metrics;     // HOST:PORT of the port for metrics; NULL: none
+    const char *web;         // ADDRESS:PORT of the web server; NULL: none
+    const char *web_certificate, *web_key; // PEM files; NULL: use the host's certificate
+    const char *trace;           // execution trace for tests (docs/internals/leases.md), or NULL
     const char *address;         // the address of this host's member for clients on other hosts
     const char *listen;          // the address at which the member listens for clients
-    const char *migration_ports; // at which incoming migrations listen: "7100-7163", or "0"
+    const char *migration_ports; // ports for incoming migrations: "7100-7163", or "0"
     uint32_t cpus;               // 0: all CPUs of the host
     uint64_t memory;             // for machines; 0: three quarters of the host's memory
     uint64_t stop_timeout_ns, drain_at_shutdown_ns;
@@ -67,7 +67,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
                       struct error *err);
 // Records that another computer was refused, because it has a copy of a host's disk.
 void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const char *address);
-// For `promises` of struct member_options.
+// The callback for member_options.promises (lost-write detection).
 void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, promise_visitor *visit,
                                 void *opaque);
 // Ends the heartbeat if the reason for the member's end also voids the host's lease: the host was

@@ -46,14 +46,14 @@ struct daemon {
     struct client_host *client_host; // runs instead of `member` on a client host
     struct host_daemon *host;        // NULL with --store-only
     const char *store;               // the address at which `host` reaches the store
-    struct store_route route;        // from the lease of `host` to the poll of `client_host`
+    struct store_route route;        // shared by the host lease and the client host's poll
     struct host_daemon_options host_options;
     struct supervision supervision;
     struct reload reload;
     struct certificate_watch certificates;
     bool store_only, insecure, checks; // `checks`: with --check
-    char tls[3][PATH_MAX];     // the cluster's own certificates: this host's, its key, the CA's
-    struct files files;        // the files that `wrap` has changed
+    char tls[3][PATH_MAX];     // paths of host.pem, host.key and ca.pem in the data directory
+    struct files files;        // file operations, as replaced by ferryd_test.wrap
     char name[NAME_LIMIT + 1]; // the name under which this host has joined
     int exit_code;
 };
@@ -195,7 +195,8 @@ static void member_ended(void *context, int error)
     daemon->exit_code = error ? 1 : 0;
     if (daemon->host)
         host_daemon_member_ended(daemon->host, error);
-    // The member was removed. The lease's thread may have missed the answer to its request.
+    // If this host was leaving and its member was removed, record that it has left. The lease's
+    // thread, which requested the removal, may have missed the answer.
     if (!error && daemon->host && host_file_exists(data, HOST_LEAVING_FILE) &&
         host_file_write(data, HOST_LEFT_FILE, "", &err))
         log_error("%s", err.message);
@@ -248,7 +249,7 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
     struct host_daemon_options *o = &daemon->host_options;
     if (daemon->store_only)
         return 0;
-    // A host that has another name already keeps it.
+    // The stricter rule for new names doesn't apply to a host that is already in a cluster.
     if (!(belongs_to_cluster(options) ? name_is_valid : name_is_free)(options->name))
         return error_set(err, EINVAL, "'%s' is not a host name: a name has " NAME_RULE,
                          options->name);
@@ -318,7 +319,7 @@ static int ferryd_restore(void *context, const json_t *etcd, const char *path, s
         return error_set(err, EINVAL, "without --listen-peer this host can only be a client");
     options.desired_role = DESIRED_ROLE_AUTO;
     options.etcd = etcd;
-    // An attempt to join as a witness may have failed before.
+    // Removes the marker file that a failed attempt to join as a witness may have left.
     int r = mark_witness(&options, err);
     return r ? r : restore_cluster(&options, path, err);
 }
@@ -378,7 +379,8 @@ static int keep_name(struct daemon *daemon, struct member_options *o, struct err
     if (r || strcmp(daemon->name, o->name) == 0)
         return r;
     if (!daemon->name[0]) {
-        // The file with the name is missing. A host with a full disk must be able to start.
+        // The name file is missing, so write it. A failure is only logged, because a host with a
+        // full disk must be able to start.
         if (host_file_write(o->directory, HOST_NAME_FILE, o->name, err))
             log_warning("%s", err->message);
         return 0;

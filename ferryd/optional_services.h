@@ -33,5 +33,5 @@ struct optional_services {
 void optional_services_start(struct optional_services *services, uv_loop_t *loop);
 // Stops retrying. The loop must run once more.
 void optional_services_stop(struct optional_services *services);
-// Writes what doesn't run and why, or "".
+// Writes which services aren't running and why, or "".
 void optional_services_describe(const struct optional_services *services, char *out, size_t size);

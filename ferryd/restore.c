@@ -15,7 +15,7 @@ struct restoring {
     const struct member_options *options;
     uint64_t member; // id of the new cluster's member
     struct state_machine *machine;
-    union record_value settings; // of the new cluster
+    union record_value settings; // the new cluster's settings
     bool was_held;
     struct error *err;
 };
@@ -163,7 +163,7 @@ static int make_tls(const struct restoring *restoring, struct state_machine *mac
 
 static int restore_change(void *context, struct state_machine *machine)
 {
-    // The backup may have tokens that were revoked since.
+    // Tokens are deleted too, because some may have been revoked since the backup.
     static const enum record_kind forgotten[] = {RECORD_HOST, RECORD_RENEWAL, RECORD_MANAGER,
                                                  RECORD_TOKEN};
     struct restoring *restoring = context;

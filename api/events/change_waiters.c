@@ -34,7 +34,7 @@ void change_waiters_add(struct change_waiters *waiters, struct control_request *
                              "this host can't wait for changes now: try again later");
         return;
     }
-    // Subscribe first, so that no change is missed between the two steps.
+    // Subscribe before reading changed_at, so that no change in between is missed.
     shared_view_set_follower(waiters->shared, FOLLOWS_RECORDS, &waiters->sleeper);
     const uint64_t changed = atomic_load(&waiters->shared->changed_at);
     if (changed != seen) {

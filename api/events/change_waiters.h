@@ -10,7 +10,7 @@ enum { CHANGE_WAITERS_MAX = 8 }; // each waiter holds one of ferryd's few connec
 
 struct change_waiters {
     struct shared_view *shared; // NULL: all requests are refused
-    struct sleeper sleeper;     // the view wakes it
+    struct sleeper sleeper;     // woken when the shared view changes
     uv_poll_t woken;
     uv_timer_t timer;
     struct control_request *requests[CHANGE_WAITERS_MAX];

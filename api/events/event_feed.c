@@ -14,8 +14,8 @@
 
 enum { RETRY_MS = 200 };
 
-// A machine, so that events of its other records can have its name and tenant. It is known until
-// its tombstone is deleted.
+// A machine's name and tenant, for events about its other records, which only have the UUID. The
+// entry is kept until the machine's tombstone is deleted.
 struct known_machine {
     char uuid[UUID_TEXT_SIZE];
     char name[NAME_LIMIT + 1];
@@ -261,7 +261,8 @@ static void *event_feed_run(void *opaque)
         begun = begun || !r;
         if (!r)
             r = event_feed_follow(feed);
-        // The log has a gap now, so it begins again. Clients that are behind learn that.
+        // The log has a gap now, so it must be reset. Clients that needed the missing events get an
+        // error.
         if (r == -ENODATA || r == -ENOMEM)
             begun = false;
         if (r && !atomic_load(&feed->thread.stop))

@@ -1,7 +1,7 @@
 // Fills the event log from a single watch of the store, however many clients follow the events.
 //
-// The log begins with the oldest revision that the store has. So a client can continue on any host,
-// even if ferryd there has just started.
+// The event log begins with the oldest revision that the store has. So a client can continue on any
+// host, even if ferryd there has just started.
 #pragma once
 
 #include "api/events/event_log.h"
@@ -13,7 +13,7 @@ struct known_machine;
 struct event_feed {
     // Set before the start, and constant afterwards.
     struct record_client records; // addresses and certificates
-    // Called after the log has begun or has got new events, on the feed's thread.
+    // Called on the feed's thread after the log was reset or has received new events.
     void (*added)(void *context);
     void *context;
 

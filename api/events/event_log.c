@@ -11,7 +11,7 @@
 
 struct revision {
     uint64_t number;
-    size_t bytes; // of memory
+    size_t bytes; // memory used, including the texts
     size_t count;
     struct logged_event events[];
 };

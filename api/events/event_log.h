@@ -16,11 +16,11 @@
 
 #include "cluster/records/records.h"
 
-enum { EVENT_LOG_BYTES = 8 << 20 }; // of all events; at least the last revision is kept
+enum { EVENT_LOG_BYTES = 8 << 20 }; // memory limit; the newest revision is always kept
 
 struct logged_event {
     char tenant[NAME_LIMIT + 1]; // "": it isn't about a tenant's machine
-    char uuid[UUID_TEXT_SIZE];   // of its machine, or ""
+    char uuid[UUID_TEXT_SIZE];   // the UUID of the event's machine, or ""
     char name[RECORD_NAME_SIZE]; // the machine's full name, "acme/web"; or ""
     char *text;                  // JSON on one line; owned by the log
     size_t length;
@@ -48,7 +48,7 @@ void event_log_reset(struct event_log *log, uint64_t revision);
 // the log lacks events and must be reset.
 int event_log_add(struct event_log *log, uint64_t revision, const struct logged_event *events,
                   size_t count);
-// There are no further events up to this revision.
+// Records that the log is complete up to `revision`, even if that revision has no events.
 void event_log_advance(struct event_log *log, uint64_t revision);
 
 // The range of the log: all events after *oldest, up to *newest. Returns false if it isn't ready.

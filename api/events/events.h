@@ -8,7 +8,7 @@
 
 // A change, as the store reports it.
 struct record_change {
-    const struct record *record; // only the key is valid if it is `gone`
+    const struct record *record; // only its key is valid if `gone` (deleted) is set
     bool gone;
     uint64_t revision;
     uint64_t version;    // number of changes since the key was created

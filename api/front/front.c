@@ -16,7 +16,7 @@ enum {
     CHANNEL_STACK_BYTES = 8 << 20, // as for the other threads that run methods
     SOCKETS_CHECK_MS = 500,
     RESTART_MS = 1000, // minimum time between starts
-    STOP_MS = 10000,   // for the answers to the last requests
+    STOP_MS = 10000,   // time for the process to answer its last requests
     LOG_LINES_RATE = 10,
     LOG_LINES_BURST = 500,
 };
@@ -109,8 +109,8 @@ static int front_channel_open(struct front *front, int control)
 }
 
 // Shuts the channels down, because the process's exit isn't enough. An attacker can send the
-// process's sockets into a channel whose thread doesn't read, where they would keep that thread and
-// the port for ever.
+// process's sockets into a channel whose thread doesn't read, where they stay open. That would
+// block the thread and occupy the port for ever.
 static void front_channels_end(struct front *front)
 {
     const struct front_channel *channel;

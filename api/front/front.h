@@ -16,12 +16,13 @@ struct front_options {
     // `address` and `metrics`.
     bool only_metrics;
     const char *certificate, *key;     // PEM files, which are read again when they change
-    const char *host_certificate, *ca; // of the cluster; NULL if it has no certificates
+    const char *host_certificate, *ca; // PEM files; NULL if the cluster has no certificates
     struct api *api;
     struct metrics *metrics;
 };
 
-// Checks what needs no cluster: the address, and the files if they are given.
+// Checks the options that don't depend on a cluster: the address, and the certificate and key if
+// they are given.
 int front_check(const struct front_options *options, struct error *err);
 // Opens the port. The strings of `options` must outlive *front. Returns 0, or -errno with a
 // message.

@@ -8,7 +8,7 @@
 
 enum {
     PIECE_BYTES = 16 * 1024,
-    BEGIN_MS = 5000, // for the first read of the store
+    BEGIN_MS = 5000, // how long to wait for the feed's first read of the store
 };
 
 static void front_events_added(void *context)
@@ -45,7 +45,8 @@ static int front_events_await_log(struct front *front, uint64_t *oldest, uint64_
                  : error_set(err, EAGAIN, "events aren't available while the store has no leader");
 }
 
-// This host may be a little behind the revision that the client has seen on another host.
+// Checks a revision beyond the log's end against the store. It may be valid, because this host can
+// lag behind the host where the client saw it.
 static int front_events_check_future(struct front *front, uint64_t after, struct error *err)
 {
     struct record_client records = front->feed.records;

@@ -1,4 +1,4 @@
-// What the files of this folder share. No thread holds two of their locks.
+// Declarations shared by the files of this folder. No thread holds two of these locks at once.
 #pragma once
 
 #include <bsd/sys/queue.h>
@@ -11,7 +11,7 @@
 #include "base/files/file_watch.h"
 #include "base/token_bucket.h"
 
-// A console or screen that the front process has received.
+// The socket of a console or screen that was passed to the front process.
 struct front_socket {
     int fd; // a duplicate, with which ferryd can shut the socket down
     char token[TOKEN_SIZE];
@@ -22,8 +22,8 @@ struct front {
     struct sleeping_thread supervisor;
     int listener; // -1 once it is passed to a front process
     struct event_feed feed;
-    atomic_bool has_events;        // there are events that the process wasn't notified of
-    struct token_bucket log_lines; // for the supervisor only
+    atomic_bool has_events;        // the front process must be notified of new events
+    struct token_bucket log_lines; // rate limit; only the supervisor uses it
 
     pthread_mutex_t key_lock; // guards the next three
     struct front_key *key;
@@ -57,10 +57,10 @@ typedef int front_handler(struct front_request *request);
 
 // Answers requests until the channel is closed, or breaks the protocol.
 void front_serve_channel(struct front *front, int channel);
-// Fails unless the fields that were read are exactly those that the request has.
+// Fails if a field was missing or malformed, or if the request has bytes left over.
 int front_request_check_fields(struct front_request *request);
-// Ends the consoles and screens that are closed, or whose token isn't valid any more; or all.
-// Returns whether some are left.
+// Shuts down the console and screen sockets whose other end is closed or whose token is no longer
+// valid, or all of them with `ends_all`. Returns whether any remain open.
 bool front_sockets_check(struct front *front, bool ends_all);
 
 // ---- front_events.c ----

@@ -68,7 +68,7 @@ static int front_key_read_key(struct front_key *key, const struct front_options 
     return code;
 }
 
-// The files may be replaced one after the other.
+// Whether the key matches the certificate. It may not while the two files are being replaced.
 static bool front_key_fits_chain(const struct front_key *key)
 {
     gnutls_pubkey_t public = NULL;
@@ -165,12 +165,13 @@ int front_key_show(struct front_request *request)
 struct front_signing {
     enum front_signed what;
     gnutls_sign_algorithm_t algorithm;
-    gnutls_digest_algorithm_t digest; // of a transcript
+    gnutls_digest_algorithm_t digest; // the hash function for a transcript
     gnutls_datum_t bytes;
 };
 
 // Signs a TLS 1.3 handshake as its server (RFC 8446, 4.4.3), unless ferry itself is the client. So
-// the signature is useless on both ends of the cluster's connections. The transcript isn't parsed.
+// a compromised front process can't use the signature to impersonate this host in the cluster, as a
+// server or as a client. The transcript isn't parsed.
 static int front_key_sign_transcript(const struct front_key *key,
                                      const struct front_signing *signing, gnutls_datum_t *signature)
 {

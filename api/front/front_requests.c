@@ -79,7 +79,8 @@ static int front_metrics(struct front_request *request)
 
 // ---- consoles and screens ----
 
-// Returns a socket that has left the control protocol, and carries only the guest's bytes.
+// Connects to the machine's console or screen. The returned socket carries the guest's raw bytes,
+// no longer the control protocol.
 static int front_connect_machine(struct api_call *call)
 {
     const char *method = call->method->machine;

@@ -103,7 +103,7 @@ static const char *host_state(const struct host_entry *host)
     return host->host.draining ? "drained" : "alive";
 }
 
-// Hosts of the time before a restore that haven't reported.
+// Lists the hosts from before a restore that haven't joined the restored cluster yet.
 static json_t *unreported_json(const struct record_view *view)
 {
     json_t *list = json_array();
@@ -129,8 +129,8 @@ static json_t *copies_json(const struct record_view *view)
     return list;
 }
 
-// Returns the roles by the hosts' names. That of a member of the store is "leader", "voter",
-// "learner", "leaving" or "joining", and that of a client host is "client".
+// Returns an object that maps host names to roles: "leader", "voter", "learner", "leaving" or
+// "joining" for a member of the store, and "client" for a client host.
 static json_t *roles_json(const json_t *members)
 {
     json_t *roles = json_object();
@@ -205,7 +205,7 @@ static json_t *host_json(const struct host_entry *host, const struct host_sums *
 }
 
 // Adds the witnesses: voters that run no machines, and so have no record of a host. An ordinary
-// host that has just joined has no record yet, either, but the cluster chooses whether it votes.
+// host that has just joined has no record yet, either, but its desired role isn't "voter".
 static void add_witnesses(json_t *list, const struct record_view *view, const json_t *members)
 {
     const json_t *member;
@@ -280,8 +280,8 @@ int api_cluster_restore(struct api_call *call)
                      "data directory");
 }
 
-// Reads the members of the store. While machines run on confirmations, etcd doesn't answer. Then
-// the status is that of this host's copy.
+// Reads the members of the store. In failsafe mode (`confirmed`) with etcd as the store, etcd
+// doesn't answer, so the call uses this host's possibly stale copy.
 static json_t *read_members(struct api_call *call, bool confirmed)
 {
     json_t *status = confirmed && !call->api->client_host ? api_store_status(call) : NULL;
@@ -472,7 +472,8 @@ static int fill_release(struct api_call *call, struct change *change)
 }
 
 // An operator confirms that no host of the old cluster runs any machine. The old cluster's last
-// leases must be over as well. This ferryd was started after the old cluster had ended.
+// leases must be over as well. This ferryd was started after the old cluster had ended, so they
+// have expired once its uptime exceeds the lease time.
 int api_cluster_release(struct api_call *call)
 {
     int r = api_read(call);
@@ -545,10 +546,10 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
     bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
     uint64_t stopping = stops ? host->status.incarnation : 0;
-    // The operator's drain doesn't end with a boot.
+    // A drain without `until_boot` lasts across reboots.
     bool lasts = host->host.draining && !host->host.drain_incarnation;
     uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
-    if (json_object_get(call->params, "forward_ns")) // 0 is the record's default
+    if (json_object_get(call->params, "forward_ns")) // in the record, 0 means the default
         forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
     if (host->host.draining == draining && host->host.drain_forward_ns == forward_ns &&
         host->host.stop_incarnation == stopping && (until_boot || lasts || !draining))
@@ -639,7 +640,8 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
 }
 
 // Removes a host only if no owner record names it, and if it is fenced, or leaves and has drained
-// itself. No record can name it later, because such a change compares the host's status.
+// itself. No record can name it later, because a transaction that assigns a machine to a host fails
+// if the host's status record has changed.
 static int fill_removal(struct api_call *call, struct change *change)
 {
     const char *name = call->removed;
@@ -688,10 +690,10 @@ int api_remove_host(struct api_call *call, const char *name)
 
 enum { REMOVED_AT_ONCE = 16 };
 
-// Finds the IDs of a host in `list`, and returns their number. Without `host`, the name is enough.
-// With it, a member is known by the ID in its certificate, because its record may have another
-// name than the host. Without such an ID, members that are alive belong to another host, which had
-// the same name once.
+// Finds a host's member IDs in `list`, and returns their number. If `host` is NULL, entries are
+// matched by name. Otherwise they are matched by the ID in the host's certificate, because the
+// member's name may differ from the host's. If the certificate has no ID, only dead members are
+// matched by name: a live one belongs to another host that once had this name.
 static unsigned ids_of(const json_t *list, const struct host_entry *host, const char *name,
                        uint64_t *ids)
 {
@@ -728,8 +730,8 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
     if (!members)
         return -call->err.code;
     const struct host_entry *host = record_view_host(&call->view, name);
-    // A client host writes its own record, so the record proves nothing. No other host can have its
-    // name.
+    // Match client hosts by name, which is unique. A client host writes its own host record, so the
+    // ID in that record can't be trusted.
     unsigned count = ids_of(json_object_get(members, "client_hosts"), NULL, name, ids);
     if (!count)
         count = ids_of(json_object_get(members, "members"), host, name, ids);

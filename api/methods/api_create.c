@@ -101,7 +101,7 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
     return r;
 }
 
-// A machine of a tenant also needs free quota, and hosts that know tenants.
+// For a tenant's machine, also reads the tenant's other machines, which count for its quota.
 static int read_view(struct api_call *call)
 {
     const char *tenant = call->changed->tenant;

@@ -18,7 +18,7 @@ enum { TRIES = 20 };
 
 struct device_change {
     char id[MACHINE_ID_SIZE];
-    bool running; // the machine's state at the last change of the record
+    bool running; // whether the machine was running when the record was last changed
 };
 
 // Fills in `now` and `next` of vm.set. `machine` is the result of vm.show.
@@ -113,7 +113,8 @@ static int device_edit_add(struct api_call *call, struct device_change *change,
     return device_edit_next(call, change, machine, next, true);
 }
 
-// An earlier call may have made this step, and then the guest didn't release the device.
+// Removes the device from the next description. It may be gone already, if an earlier call failed
+// because the guest didn't release the device.
 static int device_edit_remove(struct api_call *call, struct device_change *change,
                               const json_t *machine, json_t *now, json_t *next)
 {
@@ -153,8 +154,8 @@ static void device_copy_limited(const char *id, const struct rate_limits *limits
         json_object_set_new(device, "limits", machine_limits_to_json(limits));
 }
 
-// Applies the request to the limits of the record. The machine's answer doesn't count: a guest that
-// has taken over its process could lift its own limits for good.
+// Applies the request to the limits of the record. The limits in the machine's answer are ignored:
+// a guest that has taken over its process could lift its own limits for good.
 static int device_edit_limits(struct api_call *call, struct device_change *change,
                               const json_t *machine, json_t *now, json_t *next)
 {
@@ -235,7 +236,7 @@ int api_vm_device_remove(struct api_call *call)
     int r = api_step(call, "vm.show", json_pack("{s:s}", "name", name), &before);
     if (!r)
         r = device_edit_record(call, &change, device_edit_remove);
-    // The running machine doesn't have a device that was waiting for the next start.
+    // A device that was only added for the next start needs no unplugging.
     bool waited = json_object_get(before, "next") &&
                   !record_device_find(json_object_get(before, "description"), change.id);
     if (r || !change.running || waited)

@@ -11,12 +11,13 @@
 #include "cluster/records/tombstones.h"
 
 struct disk_request {
-    const json_t *facts; // of this host
+    const json_t *facts; // this host's facts
     json_t *machines, *uses;
     bool is_incomplete; // memory was short, so a needed file could be mistaken for unused
 };
 
-// Returns the new use, or NULL if this host doesn't give the machine such a file.
+// Records that the machine uses the file `path`. Returns the new entry of request->uses, or NULL if
+// the path doesn't resolve to a file that the machine may use on this host.
 static json_t *api_disks_add_use(struct disk_request *request, const struct machine_entry *entry,
                                  const char *path)
 {

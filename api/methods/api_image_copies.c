@@ -23,8 +23,8 @@ enum {
 // ---- the list ----
 
 struct image_listing {
-    json_t *images; // by digest, or by the digits that stand for it during a download
-    json_t *ids;    // the same objects by these digits
+    json_t *images; // by digest, or by checksum ID until the image is downloaded
+    json_t *ids;    // the same objects by checksum ID (image_checksum_id())
     json_t *names;  // maps each name to the image that has it
 };
 
@@ -365,7 +365,8 @@ static int api_image_check_name(struct api_call *call, const char *name, const c
     return r;
 }
 
-// A name of the catalogue gets new contents from time to time, but only from its publisher.
+// An image of the catalogue changes from time to time. Accepts only the version that the cluster
+// has, or the publisher's current version.
 static int api_image_check_published(struct api_call *call, const char *name, const char *id)
 {
     json_auto_t *images = NULL, *present = NULL;
@@ -390,12 +391,14 @@ int api_image_check_version(struct api_call *call, const json_t *version)
 {
     const char *name = json_field_text(version, "name");
     char id[IMAGE_DIGEST_SIZE], published[IMAGE_NAME_SIZE];
-    // Hosts name only images that have a URL. With "image", ferryd has found the version itself.
+    // Without a URL, no host stores the image under this name. With the parameter "image", ferryd
+    // has looked up the version itself. Neither case needs a check.
     if (!json_field_text(version, "url")[0] || api_text(call, "image"))
         return 0;
     if (!image_checksum_id(json_field_text(version, "checksum"), id))
         return error_set(&call->err, EINVAL, "the image '%.64s' has no valid checksum", name);
-    // A member's own user has just asked the publisher, and could change the image store anyway.
+    // A local user of a member host is trusted: its command has just asked the publisher, and it
+    // could modify the image store anyway.
     int r = catalogue_find_name(name, published) != 0 ? api_image_check_name(call, name, id)
             : api_trust_level(call) == TRUST_LOCAL    ? 0
                                                       : api_image_check_published(call, name, id);

@@ -15,7 +15,7 @@ static json_t *api_images_ask_worker(struct api_call *call, const char *task, js
 {
     json_t *result = api_ask_worker(call, task, request, "looking up the image");
     if (!result && call->err.code != ETIMEDOUT)
-        call->err.code = EINVAL; // the caller has named the image
+        call->err.code = EINVAL; // report it as an invalid parameter
     return result;
 }
 

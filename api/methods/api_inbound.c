@@ -22,8 +22,8 @@
 
 // ---- the agreement ----
 
-// Writes the caller's name as that of a host, "berlin:". Returns false if it has no certificate of
-// a tenant.
+// Writes the calling cluster's name in the form that owner records use for it, "berlin:". Returns
+// false unless the caller has a tenant's client certificate.
 static bool inbound_name_caller(const struct api_call *call, char from[NAME_LIMIT + 1])
 {
     char name[NAME_LIMIT + 1];
@@ -31,7 +31,8 @@ static bool inbound_name_caller(const struct api_call *call, char from[NAME_LIMI
            snprintf(from, NAME_LIMIT + 1, "%s:", name) <= NAME_LIMIT;
 }
 
-// The view must have the caller's tenant.
+// Whether the caller's tenant accepts machines from the caller (--accept-from). The view must have
+// that tenant.
 static bool inbound_is_agreed(const struct api_call *call)
 {
     char from[NAME_LIMIT + 1], name[NAME_LIMIT + 1];
@@ -111,7 +112,8 @@ static int inbound_take_nets(struct api_call *call, const struct guest_hardware 
     return 0;
 }
 
-// Only the file's name counts, and only in the directory that the administrator has named.
+// Takes the offered kernel or initrd (`key`). Only its base name is used, within the directory of
+// the tenant's --accept-kernels.
 static int inbound_take_image(struct api_call *call, const json_t *offered, const char *key,
                               json_t *description)
 {
@@ -169,8 +171,8 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
 
 // ---- arrival.offer ----
 
-// Adds the machine to the view without a host. Placement's reasons aren't reported, because they
-// would reveal details of the hosts.
+// Adds the machine to the view, and lets placement choose its host. Placement's reasons aren't
+// reported, because they would reveal details of the hosts.
 static int inbound_choose_host(struct api_call *call, const char *uuid, char host[NAME_LIMIT + 1])
 {
     struct change waiting;
@@ -304,7 +306,7 @@ int api_inbound_show(struct api_call *call)
     return 0;
 }
 
-// The guest is paused meanwhile, so this reads little.
+// Reads only the machine and its tenant, because the guest is paused until the decision is made.
 static int inbound_read_decision(struct api_call *call)
 {
     struct record tenant;
@@ -369,7 +371,8 @@ int api_inbound_connect(struct record_client *records, const char *host, const c
     const struct migration_record *migration =
         inbound_has_ticket(entry, ticket) ? &entry->owner.migration : NULL;
     const char *port = migration ? strrchr(migration->address, ':') : NULL;
-    // Later migrations of the machine are this cluster's own.
+    // The ticket is only valid for the inbound migration, not for later migrations within this
+    // cluster.
     if (port && strcmp(migration->target, host) == 0 && migration->stage != MIGRATION_ABORTED &&
         (host_is_cluster(entry->owner.host) || host_is_cluster(migration->source)))
         r = tls_stream_connect(&plain, "127.0.0.1", port + 1, clock_monotonic_ns() + NSEC_PER_SEC,

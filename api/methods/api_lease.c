@@ -126,7 +126,8 @@ static json_t *api_lease_describe_delayed_starts(const struct record_view *view,
     return NULL;
 }
 
-// Returns what waits because of this host and the failsafe mode, or NULL.
+// Returns a warning if this host delays fencing or machine starts in failsafe mode, or suspends
+// that mode. Otherwise returns NULL.
 static json_t *api_lease_describe_wait(const struct record_view *view,
                                        const struct host_entry *host, bool in_etcd)
 {

@@ -3,6 +3,6 @@
 
 #include "api/methods.h"
 
-// Appends texts to `list`: about a slow store, dead ferryds and heartbeats that can't be reached.
-// The call has read its view.
+// Appends warnings to `list` about a slow store, dead ferryds and unreachable heartbeats.
+// call->view must have been read.
 void api_lease_add_warnings(struct api_call *call, bool in_etcd, json_t *list);

@@ -8,8 +8,8 @@
 #include "cluster/records/machine_counts.h"
 #include "store/client/store_admin.h"
 
-// Another host must stay that can run the manager. Witnesses have no host records. The comparison
-// keeps the last two hosts from leaving at the same moment.
+// Another host must stay that can run the manager. Witnesses have no host records. Comparing the
+// other host's status record keeps the last two hosts from leaving at the same moment.
 static int api_leave_require_other_host(struct api_call *call, struct change *change)
 {
     for (size_t i = 0; i < call->view.host_count; i++) {
@@ -98,7 +98,8 @@ int api_cluster_leave(struct api_call *call)
         r = api_change(call, api_leave_fill_drain);
     if (!r)
         r = api_remove_host(call, call->api->host);
-    // ferryd ends when its member is removed, so the answer comes first.
+    // ferryd exits when its member is removed, so that is left to the lease's thread, and this call
+    // can answer first.
     host_lease_leave(lease, r ? HOST_STAYS : HOST_HAS_LEFT);
     return r;
 }

@@ -1,5 +1,5 @@
-// Methods about running machines and hosts: live numbers, logs, and what `ferry pause`, `why` and
-// others do. A machine's host answers, wherever it is.
+// Methods about running machines and hosts: live statistics, logs, and what `ferry pause`, `why`
+// and others do. A machine's host answers, wherever it is.
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -55,8 +55,8 @@ int api_vm_forward(struct api_call *call)
     return call_machine(call, call->method->machine, params);
 }
 
-// The running machine comes first, because it checks the settings. The record keeps them across
-// migrations and failures.
+// Changes the running machine first, because it validates the settings. Then stores them in the
+// record, so that they survive migrations and restarts.
 int api_vm_cpu(struct api_call *call)
 {
     const struct machine_entry *entry = live_find_machine(call);
@@ -205,7 +205,8 @@ static int no_memory(struct api_call *call)
     return call->result ? 0 : error_set(&call->err, ENOMEM, "out of memory");
 }
 
-// Calls a method on another host, whatever runs there. Takes ownership of `params`.
+// Calls a method on another host, whose record needn't be in the view yet. Takes ownership of
+// `params`.
 static int ask_host(struct api_call *call, const char *host, const char *method, json_t *params)
 {
     int r = api_read_record(call, RECORD_HOST, host);

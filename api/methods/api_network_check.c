@@ -48,7 +48,7 @@ int api_network_probe(struct api_call *call)
 struct network_check {
     char id[UUID_TEXT_SIZE];
     uint64_t begun_ns, mtu;
-    uint64_t ready_ms; // the age at which a host was last found without the network
+    uint64_t ready_ms; // the check's age when a host last reported the network as not set up
     unsigned rounds;   // rounds started since then
     json_t *reports;   // by host: the last result of network.probe, or its "error"
 };
@@ -78,7 +78,7 @@ static json_t *network_check_ask(struct api_call *call, struct network_check *ch
                 : reach_host(call, host, "network.probe",
                              json_pack("{s:s, s:s}", "network", api_text(call, "network"), "check",
                                        check->id));
-    // A host that doesn't answer would delay each further round.
+    // A timeout is final: asking that host again would delay each further round.
     json_t *report =
         r ? json_pack("{s:s, s:b}", "error", call->err.message, "final", r == -ETIMEDOUT)
           : call->result;

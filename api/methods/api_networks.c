@@ -137,7 +137,8 @@ static int api_network_check_request(struct api_call *call)
     return 0;
 }
 
-// Each host checks the network again. This check finds early what all hosts probably lack.
+// Checks WireGuard and the MTU on this host, to fail early if all hosts are likely to fail. Each
+// host checks again when it sets up the network.
 static int api_network_check_tunnel(struct api_call *call, struct network_record *network)
 {
     struct network_underlay underlay;
@@ -173,7 +174,8 @@ static int api_network_read_request(struct api_call *call, struct network_record
     snprintf(network->uplink, sizeof(network->uplink), "%s",
              json_field_text(call->params, "uplink"));
     int r = api_network_check_request(call);
-    // A host that has missed the removal of a network must not reach its successor.
+    // The ID is random, so that a host that has missed a network's removal can't reach a later
+    // network through its old tunnel.
     if (!r && random_bytes(&network->id, sizeof(network->id)))
         r = error_set(&call->err, EIO, "getrandom() failed");
     network->id = FIRST_ID + network->id % (FIRST_ID / 2);
@@ -229,7 +231,8 @@ static const char *api_network_find_overlap(const struct record_view *view,
     return NULL;
 }
 
-// Networks of single hosts begin at 10.87.0.0.
+// Chooses a free /24 from 10.80.0.0 up to 10.87.0.0, where the subnets of host-local networks
+// begin.
 static int api_network_choose_subnet(struct api_call *call, struct subnet *subnet)
 {
     const uint32_t first = 10u << 24 | 80u << 16, end = 10u << 24 | 87u << 16;
@@ -303,7 +306,8 @@ static int api_network_settle(struct api_call *call, void *opaque)
 
 // ---- changes ----
 
-// The tenant's removal compares its record.
+// Rewrites the tenant's record in the same transaction. Removing a tenant requires that record to
+// be unchanged, so the tenant can't be removed while it gets a network.
 static int api_network_hold_tenant(struct api_call *call, const char *name, struct change *change)
 {
     const struct tenant_entry *entry = record_view_tenant(&call->view, name);

@@ -10,7 +10,8 @@
 
 enum { LIST_LIMIT = 1000, TRIES = 5 };
 
-// Tenants have IDs of their own, so that they can't learn or guess those of others.
+// Returns an operation's record name. Each tenant has its own namespace of IDs, so that it can't
+// learn or guess the IDs of others.
 static const char *key_of(const struct api_call *call, const char *id, char out[RECORD_NAME_SIZE])
 {
     record_name_of(call->caller->tenant, id, out);
@@ -46,12 +47,12 @@ void api_operation_end(struct api_call *call)
     json_object_set_new(call->result, "operation", json_string(call->id));
 }
 
-// Whether the record is of the same change as this call.
+// Whether the stored operation has the same method and the same machine or host as this call.
 static bool api_operations_is_same(const struct api_call *call,
                                    const struct operation_record *operation)
 {
     const char *name = api_text(call, "name");
-    const char *slash = name ? strchr(name, '/') : NULL; // after the tenant
+    const char *slash = name ? strchr(name, '/') : NULL; // as in "tenant/name"
     if (!name)
         name = api_text(call, "host");
     else if (slash)
@@ -252,7 +253,7 @@ int api_operation_show(struct api_call *call)
 }
 
 struct list {
-    const char *prefix; // of the caller's tenant
+    const char *prefix; // the key prefix of the caller's tenant
     struct record *records;
     size_t count;
     bool over; // the remaining records belong to other tenants
@@ -319,7 +320,7 @@ static const char *opposite_of(const char *method)
     return NULL;
 }
 
-// This is a call of the other method, so it has the same checks.
+// Calls the cancelling method through api_run(), so that its usual checks apply.
 static int call_opposite(struct api_call *call, const struct operation_record *operation)
 {
     json_t *result, *params = operation->uuid[0] ? json_pack("{s:s}", "name", operation->uuid)

@@ -15,7 +15,7 @@
 
 static const char *const device_kinds[] = {"disks", "nets"};
 
-// Returns the devices of one kind without what a running machine can change.
+// Returns a copy of the devices of one kind without their limits, which can change at run time.
 static json_t *fixed_devices(const json_t *description, const char *kind)
 {
     json_t *devices = json_deep_copy(json_object_get(description, kind)), *device;
@@ -76,7 +76,8 @@ static int check_now(struct api_call *call, const struct machine_entry *entry, c
             &call->err, EINVAL,
             "\"now\" can change only CPU time, the limits of devices, and devices that "
             "an earlier \"next\" has added or removed");
-    // Until the machine has run, owner.new_disks counts the disks of the present description.
+    // Until the machine has run, the bits of owner.new_disks refer to the current description's
+    // list of disks, so that list must not change.
     if (devices && owner->stage != OWNER_NONE && (!owner->ran || owner->new_disks))
         return error_set(&call->err, EAGAIN, "'%s' is still starting: try again", machine->name);
     return 0;

@@ -85,8 +85,8 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     return call->result ? 0 : -call->err.code;
 }
 
-// Writes the directory of the first writable disk, as hosts find it: "POOL:", "POOL:DIR/" or
-// "/DIR/".
+// Writes the directory of the first writable disk, as the description names it: "POOL:",
+// "POOL:DIR/" or "/DIR/".
 static void api_snapshots_find_directory(const char *text, char out[PATH_MAX])
 {
     json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
@@ -111,7 +111,8 @@ static bool api_snapshots_get_lost(const struct machine_entry *entry, const char
     return next && directory[0] && strcmp(directory, later) != 0;
 }
 
-// If the host of the snapshots is lost, the operator must be able to name disks from a backup.
+// An error in listing the snapshots is ignored: if their host is lost, the operator must still be
+// able to switch to disks from a backup.
 int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
                                const char *next)
 {
@@ -129,7 +130,8 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
                      entry->machine.name, directory, entry->machine.name);
 }
 
-// A snapshot needs a machine that runs or is stopped, and has disks by now.
+// Fails unless a snapshot can be made now: the machine must have run before, and must not be
+// starting or migrating.
 static int api_snapshots_refuse_state(struct api_call *call, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;

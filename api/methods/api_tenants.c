@@ -144,7 +144,8 @@ static int check_access(struct api_call *call)
     return r ? r : api_each_token(&call->records, api_tenants_find_token, call, &call->err);
 }
 
-// Each new machine and token compares the tenant's record. So none can appear after these checks.
+// Creating a network or token rewrites the tenant's record, as does creating a machine if the
+// tenant has limits. If that happens after these checks, the comparison makes the removal fail.
 int api_cluster_tenant_remove(struct api_call *call, struct change *change)
 {
     const char *name = api_text(call, "tenant");

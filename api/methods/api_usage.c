@@ -14,9 +14,9 @@ struct row {
     struct usage_month_record sum;
 };
 
-// The machines that follow the UUID `after`, up to `last` if there are `more`. They come from three
-// kinds of records, all as of the view's revision: deleted machines are only in the second and the
-// third.
+// The machines that follow the UUID `after`, up to `last` if there are `more`. The rows come from
+// owner records, monthly sums and finished intervals, all as of the view's revision. Deleted
+// machines have only the last two.
 struct page {
     struct api_call *call;
     int month;
@@ -90,7 +90,8 @@ static int read_intervals(struct page *page)
                                api_usage_add_interval, page, &call->err);
 }
 
-// Reads the records of machines. Those of one tenant can be anywhere among the others.
+// Reads one page of machine records. For a single tenant it reads all of them, because they are
+// sorted by UUID and not by tenant.
 static int read_machines(struct page *page)
 {
     struct api_call *call = page->call;

@@ -47,7 +47,7 @@ static bool api_vm_has_name(const struct api_call *call, const struct machine_en
 const struct machine_entry *api_search_machine(const struct api_call *call, const char *name)
 {
     char full[RECORD_NAME_SIZE];
-    // A machine of an older version may be named like another machine's UUID.
+    // Try the UUID first, because older versions allowed a name that equals another machine's UUID.
     const struct machine_entry *exact = record_view_machine(&call->view, name);
     if (exact && exact->machine.mod && api_sees(call, exact->machine.tenant))
         return exact;
@@ -80,7 +80,7 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 
 static const char *machine_reason(const struct machine_entry *entry, const char *state)
 {
-    // The reason why it was pending or lost is outdated once it is stopped.
+    // Once a machine is stopped, the reason why it was pending or lost is outdated.
     bool stale = strcmp(state, "stopped") == 0 && (strcmp(entry->state.state, "pending") == 0 ||
                                                    strcmp(entry->state.state, "lost") == 0);
     return stale ? "" : entry->state.reason;
@@ -163,8 +163,8 @@ static json_t *deleted_json(const struct machine_entry *entry)
     });
 }
 
-// Appends a field of a row, and `end`. A host could have written a separator, and a text may have
-// been cut within a character. Such bytes become '?'.
+// Appends a field of a row, and `end`. The text may come from a host and contain a separator, or be
+// cut within a UTF-8 character. Such bytes become '?'.
 static void row_add_field(struct byte_writer *rows, const char *text, char end)
 {
     size_t length = strlen(text);
@@ -209,11 +209,11 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
 // One page of a list of machines.
 struct page {
     bool all, more;
-    const char *rows;                  // NULL: objects
-    const char *host, *state, *prefix; // of machines to list; NULL: all
+    const char *rows;                  // the parameter "rows"; NULL: list JSON objects
+    const char *host, *state, *prefix; // filters; NULL matches all machines
     const char *after;
     char last[UUID_TEXT_SIZE]; // the last machine, if there are `more`
-    unsigned limit;            // 0: none
+    unsigned limit;            // 0: no limit
 };
 
 static struct page api_vm_take_page(const struct api_call *call)
@@ -351,7 +351,7 @@ int api_vm_show(struct api_call *call)
                             json_pack("{s:s, s:s, s:s}", "stage",
                                       migration_stage_name(migration->stage), "id", migration->id,
                                       "target", migration->target));
-    // Its logs stay where it ran last.
+    // A stopped machine's logs stay on its last host, so clients need that host's address.
     const struct owner_record *owner = &entry->owner;
     const char *host_name = owner->host[0] ? owner->host : owner->home;
     if (!owner_is_for_guest(owner) && host_name[0])
@@ -370,7 +370,8 @@ int api_vm_show(struct api_call *call)
 
 // ---- changing ----
 
-// Returns a copy of the machine's record, which replaces it unless it has changed meanwhile.
+// Adds a copy of the machine's record to the change, and returns it for editing. The change fails
+// if the stored record is modified meanwhile.
 static struct machine_record *api_vm_edit(const struct machine_entry *entry, struct change *change)
 {
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
@@ -399,7 +400,8 @@ static int change_desired_state(struct api_call *call, struct change *change,
     return 0;
 }
 
-// A forced start that was abandoned must not force the next start.
+// Sets or clears the owner record's flag for a forced start. Clearing it keeps an abandoned forced
+// start from affecting this one.
 static int api_vm_force_start(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);
@@ -449,7 +451,7 @@ int api_vm_delete(struct api_call *call, struct change *change)
                          "would count it");
     if (entry->tombstone.mod)
         return 1;
-    // No limit would count a tenant's detached disks either.
+    // A tenant's detached disks are always deleted too, because no quota would count them.
     all_disks |= call->caller->tenant[0] != 0;
     change_add_tombstone(change, entry,
                          keeps_disks ? DELETE_NO_DISKS
@@ -735,7 +737,7 @@ int api_vm_explain(struct api_call *call)
     if (!hidden)
         waits_text(&waits, entry, text);
     waits_free(&waits);
-    // The host that should run it has reported why it doesn't run.
+    // If the machine's host has reported why the machine doesn't run, show that reason.
     const char *state = machine_state_of(&call->view, entry);
     if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
         snprintf(text, sizeof(text), "%s", entry->state.reason);

@@ -7,7 +7,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/shared_view.h"
 
-// Most lists have no machine that waits.
+// Builds the migration queue on first use, because usually no listed machine is waiting.
 static bool api_waits_have_queue(struct waits *waits)
 {
     if (waits->has_queue)
@@ -48,7 +48,7 @@ void waits_name_machine(const struct record_view *view, char *text, size_t size)
     }
 }
 
-// An operator has requested a migration.
+// Describes the wait of a machine whose migration an operator has requested.
 static void describe_queued(struct waits *waits, const struct machine_entry *entry,
                             char text[RECORD_TEXT_SIZE])
 {
@@ -75,7 +75,7 @@ static void describe_queued(struct waits *waits, const struct machine_entry *ent
     }
 }
 
-// The host of the machine is drained.
+// Describes the wait of a machine on a drained host. Returns true if an operator has to act.
 static bool describe_draining(struct waits *waits, const struct machine_entry *entry,
                               char text[RECORD_TEXT_SIZE])
 {

@@ -18,8 +18,8 @@ struct waits {
 void waits_free(struct waits *waits);
 // Replaces the first UUID of a machine in `text` by its name, because placement only knows UUIDs.
 void waits_name_machine(const struct record_view *view, char *text, size_t size);
-// Whether the machine may wait for a migration. Then waits_text() needs a view of everything, and
-// not only of the machine and its hosts.
+// Whether the machine might be waiting for a migration. If so, waits_text() needs a view of all
+// records, not only those of the machine and its hosts.
 bool waits_may(const struct record_view *view, const struct machine_entry *entry);
 // Writes what the machine waits for, or "". Returns true if an operator has to do something about
 // it.

@@ -16,7 +16,7 @@
 enum {
     VERSION = 1,
     HEAD_SIZE = 16,
-    SLOT_HEAD_SIZE = 8, // the number of its step since 1970, and the milliseconds that it covers
+    SLOT_HEAD_SIZE = 8, // two u32: the step's number since 1970, and the milliseconds covered
     SLOT_LIMIT = SLOT_HEAD_SIZE + 8 * SERIES_COLUMNS,
     DAY_SLOTS = 24 * 3600 * 1000 / HISTORY_STEP_MS,
     WEEK_STEP_MS = 6 * HISTORY_STEP_MS,
@@ -26,7 +26,7 @@ enum {
 static const struct history_ring {
     const char *period;
     uint64_t step_ms;
-    unsigned first, count; // of the file's slots
+    unsigned first, count; // the ring's range of slots in the file
 } rings[] = {
     {"day", HISTORY_STEP_MS, 0, DAY_SLOTS},
     {"week", WEEK_STEP_MS, DAY_SLOTS, WEEK_SLOTS},
@@ -101,7 +101,7 @@ static uint32_t history_read_slot(int fd, const struct history_ring *ring, uint6
     return is_whole && bytes_get_u32(slot) == (uint32_t)step ? bytes_get_u32(slot + 4) : 0;
 }
 
-// Damaged values stay within what a double and JSON hold exactly.
+// Masks the value to 53 bits, so that even a damaged one fits exactly into a double and JSON.
 static uint64_t history_value(const uint8_t *slot, unsigned column)
 {
     return bytes_get_u64(slot + SLOT_HEAD_SIZE + 8 * (size_t)column) & ((UINT64_C(1) << 53) - 1);

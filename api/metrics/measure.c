@@ -81,8 +81,8 @@ uint64_t measure_host_memory(const char *proc)
     return measure_read_memory(proc, "MemTotal");
 }
 
-// Partitions, and devices on top of others such as LVM's, have no "device". Their transfers are
-// also those of a disk below.
+// Counts only physical disks, so that no transfer is counted twice. Partitions and stacked devices
+// such as LVM's have no "device" link in /sys/block.
 static void measure_disks(const char *proc, const char *sys, uint64_t *values)
 {
     char line[512], name[64];

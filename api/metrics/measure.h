@@ -6,7 +6,7 @@
 // The columns of a host: user, system, steal and idle time of all its CPUs together, used memory,
 // and what its disks and networks transfer.
 extern const struct series_column measure_host_columns[];
-// `proc` and `sys` are the directories of these file systems. What can't be read counts as 0.
+// `proc` and `sys` are the mount points of procfs and sysfs. What can't be read counts as 0.
 void measure_host(const char *proc, const char *sys, struct measurement *measurement);
 // The host's whole memory.
 uint64_t measure_host_memory(const char *proc);

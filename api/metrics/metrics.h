@@ -14,9 +14,9 @@ struct metrics {
     const struct agent_driver *agent;
     const atomic_bool *manages;
 
-    pthread_mutex_t lock;  // guards the others
-    uint64_t collected_ns; // when `text` was begun
-    char *text;            // the last answer, which the owner frees
+    pthread_mutex_t lock;  // guards the members below
+    uint64_t collected_ns; // when the collection of `text` began
+    char *text;            // the cached result; the struct's owner frees it
 };
 
 // Reads the store and returns the metrics, which the caller frees, or NULL if out of memory.
@@ -28,7 +28,7 @@ char *metrics_collect(struct metrics *metrics, uint64_t since_ns);
 uint64_t metrics_certificate_end(const char *path);
 #define METRICS_TYPE "text/plain; version=0.0.4; charset=utf-8"
 
-// What this daemon counts itself.
+// The values that come from this ferryd rather than from the store.
 struct metrics_own {
     const char *host;
     bool manages;

@@ -23,19 +23,19 @@
 
 enum {
     INTERVAL_MS = 2000,
-    FIRST_MS = 300,       // from the first measurement, which has no rates, to the second one
+    FIRST_MS = 300,       // delay of the second measurement, which gives the first rates
     LINGER_SECONDS = 300, // keep sampling this long after the last query
     WAIT_MS = 3000,       // longest wait for the first sample
     ANSWER_MS = 500,      // timeout for a machine's answer
     SILENT_ROUNDS = 10,   // rounds to skip a machine that didn't answer
     DAY_MS = 24 * 3600 * 1000,
-    RECORD_ROUNDS = 30, // between two entries of the history, while clients ask
+    RECORD_ROUNDS = 30, // rounds between writes to the history during live sampling
 };
 
 struct machine {
     LIST_ENTRY(machine) link;
     char uuid[UUID_TEXT_SIZE], name[NAME_LIMIT + 1], state[24];
-    struct control_client *client; // this and the next fields are for the thread only
+    struct control_client *client; // only the thread uses this and the next three
     unsigned silent;               // rounds until it is asked again
     bool seen;
     struct measurement recorded; // the last measurement written to the history
@@ -44,7 +44,7 @@ struct machine {
 
 struct sampler {
     const struct runtime_dir *dir;
-    char history[PATH_MAX]; // the directory
+    char history[PATH_MAX]; // the directory of the history files
     pthread_t thread;
     // For the thread only.
     struct measurement recorded; // the host's last measurement written to the history
@@ -54,7 +54,7 @@ struct sampler {
     pthread_cond_t changed;
     bool stop;
     uint64_t wanted_ns; // when the last query came; 0: never
-    unsigned rounds;    // since the thread last began to measure
+    unsigned rounds;    // rounds since live sampling last began
     struct series host;
     LIST_HEAD(, machine) machines; // only the thread changes the list
 };

@@ -1,6 +1,6 @@
-// Live statistics of this host and its machines of the cluster: sampled every two seconds, but only
-// while clients ask for them, and kept for five minutes. Otherwise there is one sample every five
-// minutes, for the history of the last week (history.h).
+// Live statistics of this host and the cluster's machines on it: sampled every two seconds, but
+// only while clients ask for them, and kept for five minutes. Otherwise there is one sample every
+// five minutes, for the history of the last week (history.h).
 //
 // Everything runs on a thread of its own, because a machine may be slow to answer. The functions
 // are safe to call from several threads, but not from the loop's: the first query has to wait until
@@ -30,6 +30,6 @@ json_t *sampler_host(struct sampler *sampler, uint64_t since_ms);
 // Returns `interval_ms` and the `samples` of a machine after `since_ms`. NULL if it isn't on this
 // host.
 json_t *sampler_machine(struct sampler *sampler, const char *uuid, uint64_t since_ms);
-// Returns what history_read() has of a machine, even if it has left this host. NULL as `uuid` means
-// the host.
+// Returns history_read() for a machine, even if it has left this host, or for the host if `uuid` is
+// NULL.
 json_t *sampler_history(const struct sampler *sampler, const char *uuid, const char *period);

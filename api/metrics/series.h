@@ -11,7 +11,7 @@
 enum { SERIES_LENGTH = 150, SERIES_COLUMNS = 10 };
 
 enum series_kind {
-    SERIES_VALUE,    // is kept as it is
+    SERIES_VALUE,    // a gauge, stored unchanged
     SERIES_CPU_TIME, // a counter in nanoseconds
     SERIES_COUNTER,
 };
@@ -30,8 +30,8 @@ struct measurement {
 
 struct series {
     const struct series_column *columns;
-    struct measurement last;                // all zero before the first one
-    struct measurement list[SERIES_LENGTH]; // with rates; a ring
+    struct measurement last;                // the latest raw measurement; initially all zero
+    struct measurement list[SERIES_LENGTH]; // ring buffer of rates
     unsigned first, count;
 };
 

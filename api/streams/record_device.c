@@ -36,7 +36,7 @@ json_t *record_device_find(const json_t *description, const char *id)
 
 // ---- on the machine's host ----
 
-// Check first, because creating a volume can take long.
+// Checks that this kind of disk can be hotplugged, before the slow creation of its volume.
 static int record_device_check_disk(const json_t *disk, struct error *err)
 {
     const struct disk_config config = {.path = (char *)json_field_text(disk, "path"),
@@ -45,7 +45,8 @@ static int record_device_check_disk(const json_t *disk, struct error *err)
     return lock_helper_check_added(&config, err);
 }
 
-// The guest's new card reaches what its tenant's limits allow, as all others do.
+// Restricts a new card to the networks that the tenant's limits allow, like the machine's other
+// cards.
 static int limit_networks(const struct runtime_dir *dir, const char *tenant, json_t *description,
                           struct error *err)
 {
@@ -99,7 +100,8 @@ static int record_device_identify(struct control_client *machine, struct machine
     int r = control_client_call(machine, "query", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &query, err);
     if (r || !json_object_get(query, "disk_identities"))
         return r;
-    // A disk with the present epoch continues its branch: the machine has it, or has just had it.
+    // A disk that already has the current epoch keeps its branch, because this run of the machine
+    // has used it before.
     uint64_t epoch = json_field_number(json_object_get(query, "lease"), "epoch");
     r = managed_disks_label_created(config, created, err);
     return r ? r : managed_disks_identify(config, &expected, UINT32_MAX, epoch - 1, err);

@@ -4,11 +4,11 @@
 #include "base/control/control_client.h"
 #include "vmm/runtime_dir.h"
 
-// Returns the list of a description to which an ID belongs: "disks" or "nets".
+// Returns the name of the description's list that a device ID belongs to: "disks" or "nets".
 const char *record_device_kind(const char *id);
 // Returns the machine's description from its next start on.
 const json_t *record_next_description(const json_t *machine);
-// Returns the device of a description, or NULL.
+// Returns the device with this ID in a description, or NULL.
 json_t *record_device_find(const json_t *description, const char *id);
 // On the machine's host: hotplugs a device from the next start's description into the running
 // machine. `client` is the machine's control socket. Returns 0 or -errno with a message.

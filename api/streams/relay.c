@@ -31,7 +31,7 @@ struct relay {
     bool over; // the connection doesn't speak the control protocol any more
     char *input;
     size_t length;
-    int fd; // what a caller on this host has sent with its request, or -1
+    int fd; // the descriptor that a local caller sent with its request, or -1
 };
 
 static void relay_send_line(const json_t *value)
@@ -223,8 +223,8 @@ static const char *error_code(const struct error *err)
 
 // ---- the audit ----
 
-// Writes an audit entry for a change before it is made, and its result afterwards. `id` has ""
-// before, and then the entry's ID.
+// Writes an audit entry for a change before it is made, and its result afterwards. `id` must be ""
+// for the first call, which sets it to the entry's ID.
 static int write_audit(const struct relay *relay, const char *method, char id[ENTRY_ID_SIZE],
                        const struct error *fault, struct error *err)
 {
@@ -280,7 +280,7 @@ static void serve_line(struct relay *relay, const char *line, size_t length)
             : audited ? carry_out_audited(relay, name, request, &result, &err)
                       : relay_carry_out(relay, name, request, &result, &err);
     if (r == -ECONNRESET)
-        relay->over = true; // so the caller sees what it would see on this host
+        relay->over = true; // the machine closed its connection, so close the caller's too
     else if (r || !find_special(name)->take_over)
         relay_answer(request, result, error_code(&err), r ? &err : NULL);
 }

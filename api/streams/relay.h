@@ -5,10 +5,10 @@
 //
 // Callers on other hosts can't send descriptors, so some methods differ here: "cpu" gets this
 // host's run queue, and "device.add" names a device of the machine's record. After the answer to
-// "agent.connect" or "console.connect", the connection is that of the guest agent or of the
-// console. After the answer to "snapshot", its file follows (snapshot_stream.h).
-// "ssh.connect" exists only here: after {"connected": true}, and a byte from the caller, the
-// connection is that of the guest's SSH server.
+// "agent.connect" or "console.connect", the connection carries the raw bytes of the guest agent or
+// the console. After the answer to "snapshot", its file follows (snapshot_stream.h). "ssh.connect"
+// exists only here: after {"connected": true}, and a byte from the caller, the connection leads to
+// the guest's SSH server.
 #pragma once
 
 #include <stdbool.h>

@@ -71,7 +71,8 @@ static int snapshot_stream_receive_parts(struct control_client *client, int fd, 
         if (!r && (offset > INT64_MAX || length > INT64_MAX - offset))
             return error_set(err, EPROTO, "the machine's host sent a malformed snapshot");
         if (!r && !length) {
-            // The host ends the connection when its audit has the result.
+            // Wait until the host closes the connection, which it does after writing its audit
+            // entry.
             control_client_read(client, buffer, 1, SILENCE_MS);
             return ftruncate(fd, (off_t)offset)
                        ? error_set_errno(err, errno, "writing the snapshot")

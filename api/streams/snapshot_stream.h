@@ -1,6 +1,6 @@
-// A snapshot on its way from another host. Only the parts of the file that aren't holes are sent:
-// each as its offset and length (u64, little-endian) and its bytes. The last part has the length 0,
-// and its offset is the size of the file.
+// The wire format of a snapshot that is sent between hosts. Only the parts of the file that aren't
+// holes are sent: each as its offset and length (u64, little-endian) and its bytes. The last part
+// has the length 0, and its offset is the size of the file.
 #pragma once
 
 #include <stdio.h>

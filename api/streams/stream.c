@@ -28,22 +28,22 @@ struct stream {
     struct streams *streams;
     struct connection *connection; // NULL once the bridge has it, or it is closed
     struct bridge *bridge;
-    struct tls_subject subject; // of the other side
+    struct tls_subject subject; // from the peer's certificate
     uint64_t begun_ns;
     char line[LINE_LIMIT + 1]; // what has arrived of the first line
     size_t length;
-    char machine[UUID_TEXT_SIZE]; // once it is served
+    char machine[UUID_TEXT_SIZE]; // the machine's UUID, once the request is accepted
     // For a stream that was requested on this host: the request, and the descriptor to connect.
     struct control_request *request;
-    int fd; // also the process's other end, until it has started
+    int fd; // on the serving host: the source's socket, until the bridge owns it
     char *question;
     char host[TLS_NAME_SIZE];
     struct stream_process *process; // or NULL
     bool dialled;
-    bool preparing;       // the answer is still to come
-    bool is_allowed;      // api_run_stream() has admitted it
-    const char *protocol; // if it was dialled
-    unsigned users;       // the connection or bridge, the process, and the admission
+    bool preparing;       // admission or the process's start is in progress
+    bool is_allowed;      // api_run_stream() has admitted the stream
+    const char *protocol; // the protocol of an outgoing connection
+    unsigned users;       // references: the connection or bridge, the process, the admission
 };
 
 // ---- create and end ----
@@ -144,7 +144,7 @@ static const struct api_method_entry *stream_find_method(const json_t *question)
         {"vmm-log", "vm.why"}, // both reveal details of the host
         {"why", "vm.why"},
         {"migration", "arrival.show"},
-        {"control", "vm.show"}, // the relay checks each request of these two
+        {"control", "vm.show"}, // for "control" and "disk", the relay checks each request
         {"disk", "vm.show"},
     };
     struct uuid uuid;
@@ -156,7 +156,7 @@ static const struct api_method_entry *stream_find_method(const json_t *question)
     return NULL;
 }
 
-// Disks outlive the machine's runtime directory.
+// A disk can be exported even if its machine has no runtime directory on this host.
 static bool stream_is_for_disk(const json_t *question)
 {
     return strcmp(json_field_text(question, "what"), "disk") == 0;
@@ -173,13 +173,14 @@ struct stream_admission {
     struct api_caller caller;
     const char *method;
     char uuid[UUID_TEXT_SIZE];
-    char ticket[UUID_TEXT_SIZE]; // of a machine that arrives from another cluster, or ""
-    int receiver;                // a connection to that machine's receiver, or -1
+    char ticket[UUID_TEXT_SIZE]; // the ticket of an inbound migration, or ""
+    int receiver;                // a connection to that migration's receiver, or -1
     int result;
     struct error err;
 };
 
-// In older versions, a tenant could name its own machine like the UUID of another machine.
+// Fails if the machine was found by name instead of by UUID. In older versions, a tenant could use
+// another machine's UUID as the name of its own.
 static int stream_check_uuid(struct api_call *call)
 {
     return strcmp(call->operation.uuid, api_text(call, "name")) == 0
@@ -223,7 +224,8 @@ static void stream_admission_done(uv_work_t *work, int status)
     free(check);
 }
 
-// Callers that see all machines can read without the store, which may have no majority.
+// Admission needs the store. Callers without a tenant skip it for read-only streams, which
+// therefore work while the store has no majority.
 static bool stream_needs_admission(const struct stream *stream,
                                    const struct api_method_entry *method)
 {
@@ -347,7 +349,7 @@ static int stream_open_source(struct stream *stream, const char *machine, const 
         if (alive != 1 ||
             runtime_dir_path(stream->streams->dir, machine, "console.sock", path) != 0)
             return -ESRCH;
-        stream->fd = local_socket_connect_now(path); // the machine's process may be stopped
+        stream->fd = local_socket_connect_now(path); // non-blocking, as the machine may hang
         return stream->fd < 0 ? stream->fd : 0;
     }
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0)
@@ -379,7 +381,7 @@ static bool has_free_slot(const struct stream *stream, const char *machine)
     return share_allows(STREAMS_MAX, streams->count - 1, own, 1);
 }
 
-// The request has arrived.
+// Handles a complete request line. It is called again after the admission.
 // NOLINTBEGIN(clang-analyzer-core.NonNullParamChecker): a valid question has "machine" and "what"
 static void stream_serve(struct stream *stream)
 {
@@ -578,7 +580,7 @@ static void serve_here(struct stream *stream, const json_t *question)
     if (stream_start_process(stream, machine, question, fd))
         stream_end(stream, "failed", not_started);
     else
-        stream_release(stream); // the process still uses it
+        stream_release(stream); // the process holds another reference
 }
 
 void streams_call(void *opaque, struct control_request *request, json_t *params)

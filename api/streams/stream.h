@@ -6,9 +6,8 @@
 //   host:   {"ok": true}   or   {"error": {"code": "...", "message": "..."}}, and it closes
 //
 // Another host may also send {"what": "image", ...} (cluster/images/image_wire.h). Another cluster
-// sends
-// {"machine": UUID, "what": "migration", "ticket": ...} for each connection of a machine that it
-// has offered, and reaches its receiver.
+// sends {"machine": UUID, "what": "migration", "ticket": ...} for each connection of a machine that
+// it has offered, and is connected to the process that receives the machine.
 //
 // Each of these is one line, and the caller waits for the answer. The bytes follow, in both
 // directions for a console and for control.
@@ -33,7 +32,7 @@ enum {
     STREAMS_MAX = 320,
     // Extra streams reserved for hosts, so that clients can't block image transfers.
     STREAMS_HOSTS_MAX = 64,
-    STREAMS_EACH_MAX = 16, // with one client's certificate, or those of one tenant
+    STREAMS_EACH_MAX = 16, // per client certificate, or per tenant
 };
 
 struct api;
@@ -52,7 +51,7 @@ struct streams {
                                const struct connection_callbacks *callbacks, void *owner);
     // Returns why a certificate isn't valid any more, or NULL if it is.
     const char *(*fault)(void *context, const struct tls_subject *subject);
-    struct image_server *images; // NULL: this host serves none
+    struct image_server *images; // NULL: this host serves no images
     void *context;
     uv_timer_t *timer; // calls streams_check() while there are streams
     LIST_HEAD(, stream) all;

@@ -1,8 +1,8 @@
 // Starts and ends the processes that serve streams (stream_program.h).
 //
-// Each has a thread that starts it and waits for its end. The loop's thread keeps leases, so it
-// must neither copy ferryd's memory for a new process nor wait until the program is read from the
-// disk.
+// Each process has a thread that starts it and waits for its end. The loop's thread is needed to
+// renew leases in time, so it must neither copy ferryd's memory for a new process nor wait until
+// the program is read from the disk.
 //
 // All functions and callbacks run on the loop's thread.
 #pragma once

@@ -1,13 +1,14 @@
 // `ferryd __stream WHAT MACHINE REQUEST`: serves one stream (stream.h) in a process of its own,
-// with the caller's connection as standard input and output. A log's disk or a machine may not
-// answer, and the caller may be hostile. It is an entry point of ferryd itself, so both are always
-// of the same version. Users never call it.
+// with the caller's connection as standard input and output. It is a separate process because
+// reading a log or calling a machine may hang, and because the caller may be hostile. It is part of
+// ferryd's executable, so the two always have the same version. Users never call it.
 //
-// WHAT is "log", "vmm-log", "why" or "control". MACHINE is a UUID. REQUEST is a JSON object:
+// WHAT is "log", "vmm-log", "why", "control" or "disk". MACHINE is a UUID. REQUEST is a JSON
+// object:
 //
 //   runtime_dir                where the machine's directory is
 //   follow, tail, interval_ns  as in the caller's question
-//   read_only, caller, origin  for "control", as in struct relay_caller
+//   read_only, caller, origin  for "control" and "disk", as in struct relay_caller
 #pragma once
 
 #define STREAM_PROGRAM "__stream"

@@ -38,7 +38,7 @@ void web_share_release(struct web *web, struct web_share *share)
 }
 
 // A tenant has one share, however many tokens it has. Returns NULL if out of memory. Call it with
-// the lock.
+// access_lock held.
 static struct web_share *join_share(struct web *web, const struct web_identity *identity)
 {
     const char *tenant = identity->caller.tenant, *name = tenant[0] ? tenant : identity->key;
@@ -251,8 +251,8 @@ bool web_is_from_elsewhere(const struct web_request *request)
         return false; // no page of another origin has the token
     if (site)
         return strcmp(site, "same-origin") != 0;
-    // Some proxies replace the host's name, and say here what it was. Browsers let no page of
-    // another origin send this header.
+    // Some proxies rewrite Host, and put the original into X-Forwarded-Host. Browsers let no page
+    // of another origin send this header.
     return origin && !web_origin_is(origin, web_request_header(request, "Host")) &&
            !web_origin_is(origin, web_request_header(request, "X-Forwarded-Host"));
 }
@@ -285,7 +285,7 @@ bool web_authenticate(struct web_request *request)
 {
     struct web_identity shown = {0};
     struct error err = {0};
-    // The body may have taken long to arrive.
+    // Check the token again, because it may have been revoked while the body arrived.
     if (request->identity && web_identity_is_valid(request->web, request->identity))
         return true;
     if (request->identity) {

@@ -6,8 +6,8 @@
 #include "api/web/web_internal.h"
 #include "base/json_fields.h"
 
-// A page may only load what this server has. Its scripts set styles by the DOM, which needs no
-// exception.
+// The page may only load resources from this server. Its scripts set styles through the DOM, which
+// doesn't need 'unsafe-inline'.
 #define CONTENT_POLICY                                                                             \
     "default-src 'none'; script-src 'self'; style-src 'self'; "                                    \
     "img-src 'self' data:; font-src 'self'; connect-src 'self'; base-uri 'none'; "                 \
@@ -24,7 +24,7 @@ void web_answer(struct web_request *request, unsigned status, struct MHD_Respons
     request->response = response;
     request->status = status;
     if (!response)
-        return; // the connection is closed
+        return; // without a response, the server closes the connection
     for (size_t i = 0; i < sizeof(headers) / sizeof(headers[0]); i++)
         MHD_add_response_header(response, headers[i][0], headers[i][1]);
     if (!MHD_get_response_header(response, "Cache-Control"))

@@ -40,7 +40,7 @@ static void backend_exchange(struct backend *backend, struct backend_call *call)
     int r = front_message_send(channel, &call->request, -1);
     if (!r)
         r = front_message_receive(channel, SIZE_MAX, &call->request, &call->answer, &call->fd);
-    if (r) { // only a new process gets new channels
+    if (r) { // exit, so that ferryd starts a new process with new channels
         log_error("a channel to ferryd is lost: %s", strerror(-r));
         _exit(-r);
     }

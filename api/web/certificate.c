@@ -11,7 +11,7 @@ struct web_certificate {
     // The previous certificate, kept because handshakes may still use it. Renewals are rare.
     struct web_certificate *previous;
     uint32_t version;
-    bool is_of_host; // ferryd signs only whole transcripts of TLS 1.3 with its key
+    bool is_of_host; // a host's key: ferryd only signs complete TLS 1.3 transcripts
     gnutls_pcert_st chain[FRONT_CHAIN_MAX];
     unsigned count;
 };

@@ -88,7 +88,7 @@ static void console_take_input(wslay_event_context_ptr frames,
     struct console *console = opaque;
     size_t space = INPUT_BYTES - console->input_length;
     size_t length = chunk->data_length < space ? chunk->data_length : space;
-    if (console->is_control) // libwslay answers those itself
+    if (console->is_control) // libwslay answers control frames itself
         return;
     memcpy(console->input + console->input_length, chunk->data, length);
     console->input_length += length;
@@ -129,7 +129,7 @@ static void write_machine(struct console *console)
         send(console->machine, console->input, console->input_length, MSG_DONTWAIT | MSG_NOSIGNAL);
     if (n < 0 && errno == EAGAIN)
         return;
-    if (n < 0) // it is closed, which console_read_machine() notices after the last output
+    if (n < 0) // drop the input; console_read_machine() will notice the closed socket
         n = (ssize_t)console->input_length;
     console->input_length -= (size_t)n;
     memmove(console->input, console->input + n, console->input_length);
@@ -143,14 +143,14 @@ static void wait_for_both(struct console *console)
     struct pollfd polled[] = {
         {.fd = console->client,
          .events = (short)((space_for_input(console) ? POLLIN : 0) | (sending ? POLLOUT : 0))},
-        // A machine that has ended would wake up the thread all the time, while its client still
-        // has to read the last output.
+        // Don't poll the machine while only the client is awaited. If the machine has ended,
+        // POLLHUP would make this a busy loop.
         {.fd = sending && !console->input_length ? -1 : console->machine,
          .events = (short)((sending ? 0 : POLLIN) | (console->input_length ? POLLOUT : 0))},
     };
     if (poll(polled, 2, PING_SECONDS * 1000) == 0)
         send_message(console, WSLAY_PING, NULL, 0);
-    // The client is gone, and the guest doesn't take its input.
+    // The client has hung up. No recv() would notice that while input is blocked.
     if (polled[0].revents & POLLHUP && !space_for_input(console))
         console->ended = true;
 }

@@ -5,6 +5,6 @@
 
 // For web_stream_routes.
 int console_open(struct web_stream *stream, const struct web_request *request, struct error *err);
-// The same for its screen, with the bytes of VNC.
+// The same for the machine's screen. The WebSocket carries the VNC protocol.
 int console_open_screen(struct web_stream *stream, const struct web_request *request,
                         struct error *err);

@@ -24,11 +24,11 @@ struct follower {
     LIST_ENTRY(follower) link;
     struct web_stream *stream;
     char token[WEB_TOKEN_SIZE];
-    char machine[RECORD_NAME_SIZE]; // the name or UUID that it asks for, or ""
+    char machine[RECORD_NAME_SIZE]; // the name or UUID to filter by, or ""
     struct event_cursor cursor;
     bool is_new; // the client hasn't been sent a revision to resume from
-    bool hears;  // it wants heartbeats as events, because browsers hide comments from pages
-    bool behind; // there are further events for it
+    bool hears;  // send heartbeats as events, because browsers hide comments from pages
+    bool behind; // more events are waiting for this client
 };
 
 struct events {

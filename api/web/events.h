@@ -9,7 +9,7 @@ struct events;
 
 // *events stays until the process ends. Returns 0, or -errno with a message.
 int events_start(struct events **events, struct backend *backend, struct error *err);
-// ferryd has new events.
+// Wakes the thread, because ferryd has new events.
 void events_notify(struct events *events);
 // Ends all streams and the thread. Later requests are refused. NULL is allowed.
 void events_stop(struct events *events);

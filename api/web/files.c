@@ -26,7 +26,7 @@ struct web_file {
     char *bytes;
     size_t length;
     uint64_t changed_ns;
-    char name[]; // below the page's directory
+    char name[]; // path relative to the page's directory
 };
 
 static void web_page_add(struct web_file **page, const FTSENT *entry, const char *name)

@@ -50,7 +50,8 @@ struct limits_address *limits_admit(struct limits *limits, const struct sockaddr
 struct limits_address *limits_crowded(struct limits *limits, struct limits_address *address);
 // Counts a connection that limits_admit() has allowed.
 void limits_connected(struct limits *limits, struct limits_address *address);
-// A client has authenticated itself. Returns false if there are too many of them.
+// Counts a connection as authenticated. Returns false if there are too many authenticated
+// connections.
 bool limits_authenticated(struct limits *limits, struct limits_address *address);
 void limits_disconnected(struct limits *limits, struct limits_address *address, bool known);
 // Check whether this address may try to authenticate now, and record a failed attempt.

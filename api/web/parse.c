@@ -68,7 +68,7 @@ bool web_tag_is_listed(const char *header, const char *tag)
             header += 2;
         if (strncmp(header, tag, length) == 0)
             return true;
-        // The next tag begins behind the end of this one.
+        // Skip to the next tag. A quoted tag may contain commas.
         if (*header == '"')
             header += 1 + strcspn(header + 1, "\"");
         header += strcspn(header, ",");
@@ -80,7 +80,7 @@ bool web_parse_revision(const char *header, uint64_t *revision)
 {
     char digits[24];
     if (header && strncmp(header, "W/", 2) == 0)
-        header += 2; // a proxy has compressed the answer
+        header += 2; // proxies make an ETag weak when they compress the answer
     size_t length = header ? strlen(header) : 0;
     if (length < 3 || length - 2 >= sizeof(digits) || header[0] != '"' || header[length - 1] != '"')
         return false;

@@ -24,7 +24,7 @@ bool web_origin_is(const char *origin, const char *host);
 // Whether one of the tags in "If-None-Match" is `tag`, which has its quotation marks. The
 // comparison is weak (RFC 9110, 8.8.3.2).
 bool web_tag_is_listed(const char *header, const char *tag);
-// Reads the revision from "If-Match", whose tag is that of a machine: "123". Returns false for
+// Reads the revision from "If-Match", which has a machine's ETag: "123". Returns false for
 // everything else, such as "*" or several tags.
 bool web_parse_revision(const char *header, uint64_t *revision);
 // Whether "Accept-Encoding" allows gzip.

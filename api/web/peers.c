@@ -27,7 +27,8 @@ static void discount(struct web *web, struct web_peer *peer)
         peer->share->connections--;
 }
 
-// Ends the connection, which libmicrohttpd notices a little later.
+// Shuts down the oldest connection of `share`, or if that is NULL, the oldest unauthenticated one
+// from `address`. libmicrohttpd notices a little later.
 static void end_oldest(struct web *web, const struct limits_address *address,
                        const struct web_share *share)
 {
@@ -76,7 +77,7 @@ static void keep_unread(struct web *web, const struct web_peer *peer)
 static bool discard_input(int fd)
 {
     enum { AT_ONCE = 1 << 20 };
-    ssize_t n = recv(fd, NULL, AT_ONCE, MSG_DONTWAIT | MSG_TRUNC); // TCP then copies nothing
+    ssize_t n = recv(fd, NULL, AT_ONCE, MSG_DONTWAIT | MSG_TRUNC); // discards without copying
     return n > 0 || (n < 0 && errno == EAGAIN);
 }
 
@@ -103,7 +104,7 @@ enum MHD_Result web_peer_admit(void *opaque, const struct sockaddr *address, soc
     struct web *web = opaque;
     struct limits_address *crowded = NULL;
     pthread_mutex_lock(&web->lock);
-    // web_peer_notice() follows on this thread.
+    // libmicrohttpd calls web_peer_notice() next, on the same thread, which uses web->admitted.
     web->admitted = limits_admit(&web->limits, address, clock_monotonic_ns());
     if (web->admitted)
         crowded = limits_crowded(&web->limits, web->admitted);
@@ -119,7 +120,7 @@ static struct web_peer *begin_peer(struct web *web, struct MHD_Connection *conne
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
     struct web_peer *peer = calloc(1, sizeof(*peer));
     if (tls)
-        gnutls_session_set_ptr(tls->tls_session, NULL); // fails the handshake without a peer
+        gnutls_session_set_ptr(tls->tls_session, NULL); // if `peer` is NULL, the handshake fails
     if (!peer)
         return NULL;
     if (tls)
@@ -130,7 +131,7 @@ static struct web_peer *begin_peer(struct web *web, struct MHD_Connection *conne
         peer->peer_address);
     peer->address = web->admitted;
     peer->deadline_ns = clock_monotonic_ns() + WEB_UNAUTHENTICATED_SECONDS * NSEC_PER_SEC;
-    // Also finds out that the client of a silent stream has lost its power or its network.
+    // Detects clients that have lost power or their network, even on an idle stream.
     tcp_limit_silence(peer->fd, SILENT_MS, false);
     pthread_mutex_lock(&web->lock);
     limits_connected(&web->limits, peer->address);

@@ -25,11 +25,11 @@ enum front_request_kind {
 enum front_signed { FRONT_SIGNED_HASH, FRONT_SIGNED_DATA, FRONT_SIGNED_TRANSCRIPT };
 
 enum {
-    // One for each thread that asks: the workers, libmicrohttpd's, the watchdog, and the event
-    // thread.
+    // One for each thread that sends requests: the workers, libmicrohttpd's, the watchdog, and the
+    // event thread.
     FRONT_CHANNELS = TURNS + 3,
     FRONT_REQUEST_MAX = (1 << 20) + 65536, // a body, and the parameters in the path and headers
-    FRONT_CHAIN_MAX = 16,                  // certificates
+    FRONT_CHAIN_MAX = 16,                  // certificates in a chain
     FRONT_SOCKETS_MAX = 256,               // open consoles and screens
 };
 

@@ -90,7 +90,7 @@ static enum MHD_Result server_begin(struct web_request *request)
         web_answer_file(request); // with an error; the connection is closed
         return send_answer(request);
     }
-    // A body is only accepted from clients with access. So others can't fill the memory.
+    // Authenticate before accepting a body, so that unauthenticated clients can't fill the memory.
     if (api && has_body(request) && !web_is_login(request))
         return server_submit(request, WEB_AUTHENTICATING);
     return expect_body(request, WEB_UNAUTHENTICATED_BODY_MAX);
@@ -120,8 +120,8 @@ static enum MHD_Result take_body(struct web_request *request, const char *bytes,
     return MHD_YES;
 }
 
-// The first line of a request has arrived. libmicrohttpd would decode the path as a whole, and then
-// a "/" in a name would look like one between the parts.
+// The first line of a request has arrived. The path is decoded here, because libmicrohttpd would
+// turn a "%2F" in a name into a path separator.
 static void *begin_request(void *opaque, const char *url, struct MHD_Connection *connection)
 {
     struct web *web = opaque;
@@ -225,7 +225,8 @@ struct backend_call web_request_call(const struct web_request *request,
 
 // ---- the process ----
 
-// The rest of the descriptors is for consoles, and for connections that are being closed.
+// Connections may use half of the descriptors. The rest is for consoles, and for connections that
+// are being closed.
 static unsigned connection_limit(const struct web *web)
 {
     struct rlimit limit;
@@ -279,7 +280,7 @@ static int server_start(struct web *web, struct error *err)
         r = sleeper_open(&web->watchdog_sleeper, err);
     if (!r)
         r = web_workers_start(web, err);
-    background_begin(); // for the threads that start from here on
+    background_begin(); // lowers the priority of the threads that start from here on
     if (!r && !web->only_metrics)
         r = events_start(&web->events, &web->backend, err);
     return r ? r : server_start_transfers(web, err);
@@ -311,7 +312,7 @@ static int server_prepare(void *opaque, struct error *err)
     web->only_metrics = arguments->only_metrics;
     web->page = web->only_metrics ? NULL : web_page_load();
     int r = gnutls_library_load(err);
-    log_open(HELPER_SOCKET, LOG_LEVEL_ERROR); // `ferry doctor` says what this host's sandboxes lack
+    log_open(HELPER_SOCKET, LOG_LEVEL_ERROR); // no sandbox warnings: `ferry doctor` reports them
     return r ? r : helper_enter_sandbox(NULL, err);
 }
 

@@ -13,7 +13,7 @@ struct web_socket {
     struct web *web;
     struct MHD_Connection *connection;
     struct byte_relay_end ends[2]; // the client, and the route
-    char head[200];                // of the answer
+    char head[200];                // the HTTP 101 response
 };
 
 static void count_sockets(struct web *web, int change)
@@ -72,7 +72,7 @@ void web_socket_start(struct web_socket *socket)
     if (pthread_create(&thread, NULL, relay_socket, socket) == 0)
         pthread_detach(thread);
     else
-        relay_socket(socket); // on this worker
+        relay_socket(socket); // no thread, so relay on this worker
 }
 
 void web_sockets_stop(struct web *web)

@@ -23,7 +23,8 @@
 #include "base/log.h"
 #include "base/sleeper.h"
 
-// Holds the token of a page's user. Browsers accept this prefix only with HTTPS and for one host.
+// The cookie with the token of the web page's user. Browsers accept the prefix "__Host-" only with
+// HTTPS and for one host.
 #define WEB_COOKIE "__Host-ferry"
 
 enum {
@@ -33,7 +34,7 @@ enum {
     // libmicrohttpd reads into half of this memory, and copies the cookies to the other half.
     WEB_CONNECTION_MEMORY = 2 * WEB_HEADER_MAX + 8192,
     WEB_BODY_MAX = 1024 * 1024,          // as on the Unix socket
-    WEB_UNAUTHENTICATED_BODY_MAX = 4096, // of requests that need no access
+    WEB_UNAUTHENTICATED_BODY_MAX = 4096, // for requests that need no token
     WEB_BUFFERS_MAX = 128 << 20,         // bodies, answers and queues of streams together
     WEB_STREAM_QUEUE_MAX = 1 << 20,      // for one client that reads slowly
     WEB_TENANT_SOCKETS_MAX = 16,         // WebSockets of one tenant; each needs a process
@@ -44,20 +45,20 @@ enum {
     WEB_METRICS_CONNECTIONS = 512,       // on the metrics port; an eighth for unauthenticated peers
 };
 
-// What one caller uses of the server: a tenant, or a token of the whole cluster.
+// The server resources used by one caller. A caller is a tenant, or a token without a tenant.
 struct web_share {
     LIST_ENTRY(web_share) link;
-    unsigned users;         // guarded by access_lock
+    unsigned users;         // reference count; guarded by access_lock
     unsigned connections;   // guarded by web.lock
     atomic_size_t buffered; // its part of web.buffered
     char name[TLS_NAME_SIZE + 16];
 };
 
-// Who sends requests, by one token. Connections and requests share it.
+// The owner of one token. All connections and requests with that token share this struct.
 struct web_identity {
     LIST_ENTRY(web_identity) link;
-    unsigned users;               // guarded by access_lock, as are the next two
-    bool listed;                  // it was valid when it was last checked
+    unsigned users;               // reference count; access_lock guards it and the next two
+    bool listed;                  // in web.identities: the token was valid at the last check
     uint64_t checked_ns;          // time of the last check
     char key[TLS_NAME_SIZE + 16]; // the token's digest
     char token[WEB_TOKEN_SIZE];
@@ -70,7 +71,7 @@ struct web_handshake {
     struct web *web;
     gnutls_session_t session;
     struct web_certificate *certificate;
-    gnutls_privkey_t key;          // stands for the key in ferryd
+    gnutls_privkey_t key;          // a proxy that asks ferryd to sign
     struct byte_writer transcript; // the messages so far, until they are signed
     bool is_signed, has_failed;
 };
@@ -81,18 +82,18 @@ struct web_peer {
     int fd;
     struct limits_address *address;
     char peer_address[CONNECTION_ADDRESS_TEXT];
-    struct web_share *share; // of the last request's caller. NULL: none has authenticated itself
+    struct web_share *share; // the last authenticated caller's share, or NULL
     bool ended;              // closed to free a slot for other clients
-    bool answered_early;     // before the request's body had arrived
+    bool answered_early;     // answered before the request's body had arrived
     struct web_handshake handshake;
     uint64_t deadline_ns;          // the watchdog disconnects the client then; 0: never
-    struct web_identity *identity; // of the open stream
-    struct web_stream *stream;     // that is open, or NULL
-    bool was_cut;                  // because the server stops
+    struct web_identity *identity; // who opened `stream`
+    struct web_stream *stream;     // the open stream, or NULL
+    bool was_cut;                  // the stream was ended because the server is stopping
 };
 
 enum web_stage {
-    WEB_BEGUN,          // its first line is here
+    WEB_BEGUN,          // the request line has arrived
     WEB_AUTHENTICATING, // before the body is accepted
     WEB_RECEIVING,      // the body arrives
     WEB_WORKING,        // a worker has it
@@ -105,7 +106,7 @@ struct web_request {
     struct web_peer *peer;
     struct MHD_Connection *connection;
     enum web_stage stage;
-    const char *verb; // libmicrohttpd's
+    const char *verb; // owned by libmicrohttpd
     char part[WEB_PART_SIZE];
     char *body;
     size_t length, capacity, body_max;
@@ -134,7 +135,7 @@ struct web {
     struct backend backend;
     struct events *events;
     struct MHD_Daemon *daemon;
-    struct web_certificate *certificate; // for libmicrohttpd's thread, as is the next member
+    struct web_certificate *certificate; // only libmicrohttpd's thread uses this and the next
     struct log_limit old_tls_log;
     struct web_file *page; // NULL: the page isn't installed
     atomic_bool stopping;  // written with queue_lock
@@ -142,7 +143,7 @@ struct web {
 
     pthread_mutex_t lock;
     struct limits limits;
-    struct limits_address *admitted; // of the connection that is being accepted
+    struct limits_address *admitted; // the address of the connection being accepted
     LIST_HEAD(, web_peer) peers;
     struct web_unread unread[WEB_UNREAD_MAX];
     unsigned unread_count;
@@ -166,7 +167,8 @@ struct web {
 // ---- server.c ----
 
 // Reserves memory within WEB_BUFFERS_MAX, and within the caller's share of that limit. Returns
-// false if that isn't possible. `share` is NULL for clients without access, which get little.
+// false if that isn't possible. `share` is NULL for unauthenticated clients, to which only the
+// total limit applies.
 bool web_reserve(struct web *web, struct web_share *share, size_t bytes);
 void web_release(struct web *web, struct web_share *share, size_t bytes);
 
@@ -183,7 +185,8 @@ void web_peer_notice(void *opaque, struct MHD_Connection *connection, void **con
                      enum MHD_ConnectionNotificationCode code);
 // Throws away what clients still send after an early answer. With `all`, ends those connections.
 void web_unread_discard(struct web *web, bool all);
-// Counts the connection as that of the request's caller. Returns false if there are too many.
+// Charges the connection to the request's authenticated caller. Returns false if that exceeds a
+// connection limit.
 bool web_peer_know(struct web_request *request);
 
 // ---- workers.c ----
@@ -247,10 +250,10 @@ bool web_path_is_api(const char *path);
 // Turns /v1/machines/acme/web into the path of the machine acme/web, unless it is another route.
 // Some proxies decode the "%2F" in such a name.
 void web_path_join_name(char *path);
-// Whether a client may send the request without access: only to log in.
+// Whether this is a login, the only API request that needs no prior authentication.
 bool web_is_login(const struct web_request *request);
-// Authenticates a request whose body is still to come, on a worker. Answers it if the client may
-// not send it. So the body takes no memory.
+// Authenticates a request whose body is still to come, on a worker. If authentication fails, it
+// answers at once, so that the body is never buffered.
 void web_serve_head(struct web_request *request);
 // Authenticates and serves a request, on a worker.
 void web_serve(struct web_request *request);
@@ -282,7 +285,7 @@ void web_socket_start(struct web_socket *socket);
 void web_stream_open(struct web_request *request, const struct web_stream_route *route);
 // Disconnects all clients with streams, because the server stops.
 void web_streams_cut(struct web *web);
-// The connection has ended.
+// Tells the stream that its connection has ended.
 void web_stream_disconnected(struct web_stream *stream);
 // Ends the stream from the server's side. The caller has a reference.
 void web_stream_cut(struct web_stream *stream);

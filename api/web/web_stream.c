@@ -14,7 +14,7 @@
 enum { BLOCK = 1024, SHA1_BYTES = 20 };
 
 struct web_stream {
-    atomic_uint users; // the connection, the route, and the watchdog for a moment
+    atomic_uint users; // references: the connection, the route, and briefly the watchdog
     struct web *web;
     struct web_share *share; // valid while the connection is open
     struct MHD_Connection *connection;
@@ -24,10 +24,10 @@ struct web_stream {
 
     pthread_mutex_t lock; // guards the rest
     bool cut;             // the client is disconnected
-    bool closed;          // by the route
-    bool ended;           // the connection has ended, and perhaps the server
+    bool closed;          // the route has called web_stream_close()
+    bool ended;           // the connection has ended; the server may have stopped, too
     bool waiting;         // the connection is suspended until there are bytes
-    char *bytes;          // that are queued
+    char *bytes;          // the queue of bytes for the client
     size_t begin, end, capacity;
 };
 
@@ -60,7 +60,7 @@ static void cut(struct web_stream *stream)
 {
     stream->cut = true;
     if (!stream->ended)
-        shutdown(stream->client, SHUT_RDWR); // it may be in the middle of an answer
+        shutdown(stream->client, SHUT_RDWR); // libmicrohttpd may be waiting to send
     wake_up(stream);
 }
 
@@ -186,7 +186,7 @@ static struct web_stream *web_stream_create(struct web_request *request)
     if (!stream)
         return NULL;
     pthread_mutex_init(&stream->lock, NULL);
-    // One reference for the connection, because the route may close the stream at any time.
+    // One reference for the route, and one for the connection. Either may end first.
     stream->users = 2;
     stream->web = request->web;
     stream->share = request->share;
@@ -197,7 +197,7 @@ static struct web_stream *web_stream_create(struct web_request *request)
     return stream;
 }
 
-// The route has refused the request.
+// Frees a stream whose route has refused the request.
 static void discard(struct web_stream *stream)
 {
     web_stream_release(stream);

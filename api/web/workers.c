@@ -115,10 +115,10 @@ static bool workers_serve(struct web_request *request)
 {
     struct web *web = request->web;
     bool has_waited = request->has_turn == WEB_RUNS;
-    if (web->stopping) { // the queue may be long
+    if (web->stopping) { // serving a long queue would delay the shutdown
         web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
                            "this ferryd is shutting down: ask another host");
-        // The connection is closed if there is no answer.
+        // If the client left while it waited, give no answer, which closes the connection.
     } else if (!has_waited || !client_has_left(request)) {
         web_serve(request);
         if (request->has_turn == WEB_DEFERRED && defer(request))
