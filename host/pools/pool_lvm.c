@@ -163,13 +163,14 @@ static int pool_lvm_join(const struct pool *pool, struct error *err)
 
 // ---- making ----
 
-// A new volume may still contain the data of deleted volumes.
-static int clear(const char *path, uint64_t size, FILE *progress, struct error *err)
+// Zeroes a volume from the byte `from` to its `size`. New extents may still contain the data of
+// deleted volumes.
+static int clear(const char *path, uint64_t from, uint64_t size, FILE *progress, struct error *err)
 {
     int r = 0, fd = open(path, O_WRONLY | O_CLOEXEC | O_EXCL);
     if (fd < 0)
         return error_set_errno(err, errno, "clearing the new volume '%s'", path);
-    for (uint64_t at = 0; at < size && !r; at += CLEARED_AT_ONCE) {
+    for (uint64_t at = from; at < size && !r; at += CLEARED_AT_ONCE) {
         uint64_t length = size - at < CLEARED_AT_ONCE ? size - at : CLEARED_AT_ONCE;
         uint64_t range[2] = {at, length};
         if (ioctl(fd, BLKZEROOUT, range) != 0)
@@ -220,21 +221,27 @@ static int pool_lvm_finish(const struct pool *pool, const json_t *volume, bool i
     snprintf(path, sizeof(path), "%s/%s", pool->path, name);
     snprintf(id, sizeof(id), "%s/%s", group_of(pool), name);
     const char *const arguments[] = {"lvchange", "--quiet", "--deltag", TAG_DIRTY, id, NULL};
-    int r =
-        clear(path, pool_lvm_number_of(volume, "lv_size"), is_lease ? NULL : pool->progress, err);
+    int r = clear(path, 0, pool_lvm_number_of(volume, "lv_size"), is_lease ? NULL : pool->progress,
+                  err);
     if (!r && is_lease)
         r = sanlock_lease_format(path, name, err);
     return r ? r : pool_lvm_change(pool, arguments, err);
 }
 
-static int pool_lvm_enlarge(const struct pool *pool, const char *name, uint64_t size,
-                            struct error *err)
+static int pool_lvm_enlarge(const struct pool *pool, const char *name, uint64_t old_size,
+                            uint64_t size, struct error *err)
 {
-    char id[2 * NAME_SIZE + 2], bytes[32];
+    char id[2 * NAME_SIZE + 2], bytes[32], path[PATH_MAX + NAME_SIZE];
+    snprintf(path, sizeof(path), "%s/%s", pool->path, name);
     snprintf(id, sizeof(id), "%s/%s", group_of(pool), name);
     snprintf(bytes, sizeof(bytes), "%llub", (unsigned long long)size);
     const char *const arguments[] = {"lvextend", "--quiet", "--size", bytes, id, NULL};
-    return pool_lvm_change(pool, arguments, err);
+    json_auto_t *volumes = pool_lvm_change(pool, arguments, err) ? NULL : list_volumes(pool, err);
+    if (!volumes)
+        return -err->code;
+    // LVM has rounded the size up to whole extents.
+    size = pool_lvm_number_of(json_list_find(volumes, "lv_name", name), "lv_size");
+    return clear(path, old_size, size, pool->progress, err);
 }
 
 // Makes one logical volume, unless it is there, complete and large enough.
@@ -254,7 +261,7 @@ static int create_one(const struct pool *pool, const char *name, uint64_t size,
     if (!r && has_tag(volume, TAG_DIRTY))
         r = pool_lvm_finish(pool, volume, is_lease, err);
     if (!r && pool_lvm_number_of(volume, "lv_size") < size)
-        r = pool_lvm_enlarge(pool, name, size, err);
+        r = pool_lvm_enlarge(pool, name, pool_lvm_number_of(volume, "lv_size"), size, err);
     json_decref(volumes);
     return r;
 }

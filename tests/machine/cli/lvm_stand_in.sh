@@ -61,7 +61,7 @@ lvcreate)
     ;;
 lvextend)
     needs_volume "$volume"
-    truncate -s "$(extents "$size")" "$files/$volume.img"
+    tr '\0' 'x' </dev/zero | head -c $(($(extents "$size") - $(cat "$files/$volume.size"))) >>"$files/$volume.img"
     extents "$size" >"$files/$volume.size"
     losetup -c "$(readlink "/dev/$group/$volume")"
     ;;

@@ -75,7 +75,7 @@ check "and is marked as the machine's" [ "$(tags web-1f2e3d4c)" = "ferry.machine
 echo data >"/dev/$group/web-1f2e3d4c"
 check "if it exists, it is enlarged" prepare "$pool" web-1f2e3d4c $((3 * size))
 check "as far as LVM can" [ "$(blockdev --getsize64 "/dev/$group/web-1f2e3d4c")" = $((20 << 20)) ]
-check "and keeps its data" grep -q -a data "/dev/$group/web-1f2e3d4c"
+check "and has its own data, and no other" [ "$(tr -d '\0' <"/dev/$group/web-1f2e3d4c" | head -c 9)" = data ]
 echo ferry.dirty >"$LVM_STAND_IN/$group/web-1f2e3d4c.tags"
 check "one that was left half cleared" prepare "$pool" web-1f2e3d4c $size
 check "is cleared" is_clear web-1f2e3d4c
