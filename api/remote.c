@@ -95,8 +95,10 @@ static int remote_connect_client(struct remote *remote, struct remote_client *cl
                                  struct connection *connection)
 {
     int pair[2];
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, pair) != 0)
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, pair) != 0) {
+        free(client);
         return -errno;
+    }
     // The bridge comes first, because it can be undone.
     int r = bridge_create(&client->bridge, remote->api->loop, connection, pair[1], NULL, 0,
                           remote_bridge_ended, client);

@@ -124,5 +124,10 @@ int api_cluster_client_revoke(struct api_call *call)
                             "no client has a certificate under the name or id '%s' (`ferry cluster "
                             "clients`)",
                             name);
+    if (status == STORE_TOO_LARGE)
+        return error_set(&call->err, E2BIG,
+                         "too many certificates have the name '%s', and none was revoked: revoke "
+                         "them by their IDs (`ferry cluster clients`)",
+                         name);
     return status == STORE_OK ? 0 : api_clients_failed(call, status);
 }

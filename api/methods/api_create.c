@@ -78,15 +78,15 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
 {
     static const char *const for_images[] = {"pool", "disk_size", "user", "ssh_keys", "user_data"};
     const char *name = api_text(call, "name");
-    json_t *description = json_incref(json_object_get(call->params, "description"));
+    json_t *description = NULL;
     int r = 0;
     if (!name_is_free(name))
         r = error_set(&call->err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
                       name);
-    else if (api_text(call, "image")) {
-        json_decref(description);
+    else if (api_text(call, "image"))
         r = api_image_describe(call, &description);
-    }
+    else
+        description = json_incref(json_object_get(call->params, "description"));
     for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
             r = error_set(&call->err, EINVAL, "\"%s\" is for machines from an \"image\"",

@@ -1,7 +1,7 @@
 #include "api/streams/stream_process.h"
 
+#include <pthread.h>
 #include <signal.h>
-#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -23,8 +23,9 @@ struct stream_process {
     int fd;
     char what[WHAT_SIZE], machine[UUID_TEXT_SIZE];
     char *request;
-    int pidfd;        // a pidfd, or -1; the thread sets it before `stage`
-    atomic_int stage; // enum stage
+    int pidfd; // a pidfd, or -1; the thread sets it before `stage`
+    enum stage stage;
+    pthread_mutex_t lock; // guards `stage`, and is held until `changed` has been signalled
     bool reported, stopped;
 };
 
@@ -48,8 +49,10 @@ static char *stream_process_write_request(const struct streams *streams, const j
 
 static void set_stage(struct stream_process *process, enum stage stage)
 {
-    atomic_store(&process->stage, stage);
+    pthread_mutex_lock(&process->lock);
+    process->stage = stage;
     uv_async_send(&process->changed); // after ENDED, the loop's thread frees the process
+    pthread_mutex_unlock(&process->lock);
 }
 
 static void *stream_process_run(void *opaque)
@@ -84,7 +87,9 @@ static void stream_process_closed(uv_handle_t *handle)
 static void changed(uv_async_t *handle)
 {
     struct stream_process *process = handle->data;
-    bool ended = atomic_load(&process->stage) == ENDED;
+    pthread_mutex_lock(&process->lock);
+    bool ended = process->stage == ENDED;
+    pthread_mutex_unlock(&process->lock);
     if (!process->reported)
         process->callbacks->started(process->context, process->pidfd >= 0);
     process->reported = true;
@@ -108,6 +113,7 @@ struct stream_process *stream_process_start(const struct streams *streams, const
         close(fd);
         return NULL;
     }
+    process->lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
     process->changed.data = process;
     process->callbacks = callbacks;
     process->context = context;
@@ -130,6 +136,6 @@ void stream_process_stop(struct stream_process *process)
     process->stopped = true;
     // Safe even if the thread has already reaped the process, because a pidfd never refers to
     // another process.
-    if (atomic_load(&process->stage) != STARTING && process->pidfd >= 0)
+    if (process->reported && process->pidfd >= 0)
         syscall(SYS_pidfd_send_signal, process->pidfd, SIGTERM, NULL, 0);
 }

@@ -232,12 +232,14 @@ enum store_status member_request_client_revoke(struct member *member, const stru
         return STORE_INVALID;
     if (!certificate_id_parse(which, &id))
         id = 0;
-    while (count < REVOKED_AT_ONCE && (key = member_next_client(member, key, &record))) {
+    while ((key = member_next_client(member, key, &record))) {
         if (strcmp(record.name, which) != 0 && record.id != id)
             continue;
         known = true;
         if (record.revoked)
             continue;
+        if (count == REVOKED_AT_ONCE)
+            break;
         record.revoked = true;
         byte_writer_init(&values[count]);
         client_record_encode(&values[count], &record);
@@ -249,7 +251,9 @@ enum store_status member_request_client_revoke(struct member *member, const stru
     }
     struct store_txn txn = {.then = ops, .then_count = count};
     enum store_status status = known ? STORE_OK : STORE_MEMBER_NOT_FOUND;
-    if (count)
+    if (key) // more certificates than one transaction can revoke
+        status = STORE_TOO_LARGE;
+    else if (count)
         status = complete ? member_propose_txn(member, &txn, request) : STORE_BUSY;
     else if (known)
         member_answer_status(request, STORE_OK);

@@ -161,7 +161,7 @@ head -c 1M /dev/zero >"$work/unnamed"
 unnamed=$(sha256sum <"$work/unnamed" | awk '{print $1}')
 for digits in "$unnamed" "$(printf %.8s "$unnamed")" 00000000; do
     check "a tenant can't name an image by ${#digits} digits" answers "only use images that have a name.*403$" \
-        web "$operator" POST /v1/machines "{\"name\": \"x\", \"image\": \"$digits\", \"disk_size\": 1073741824}"
+        web "$operator" POST /v1/machines "{\"name\": \"x\", \"image\": \"$digits\", \"description\": {}, \"disk_size\": 1073741824}"
 done
 check "nor import one" answers "403$" web "$operator" POST /v1/images/x/import \
     "{\"url\": \"http://10.77.0.1/x\", \"checksum\": \"sha256:$unnamed\"}"
