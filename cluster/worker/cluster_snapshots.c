@@ -372,16 +372,16 @@ static int snapshot_op_run(struct snapshot_op *op, const char *verb,
 }
 
 // Read the job first: a client that sees the job finished must also see its snapshot.
-static int snapshot_op_list(const struct snapshot_op *op, bool has_free_slot, json_t **result,
+static int snapshot_op_list(const struct snapshot_op *op, bool has_directory, json_t **result,
                             struct error *err)
 {
-    json_auto_t *answer = has_free_slot ? job_describe(&op->location)
+    json_auto_t *answer = has_directory ? job_describe(&op->location)
                                         : json_pack("{s:s, s:s}", "busy", "", "failure", "");
-    json_t *list = has_free_slot ? snapshot_list(&op->location.home, err) : json_array();
+    json_t *list = has_directory ? snapshot_list(&op->location.home, err) : json_array();
     if (json_object_set_new(answer, "snapshots", list) != 0)
         return err->code ? -err->code : error_set(err, ENOMEM, "out of memory");
     json_object_set_new(answer, "names",
-                        has_free_slot ? snapshot_list_names(&op->location.home, NULL)
+                        has_directory ? snapshot_list_names(&op->location.home, NULL)
                                       : json_array());
     *result = json_incref(answer);
     return 0;

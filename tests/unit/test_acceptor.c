@@ -2,6 +2,7 @@
 #include <arpa/inet.h>
 #include <check.h>
 #include <netinet/in.h>
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -52,8 +53,11 @@ static void run_acceptor(void)
 {
     struct channel channel;
     struct migrate_hello hello;
-    ck_assert_int_eq(
-        acceptor_next(acceptor, clock_boottime_ns() + 20 * NSEC_PER_MSEC, -1, &channel, &hello), 0);
+    do // on a busy host, one call may end before the listener's queue is empty
+        ck_assert_int_eq(
+            acceptor_next(acceptor, clock_boottime_ns() + 20 * NSEC_PER_MSEC, -1, &channel, &hello),
+            0);
+    while (poll(&(struct pollfd){.fd = listen_fd, .events = POLLIN}, 1, 0) == 1);
 }
 
 static void send_hello(int fd, const char *token, bool in_pieces)
