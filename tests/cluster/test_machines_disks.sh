@@ -88,7 +88,7 @@ check "and keeps its data" has own1/archive.img "ten years"
 states() { on 1 disk ls --cluster --format json | jq -r 'map(select(.local) | "\(.host):\(.state)") | sort | join(" ")'; }
 says "disk ls has all copies" 0 "h1:detached h1:old h2:current h2:current" states
 check "disk rm refuses a machine's disk" refuses "'db' needs" on 1 disk rm own:archive.img --host h2
-check "and doesn't choose between files" refuses "means 2 files" on 1 disk rm own:archive.img --cluster
+check "and doesn't choose between files" refuses "matches 2 files" on 1 disk rm own:archive.img --cluster
 stop db
 says "disk prune keeps the old copy of a stopped machine" 0 "" on 2 disk prune --cluster
 says "and deletes only that with --old" 0 "own:db-???????? on h1" on 2 disk prune --cluster --old
