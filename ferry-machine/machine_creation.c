@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/files/sync_directory.h"
 #include "base/log.h"
@@ -301,11 +302,25 @@ static int create_incoming(struct process *p, struct error *err)
     return r;
 }
 
+// The passt of a machine that has just been stopped keeps its ports for a moment.
+static int machine_creation_await_ports(const struct process *p, struct error *err)
+{
+    enum { ATTEMPTS = 60, PAUSE_MS = 50 };
+    for (unsigned i = 1; i < ATTEMPTS; i++) {
+        if (incoming_check_ports(p->request->runtime_dir, p->config, &(struct error){0}) == 0)
+            return 0;
+        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC);
+    }
+    return incoming_check_ports(p->request->runtime_dir, p->config, err);
+}
+
 static int create_restored(struct process *p, struct error *err)
 {
     struct snapshot_file *snapshot = p->request->snapshot;
     bool restarts = p->request->again && p->config->restart != RESTART_NO;
-    int r = restarts ? start_supervisor(p, 0, err) : 0;
+    int r = p->request->lease ? 0 : machine_creation_await_ports(p, err);
+    if (!r && restarts)
+        r = start_supervisor(p, 0, err);
     if (!r)
         r = open_granted(p, err);
     if (!r)

@@ -218,6 +218,24 @@ static int machine_launch_check_copies(const struct start_request *request,
     return 0;
 }
 
+// An option for a device that the machine lacks is probably meant for another of its devices.
+static int machine_launch_check_options(const struct machine_config *options,
+                                        const struct machine_config *config, struct error *err)
+{
+    for (unsigned i = 0; i < options->disk_count; i++)
+        if (!machine_config_find_disk(config, options->disks[i].number))
+            return error_set(err, ENODEV, "--disk: the machine has no disk%u",
+                             options->disks[i].number);
+    for (unsigned i = 0; i < options->net_count; i++)
+        if (options->nets[i].kind != NET_NONE &&
+            !machine_config_find_net(config, options->nets[i].number))
+            return error_set(err, ENODEV, "--net: the machine has no net%u",
+                             options->nets[i].number);
+    return options->vsock.socket && !config->vsock.socket
+               ? error_set(err, ENODEV, "--vsock: the machine has no vsock device")
+               : 0;
+}
+
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err)
 {
@@ -254,6 +272,8 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
                                   request->runtime_dir, err);
     if (!r)
         r = grants_apply(request->grants, offer, record, config, origin, command, err);
+    if (!r && !request->own_images && !request->requested)
+        r = machine_launch_check_options(&request->grants->devices, config, err);
     return r ? r : start_request_manage(config, request->lease, err);
 }
 

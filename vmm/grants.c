@@ -12,8 +12,6 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "base/cleanup.h"
-#include "base/text/text_list.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/helpers/port_forward.h"
@@ -341,18 +339,6 @@ static bool reaches_the_usual(const struct net_config *net)
     return net_reach_parse(&reach, net->allow, &err) == 0 && net_reach_is_usual(&reach);
 }
 
-// Whether the list `given` has each entry of the claimed one. Commas separate the entries. The port
-// for `ferry ssh` doesn't count, because each host chooses its own.
-static bool grants_cover(const char *given, struct claim claimed)
-{
-    auto_free char *entries = strdup(claimed.unchecked ? claimed.unchecked : "");
-    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
-        if (*entry && !port_is_for_login(port_forwards_find_ssh(entry)) &&
-            !text_list_has(given, ',', entry))
-            return false;
-    return entries != NULL;
-}
-
 // Returns the "user" network for a card without an option: the recorded one, or one without ports.
 // Returns NULL if the machine would silently lose a port or a rule.
 static const struct net_config *grants_choose_user_net(const struct offered_card *offered,
@@ -360,8 +346,9 @@ static const struct net_config *grants_choose_user_net(const struct offered_card
 {
     static const struct net_config plain = {.kind = NET_USER, .queues = 1};
     const struct net_config *net = recorded && recorded->kind == NET_USER ? recorded : &plain;
-    return reaches_the_usual(net) && grants_cover(net->forwards, offered->forwards) &&
-                   grants_cover(net->allow, offered->allow)
+    return reaches_the_usual(net) &&
+                   port_forwards_cover(net->forwards, offered->forwards.unchecked) &&
+                   port_forwards_cover(net->allow, offered->allow.unchecked)
                ? net
                : NULL;
 }

@@ -226,12 +226,26 @@ static bool request_keeps_path(const struct migration_request *q, const struct d
            (q->disks == MIGRATE_DISKS_SHARED && (disk->base || disk->read_only));
 }
 
+// An option that only changes a card's ports must not let the guest reach more than before.
+static void request_keep_rules(const struct migration_request *q, json_t *cards)
+{
+    json_t *card;
+    size_t i;
+    json_array_foreach (cards, i, card) {
+        const json_t *present =
+            json_list_find(json_object_get(q->running, "nets"), "id", json_field_text(card, "id"));
+        if (strcmp(json_field_text(card, "kind"), "user") == 0 && !json_object_get(card, "allow"))
+            json_object_set(card, "allow", json_object_get(present, "allow"));
+    }
+}
+
 // What the machine may use on the target: the same as here, unless an option says otherwise.
 static json_t *request_list_devices(const struct migration_request *q)
 {
     const struct machine_config *config = &q->config;
     json_auto_t *changes = machine_config_to_json(q->changes);
     json_t *disks = json_object_get(changes, "disks"), *nets = json_object_get(changes, "nets");
+    request_keep_rules(q, nets);
     for (unsigned i = 0; i < config->disk_count; i++)
         if (request_keeps_path(q, &config->disks[i]) &&
             !machine_config_find_disk(q->changes, config->disks[i].number))
@@ -270,11 +284,21 @@ int migration_request_build(struct migration_request *q, struct error *err)
 
 // ---- the plan ----
 
+// A login can take minutes, and the machine only refuses changes once its migration has begun.
+static bool request_is_outdated(const struct migration_request *q)
+{
+    auto_migration_request struct migration_request now = {
+        .runtime_dir = q->runtime_dir, .name = q->name, .client = q->client, .changes = q->changes};
+    if (migration_request_describe(&now, &(struct error){0}) != 0)
+        return true;
+    return (q->running && !json_equal(now.running, q->running)) ||
+           (q->saved && !json_equal(now.saved, q->saved));
+}
+
 static void request_check_answer(const struct migration_request *q, const json_t *answer)
 {
     const struct machine_config *changes = q->changes;
     const bool is_old = json_field_number(answer, "version") < 1;
-    json_auto_t *saved = q->saved ? request_read_saved(q) : NULL;
     if (is_old && (q->dry_run || q->new_disks || changes->disk_count || changes->net_count ||
                    changes->vsock.socket))
         request_report(q->obstacles, "the target's ferry is too old for --dry-run, --net, --disk, "
@@ -286,8 +310,8 @@ static void request_check_answer(const struct migration_request *q, const json_t
         request_report(q->notes,
                        "the target's ferry is too old to take these changes for the next start: %s",
                        q->pending);
-    if (q->saved && !json_equal(saved, q->saved))
-        request_report(q->obstacles, "the machine's settings have just been changed: try again");
+    if (request_is_outdated(q))
+        request_report(q->obstacles, "the machine has just been changed or stopped: try again");
 }
 
 json_t *migration_request_plan(const struct migration_request *q, const struct ssh_target *target)

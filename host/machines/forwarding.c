@@ -108,6 +108,17 @@ static json_t *forwarding_list_own(const char *directory, const struct machine_c
     return list;
 }
 
+// Whether the machine's card has the same rule and the same published ports as before.
+static bool forwarding_is_unchanged(const json_t *card, const struct machine_config *config)
+{
+    const char *forwards = json_field_text(card, "forwards");
+    const struct net_config *net =
+        machine_config_find_net(config, (unsigned)json_field_number(card, "card"));
+    return net && net->kind == NET_USER && forwarding_has(card, "allow", net->allow) &&
+           port_forwards_cover(forwards, net->forwards) &&
+           port_forwards_cover(net->forwards, forwards);
+}
+
 uint16_t forwarding_login_port(const char *directory, const struct machine_config *config)
 {
     json_auto_t *list = forwarding_list_own(directory, config);
@@ -115,35 +126,68 @@ uint16_t forwarding_login_port(const char *directory, const struct machine_confi
     size_t i;
     json_array_foreach (list, i, card) {
         uint16_t port = (uint16_t)json_field_number(card, "login_port");
-        if (port)
+        if (port && forwarding_is_unchanged(card, config))
             return port;
     }
     return 0;
+}
+
+static bool forwarding_has_ports(const json_t *card, const struct port_forward *wanted, bool tcp)
+{
+    auto_free char *entries = strdup(json_field_text(card, "forwards"));
+    struct port_forward held;
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
+        if (strncmp(entry, tcp ? "tcp=" : "udp=", 4) == 0 &&
+            port_forward_parse(entry + 4, &held, NULL) == 0 && held.first <= wanted->first &&
+            wanted->last <= held.last)
+            return true;
+    return false;
 }
 
 bool forwarding_holds(const char *directory, const struct machine_config *config,
                       const struct port_forward *wanted, bool tcp)
 {
     json_auto_t *list = forwarding_list_own(directory, config);
-    struct port_forward held;
     const json_t *card;
     size_t i;
-    json_array_foreach (list, i, card) {
-        auto_free char *entries = strdup(json_field_text(card, "forwards"));
-        for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
-            if (strncmp(entry, tcp ? "tcp=" : "udp=", 4) == 0 &&
-                port_forward_parse(entry + 4, &held, NULL) == 0 && held.first <= wanted->first &&
-                wanted->last <= held.last)
-                return true;
-    }
+    json_array_foreach (list, i, card)
+        if (forwarding_has_ports(card, wanted, tcp))
+            return true;
     return false;
 }
 
-static bool forwarding_fits(const json_t *card, const struct net_config *net)
+// Whether the forwarding has a port that `net` publishes. The port for logins doesn't count.
+static bool forwarding_blocks(const json_t *card, const struct net_config *net)
 {
-    return net && net->kind == NET_USER && json_field_number(card, "card") == net->number &&
-           forwarding_has(card, "forwards", net->forwards) &&
-           forwarding_has(card, "allow", net->allow);
+    auto_free char *entries = net->forwards ? strdup(net->forwards) : NULL;
+    struct port_forward wanted;
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ",")) && *entry;)
+        if (!port_is_for_login(port_forwards_find_ssh(entry)) &&
+            port_forward_parse(entry + 4, &wanted, NULL) == 0 &&
+            forwarding_has_ports(card, &wanted, *entry == 't'))
+            return true;
+    return false;
+}
+
+bool forwarding_must_end(const char *directory, const struct machine_config *config)
+{
+    json_auto_t *list = forwarding_list_own(directory, config);
+    const json_t *card;
+    size_t i;
+    json_array_foreach (list, i, card)
+        for (unsigned n = 0; n < config->net_count; n++)
+            if (!forwarding_is_unchanged(card, config) && forwarding_blocks(card, &config->nets[n]))
+                return true;
+    return false;
+}
+
+static bool forwarding_fits(const json_t *card, const struct machine_config *config,
+                            const struct net_config *net)
+{
+    return net && json_field_number(card, "card") == net->number &&
+           forwarding_is_unchanged(card, config) &&
+           port_forwards_find_ssh(json_field_text(card, "forwards")) ==
+               port_forwards_find_ssh(net->forwards);
 }
 
 static int forwarding_attach(const char *directory, const json_t *card)
@@ -168,11 +212,11 @@ int forwarding_take_back(const char *machine_path, const struct machine_config *
     const json_t *card;
     size_t i;
     json_array_foreach (list, i, card)
-        if (forwarding_fits(card, net))
+        if (forwarding_fits(card, config, net))
             return forwarding_attach(directory, card);
     json_array_foreach (list, i, card) {
         const unsigned number = (unsigned)json_field_number(card, "card");
-        if (!forwarding_fits(card, machine_config_find_net(config, number)) &&
+        if (!forwarding_fits(card, config, machine_config_find_net(config, number)) &&
             port_forwards_check_free(net->forwards, NULL) != 0)
             forwarding_ask(directory, card, FORWARDING_END, -1);
     }

@@ -23,11 +23,13 @@ void forwarding_limit(const char *directory, uint64_t limit_ns);
 
 // ---- a machine returns ----
 
-// The port for `ferry ssh` that this host still forwards to the machine, or 0.
+// Returns the port for `ferry ssh` of the forwarding that the machine will take back, or 0.
 uint16_t forwarding_login_port(const char *directory, const struct machine_config *config);
 // Whether this host's forwarding to the machine has all ports of `wanted`.
 bool forwarding_holds(const char *directory, const struct machine_config *config,
                       const struct port_forward *wanted, bool tcp);
+// Whether the machine needs a published port of a forwarding that it can't take back.
+bool forwarding_must_end(const char *directory, const struct machine_config *config);
 // Reconnects a returning machine's card to its former helper, and returns a socket like that of
 // helper_passt_start(). Returns -1 if no helper has the same ports and `allow` rule. In that case,
 // if the card's ports are in use, ends the machine's forwardings that match none of its cards.

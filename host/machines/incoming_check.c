@@ -282,6 +282,19 @@ static int preview_check_processor(struct preview *p, struct error *err)
     return cpu_host_check(&p->description.cpuid, p->source.cpu_model, err);
 }
 
+static void preview_note_forwarding(const struct preview *p)
+{
+    struct runtime_dir dir;
+    if (p->request->offline || runtime_dir_open(&dir, p->request->runtime_dir, &(struct error){0}))
+        return;
+    if (forwarding_must_end(dir.path, &p->description.config))
+        json_array_append_new(
+            p->notes,
+            json_string("the connections that the target still forwards will break, even if the "
+                        "migration fails, because the machine returns with other ports or rules"));
+    runtime_dir_close(&dir);
+}
+
 // Completes the description as the receiver will.
 static int preview_complete(struct preview *p, struct error *err)
 {
@@ -294,7 +307,10 @@ static int preview_complete(struct preview *p, struct error *err)
     }
     int r = grants_apply(request->grants, &p->description.offer, &p->source, config, "the source",
                          "migrate", err);
-    return r ? r : next_start_merge(&next, config, request->requested, request->next_start, err);
+    if (r)
+        return r;
+    preview_note_forwarding(p);
+    return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 
 static int preview_run(struct preview *p, const json_t *preview, struct error *err)

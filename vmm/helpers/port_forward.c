@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/text/text_list.h"
 
 // Parses PORT[-PORT] and advances *text. Returns false if the text is no valid port or range.
 static bool port_forward_read_range(const char **text, uint16_t *first, uint16_t *last)
@@ -151,4 +152,14 @@ uint16_t port_forwards_find_ssh(const char *forwards)
         length = 0;
     }
     return 0;
+}
+
+bool port_forwards_cover(const char *given, const char *wanted)
+{
+    auto_free char *entries = strdup(wanted ? wanted : "");
+    for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
+        if (*entry && !port_is_for_login(port_forwards_find_ssh(entry)) &&
+            !text_list_has(given, ',', entry))
+            return false;
+    return entries != NULL;
 }

@@ -39,3 +39,6 @@ int port_forwards_check_free(const char *forwards, struct error *err);
 int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err);
 // Returns the first port of 127.0.0.1 that such a list forwards to the guest's SSH server, or 0.
 uint16_t port_forwards_find_ssh(const char *forwards);
+// Whether the list `given` has each entry of `wanted`. Commas separate the entries, and NULL is an
+// empty list. The port for `ferry ssh` doesn't count, because each host chooses its own.
+bool port_forwards_cover(const char *given, const char *wanted);

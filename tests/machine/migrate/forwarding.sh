@@ -78,11 +78,28 @@ invariant "the login stays open" streams_work login
 stream_close login
 check "after the logout, the old host has nothing left to carry" await has_no_helpers 1
 
+require "a machine has a login and a port" start both "" --net user,tcp=127.0.0.1/20023:22,tcp=8080:7
+for file in ssh_key ssh_key.pub ssh_host_key.pub ssh_config; do
+    echo " User anna" >"$work/1/.machines/both/$file"
+done
+require "a client connects to it" stream_open fourth hub 10.9.0.1 8080
+check "it migrates to another port" on 1 migrate both 2 --net net0=user,tcp=8081:7
+check "and returns with that port" on 2 migrate both 1
+invariant "the old port's connection goes on" streams_work fourth
+check "it leaves again" on 1 migrate both 2
+check "and returns to its first port" on 2 migrate both 1 --net net0=user,tcp=8080:7
+invariant "with that connection" streams_work fourth
+on 1 kill both >/dev/null
+for host in 1 2; do
+    check "no helper stays on host $host" await has_no_helpers $host
+done
+
 require "a machine gets a card while it runs" start late "" --net user
 require "with a published port" on 1 device add late --net user,tcp=8080:7
 check "it migrates" on 1 migrate late 2
 says "that card is forwarded, too" 0 "*late*tcp=8080:7*" on 1 ps
-check "it returns with the port on its other card" on 2 migrate late 1 --net net0=user,tcp=8080:7 --net net1=user
+says "it returns with the port on its other card" 0 "*still forwards will break*" \
+    on 2 migrate late 1 --net net0=user,tcp=8080:7 --net net1=user
 check "which takes the port from the forwarding" port_answers 10.9.0.1
 check "the other host has the port, too" not port_is_closed 2
 on 2 rm late >/dev/null 2>&1

@@ -87,7 +87,7 @@ ip address add 10.1.1.1/32 dev lo
 ferry net create other --no-dhcp >/dev/null
 scribble "$work/local/large" 1 767
 require "a machine depends on host a" run web idle --disk "$work/local/large,format=raw" --net tap=t1 --net other \
-    --net user,tcp=8081:80,udp=8082:80,tcp=10.1.1.1/8083:80 --vsock "cid=7,socket=$work/local/only-a/vsock"
+    --net user,tcp=8081:80,udp=8082:80,tcp=10.1.1.1/8083:80,allow=none --vsock "cid=7,socket=$work/local/only-a/vsock"
 require "host b uses its name and ports" on b ferry run "$GUEST" --name web -d -m 32M --append test=idle -p 8081:80 -p 8082:80/udp
 says "all obstacles are reported at once" 1 \
     "*no net7*named 'web'*free space*tap 't1'*network named 'other'*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
@@ -100,6 +100,7 @@ mkdir "$work/disks"
 require "options remove the obstacles" move web b --name shop --new-disks "$work/disks" --net net0=tap=t0 --net net1=lan \
     --net net2=user,tcp=9081:80 --vsock "cid=7,socket=$work/local/shop"
 check "the disk has arrived" cmp "$work/local/large" "$work/disks/shop-disk.img"
+says "a card with other ports keeps its rule" 0 none query b shop '.nets[2].allow[]'
 on b ferry kill shop >/dev/null
 says "the options also count for the next start" 0 "t0 lan tcp=9081:80 $work/local/shop" \
     query b shop '[.nets[0].interface, .nets[1].network, .nets[2].forward[], .vsock.socket] | join(" ")'
@@ -109,6 +110,8 @@ says "the target's processor is compared" 1 "*b reports:*the machine can run her
     --ferry-path "head -n 1 | jq -c '(.preview.cpuid[] | select(.[0] == 0))[4] = 1094795585' | ferry"
 ferry migrate small b --bandwidth 1K --detach >/dev/null 2>&1
 says "settings can't change during a migration" 1 "*is migrating*" ferry set small --cpus 2
+says "nor can its CPU time" 1 "*under way*" ferry cpu small --cpu-weight 50
+says "or a device's limit" 1 "*under way*" ferry device set small net0 iops=50
 ferry migrate small --cancel
 await phase_is a small failed
 check "a cancelled migration leaves nothing on the target" await [ ! -e "$work/b.data/machines/small" ]
@@ -118,6 +121,12 @@ ip address add 10.2.0.1/24 dev wire && ip link set wire up
 on b sh -c 'ip address add 10.2.0.2/24 dev wire; ip link set wire up'
 on b ferry receive direct --listen tcp://10.2.0.2:7000 --token t --detach --net net0=user,tcp=8081:80 >/dev/null
 says "a taken port also stops a migration without SSH" 1 "*TCP port 8081*" move small tcp://10.2.0.2:7000 --token t
+ferry snapshot small --file "$work/state" >/dev/null
+restore() { on b ferry restore --file "$work/state" --name copy -d "$@"; }
+says "and a restore" 1 "*TCP port 8081*" restore --net net0=user,tcp=8081:80
+for option in --net=net1=user "--disk=disk0=$work/state" "--vsock=cid=7,socket=$work/vsock"; do
+    says "${option%%=*} needs such a device" 1 "*${option%%=*}: the machine has no*" restore --net net0=user "$option"
+done
 
 # ---- devices that were changed for one run ----
 run plugged idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" --net user >/dev/null
@@ -134,6 +143,10 @@ says "the process can't choose its network" 1 "*--net net0=KIND*" move old b
 check "the user can" move old b --net net0=lan
 
 # ---- logins ----
+for change in "cpu small --cpu-weight 50" "device set small net0 iops=50" "set small --cpus 2"; do
+    says "ferry ${change%% *} during the login is noticed" 1 "*has just been changed*" \
+        env LOGIN="on a ferry $change </dev/null" ferry migrate small b
+done
 says "the wait for a login ends" 1 "*hasn't answered in time*" env LOGIN='cat >/dev/null' ferry migrate small b --timeout 300ms
 says "messages of ssh are quoted as plain text" 1 "*by SSH: No route. Check*" \
     env LOGIN='printf "\033[31mNo route.\033[0m\r\n" >&2; exit 255' ferry migrate small b
