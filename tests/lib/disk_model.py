@@ -177,7 +177,9 @@ class Hosts:
         if before is None or status not in (1, 2):
             raise Wrong(f"refused without a reason, with status {status}: {message}")
         self.log.append(f"    refused, because {must_refuse or may_refuse}: {message}")
-        if changed := before ^ self.stored_data():
+        after = self.stored_data()
+        # Any snapshot command may clear away what an interrupted snapshot has left.
+        if changed := (after - before) | {file for file in before - after if "/snapshots/.partial/" not in file[1]}:
             raise Wrong(f"ferry {words[0]} has failed, but has changed files\n{sorted(changed)}")
         return False
 

@@ -430,16 +430,17 @@ class SnapshotOperations(MachineOperations):
         machine, name, snapshot = self.pick_snapshot(dice)
         copy, archive = self.new_machine(dice, self.pick_host(dice)), self.work / "export.ova"
         self.ferry(machine.host, "snapshot", "export", machine.name, name, archive)
-        contents = list(snapshot.contents.values())
-        size = len(contents[0]) + -len(contents[0]) % 4096
         fails = dice.chance(0.25) and "no machine can start"
-        self.ferry(copy.host, "snapshot", "import", archive, "--no-wait", "--net", "none", "--disk-size", f"{size >> 10}K",
+        self.ferry(copy.host, "snapshot", "import", archive, "--no-wait", "--net", "none",
                    *self.run_options(copy), must_refuse=fails, program=self.broken_program(copy.host) if fails else "ferry")
         archive.unlink()
         if fails:
             return
-        for number, data in enumerate([contents[0].ljust(size, b"\0"), *contents[1:]]):
-            copy.saved[f"disk{number}"] = Attachment(Disk(data), False)
+        described = self.described_disks(copy)
+        for disk_id, (disk, read_only) in snapshot.disks.items():
+            # A snapshot has no read-only disks. The export takes them from the machine, which may have lost them.
+            if not read_only or disk_id in described or (disk, True) in machine.saved.values():
+                copy.saved[disk_id] = Attachment(Disk(disk.data if read_only else snapshot.contents[disk_id]), read_only)
         self.created(copy)
 
     @operation(2)

@@ -76,7 +76,7 @@ works_on a busy
 take b
 check "a guest that writes faster than the link carries migrates" move a busy --bandwidth 256K --downtime 500ms
 check "it says first how much of the disk it sends" grep '^disk0 (2 MiB) is copied: .*iB to send' "$work/output"
-check "the progress has disks and memory" grep '^round .*%: disks .* and memory .* left' "$work/output"
+check "the progress has disks and memory" grep '^copying in round .*%: disks .* and memory .* left' "$work/output"
 check "because its writes were slowed" grep -q 'the guest may change' "$work/a/busy/log"
 check "which they aren't afterwards" works_on b busy
 at b ferry kill busy >/dev/null

@@ -199,7 +199,7 @@ serve guest "$work/guest_key" "$work/allowed" GUEST=shop
 old=$(sed -n 's/ *Port //p' "$files/ssh_config")
 sed -i "s/\b$old\b/$port/" "$files/ssh_config" "$files/description.json"
 # shellcheck disable=SC2016 # for the guest
-says "ferry ssh knows it there" 0 "shop" at b ferry ssh shop 'echo $GUEST'
+says "ferry ssh knows it there" 0 "*shop" at b ferry ssh shop 'echo $GUEST'
 kill "${servers##* }" # the port is the machine's again
 wait "${servers##* }" 2>/dev/null
 check "it stops there" at b ferry kill shop
