@@ -28,7 +28,7 @@ from model import Wrong
 READING = {
     "ps": ["ps --format json", "ps --wide"],
     "inspect": ["inspect web"],
-    "stats": ["stats web --all", "top --once --interval 10ms", "why web --interval 10ms"],
+    "stats": ["stats web --all", "top --once --interval 10ms", "why web --interval 10ms", "?unforward web"],
     "devices": ["device list web"],
     "pause": ["pause web", "resume web", "balloon web", "cpu web", "reset web"],
     "screen": ["screenshot web shot.png", "?screen web --socket missing/socket"],
