@@ -94,7 +94,7 @@ degraded() {
 check "and goes on, with an exit status for scripts" degraded
 power_off "${2#h}"
 no_majority() {
-    refuses "it doesn.t hear .*a majority of the voters is back" on "$ask" cluster status
+    refuses "it can.t reach .*a majority of the voters is back" on "$ask" cluster status
 }
 check "without a majority the error gives the reason" await no_majority
 finish

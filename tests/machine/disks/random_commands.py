@@ -401,7 +401,9 @@ class SnapshotOperations(MachineOperations):
             return
         described, kept = self.described_disks(copy), {disk for disk, _ in machine.saved.values()}
         for disk_id, (disk, read_only) in snapshot.disks.items():
-            disk = present.get(disk.lineage, disk)
+            # A file that was attached twice has become two copies of one lineage in a migration.
+            if disk not in [*machine.detached, *machine.attached()]:
+                disk = present.get(disk.lineage, disk)
             if not read_only:
                 disk = Disk(snapshot.contents[disk_id], disk.image)
             elif b"CIDATA" in disk.data:  # the copy gets a seed of its own, under any free ID
