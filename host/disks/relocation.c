@@ -43,11 +43,12 @@ static void relocation_change_path(json_t *object, const char *key, const char *
 static void relocation_change_description(json_t *description, bool keep_labels, const char *then,
                                           const char *now)
 {
-    static const char *const keys[] = {"kernel", "initrd", "firmware_vars", NULL};
     json_t *disk;
     size_t i;
-    for (const char *const *key = keys; *key && !keep_labels; key++)
-        relocation_change_path(description, *key, then, now);
+    relocation_change_path(description, "kernel", then, now);
+    relocation_change_path(description, "initrd", then, now);
+    if (!keep_labels)
+        relocation_change_path(description, "firmware_vars", then, now);
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         if (!keep_labels || json_is_true(json_object_get(disk, "read_only")))
             relocation_change_path(disk, "path", then, now);
