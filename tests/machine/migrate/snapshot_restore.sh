@@ -171,10 +171,14 @@ check "the backup is unchanged" diff -r "$work/linked" "$work/copied"
 
 # ---- a data directory that has moved ----
 stop branch
+cp "$GUEST" "$machines/origin/kernel" # where a migration puts the kernel
+sed -i "s|\"kernel\": *\"[^\"]*\"|\"kernel\": \"$machines/origin/kernel\"|" "$machines/origin/description.json"
+ferry snapshot origin fifth >/dev/null
 ferry set origin --remove disk0 >/dev/null
 mv "$work/home" "$work/moved"
 FERRY_DATA_DIR=$work/moved
 check "a base that only a snapshot names is found" ferry snapshot verify origin
+check "so is a snapshot's kernel" ferry snapshot export origin fifth "$work/fifth.ova"
 
 # ---- snapshots of the previous release ----
 old=$(scripts/previous-release 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
