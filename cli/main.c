@@ -47,12 +47,14 @@ static const struct subcommand *const commands[] = {
 
     &command_snapshot,
     &command_restore,
+    &command_clone,
     &command_migrate,
     &command_receive,
     &command_unforward,
 
     &command_net,
     &command_disk,
+    &command_template,
     &command_ssh_config,
     &command_doctor,
     &command_cpu_model,

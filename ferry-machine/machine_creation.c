@@ -317,9 +317,8 @@ static int machine_creation_await_ports(const struct process *p, struct error *e
 static int create_restored(struct process *p, struct error *err)
 {
     struct snapshot_file *snapshot = p->request->snapshot;
-    bool restarts = p->request->again && p->config->restart != RESTART_NO;
     int r = p->request->lease ? 0 : machine_creation_await_ports(p, err);
-    if (!r && restarts)
+    if (!r && p->request->again)
         r = start_supervisor(p, 0, err);
     if (!r)
         r = open_granted(p, err);

@@ -301,7 +301,9 @@ static int process_start_machine(struct process *p, struct error *err)
     if (p->request->offline)
         return machine_start_loaded(p->machine, false, err);
     return p->request->snapshot
-               ? machine_start_loaded(p->machine, snapshot_was_running(p->request->snapshot), err)
+               ? machine_start_loaded(
+                     p->machine, p->request->is_clone || snapshot_was_running(p->request->snapshot),
+                     err)
                : machine_start(p->machine, err);
 }
 

@@ -135,6 +135,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
                                       .boot_files = text_of(document, "boot_files"),
                                       .load_whole = machine_program_flag(document, "load_whole"),
                                       .keep_clock = machine_program_flag(document, "keep_clock"),
+                                      .is_clone = machine_program_flag(document, "is_clone"),
                                       .force = machine_program_flag(document, "force"),
                                       .save = machine_program_flag(document, "save"),
                                       .again = machine_program_flag(document, "again"),

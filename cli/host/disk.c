@@ -4,12 +4,14 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "cli/cluster/cluster_disks.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/snapshots/disk_export.h"
 #include "cli/text/output.h"
+#include "host/disks/inventory_templates.h"
 #include "host/machines/saved_machine.h"
 
 struct disk_options {
@@ -43,6 +45,22 @@ static int disk_open_inventory(const struct common_options *common, unsigned fla
                                    inventory, err);
 }
 
+// Returns a template's disk as a new reference, or NULL.
+static json_t *disk_find_in_templates(const struct inventory *inventory, const char *reference)
+{
+    json_auto_t *disks = inventory_templates_list_disks(inventory);
+    return json_incref(json_list_find(disks, *reference == '/' ? "path" : "name", reference));
+}
+
+static int disk_refuse_template(const struct inventory *inventory, const char *reference,
+                                struct error *err)
+{
+    json_auto_t *disk = disk_find_in_templates(inventory, reference);
+    return disk ? error_set(err, EPERM, "'%s' belongs to a template: use `ferry template rm %s`",
+                            reference, json_field_text(disk, "template"))
+                : 0;
+}
+
 // ---- ls, inspect ----
 
 static const struct table_column disk_columns[] = {
@@ -73,11 +91,7 @@ static void disk_add_row(struct table *table, const json_t *disk)
     table_add(table, "%s",
               units_format_size(output_number_of(disk, "stored_bytes"), size, sizeof(size)));
     table_add(table, "%s", output_text_of(disk, "made_by"));
-    if (json_array_size(users) > 1)
-        table_add(table, "%s and %zu more", output_text(json_array_get(users, 0)),
-                  json_array_size(users) - 1);
-    else
-        table_add(table, "%s", output_text(json_array_get(users, 0)));
+    output_add_first(table, users);
     table_add(table, "%s", output_text_of(disk, "uuid"));
     table_add(table, "%s", output_text_of(disk, "path"));
 }
@@ -100,6 +114,8 @@ static int disk_ls_run(const struct subcommand *command, void *values, struct er
     auto_inventory struct inventory inventory = {0};
     int r = disk_open_inventory(values, 0, &inventory, err);
     json_auto_t *list = r ? NULL : inventory_list(&inventory);
+    json_auto_t *templates = r ? NULL : inventory_templates_list_disks(&inventory);
+    json_array_extend(list, templates);
     if (!r)
         output_list(list, values, disk_columns, disk_add_row);
     return r;
@@ -118,6 +134,7 @@ static const struct subcommand disk_ls = {
                "  old         a migration has copied it, and it hasn't changed since\n"
                "  diverged    a migration has copied it, and it has changed since\n"
                "  incomplete  a migration hasn't finished making it\n"
+               "  template    clones share it (see `ferry template ls`)\n"
                "  unknown     ferry can't tell",
     .options = ls_options,
     OPTION_VALUES(struct disk_options),
@@ -134,6 +151,11 @@ static int disk_inspect_run(const struct subcommand *command, void *values, stru
     struct inventory_machine *machine;
     struct inventory_disk *disk;
     int r = disk_open_inventory(common, 0, &inventory, err);
+    json_t *shared = r ? NULL : disk_find_in_templates(&inventory, common->arguments[0]);
+    if (shared) {
+        output_answer(shared, OUTPUT_JSON, NULL);
+        return 0;
+    }
     if (!r)
         r = inventory_find(&inventory, common->arguments[0], &machine, &disk, err);
     if (!r)
@@ -181,9 +203,12 @@ static int disk_rm_run(const struct subcommand *command, void *values, struct er
     struct inventory_disk *disk;
     int status = disk_open_inventory(common, INVENTORY_LOCK, &inventory, err);
     for (char **reference = common->arguments; *reference && status >= 0; reference++)
-        if (inventory_find(&inventory, *reference, &machine, &disk, err) != 0 ||
+        if (disk_refuse_template(&inventory, *reference, err) != 0 ||
+            inventory_find(&inventory, *reference, &machine, &disk, err) != 0 ||
             disk_delete(common, &inventory, machine, disk, true, err) != 0)
             status = command_fail(command, err);
+    inventory_unlock(&inventory);
+    saved_machine_collect_templates(o->common.runtime_dir);
     return status;
 }
 
@@ -223,6 +248,8 @@ static int disk_prune_run(const struct subcommand *command, void *values, struct
                 status = command_fail(command, err);
         }
     }
+    inventory_unlock(&inventory);
+    saved_machine_collect_templates(o->common.runtime_dir);
     return status;
 }
 

@@ -330,6 +330,8 @@ static int snapshots_merge(const struct remove_options *o, struct error *err)
     int r = child > 0
                 ? 0
                 : snapshot_merge(SNAPSHOTS_OF(o->common.runtime_dir, o->common.arguments[0]), err);
+    if (child <= 0)
+        saved_machine_collect_templates(o->common.runtime_dir);
     if (child == 0)
         _exit(r ? STATUS_FAILED : STATUS_OK);
     return r;

@@ -46,7 +46,7 @@ static void offer_values(const char *word, const char *text, const struct subcom
     static const char *const files[] = {"FILE", "DIR", "DISK", "ISO", "KERNEL", "SOURCE", "TARGET"};
     if (offer_literals(word, text))
         return;
-    if (strncmp(text, "NAME", 4) == 0)
+    if (strncmp(text, "NAME", 4) == 0 || strncmp(text, "MACHINE", 7) == 0)
         offer_names(word, command->name);
     if (strncmp(text, "KIND", 4) == 0) { // of --net
         complete_offer(word, "user", NULL);

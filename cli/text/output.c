@@ -149,3 +149,12 @@ void output_ended(const char *name, const char *how, int format)
         fflush(stdout);
     }
 }
+
+void output_add_first(struct table *table, const json_t *names)
+{
+    const char *first = output_text(json_array_get(names, 0));
+    if (json_array_size(names) > 1)
+        table_add(table, "%s and %zu more", first, json_array_size(names) - 1);
+    else
+        table_add(table, "%s", first);
+}

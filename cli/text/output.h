@@ -14,6 +14,8 @@ void output_json_line(const json_t *value);
 void output_list(const json_t *list, const struct common_options *common,
                  const struct table_column *columns,
                  void (*add_row)(struct table *table, const json_t *row));
+// Adds a cell for a list of names: "web-1 and 19 more".
+void output_add_first(struct table *table, const json_t *names);
 // Prints one value per line, such as "vcpus[0].exits.io  17".
 void output_flat(const json_t *value);
 // Prints an answer with --format json as it is, or with print() (NULL: output_flat()). Frees it.

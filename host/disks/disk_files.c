@@ -83,12 +83,10 @@ void disk_files_undo_growth(const char *path, uint64_t size)
         fsync(fd);
 }
 
-// Delete the description first, so that the machine can't start after an interrupted deletion, when
-// its migration record may already be gone.
-int disk_files_delete_machine_directory(const char *path, struct error *err)
+int disk_files_delete_directory(const char *path, const char *first, struct error *err)
 {
     auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    int r = dir < 0 ? -errno : image_remove_tree(dir, "description.json");
+    int r = dir < 0 ? -errno : image_remove_tree(dir, first);
     if (!r)
         r = image_remove_tree(AT_FDCWD, path);
     if (!r) // otherwise a power failure would bring the machine back without its disks

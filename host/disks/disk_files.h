@@ -18,9 +18,10 @@ void disk_files_undo_creation(const char *path);
 // Shrinks an image that the caller has just enlarged back to its earlier size in bytes, unless a
 // process uses the image or has written to the new part.
 void disk_files_undo_growth(const char *path, uint64_t size);
-// Deletes a machine's data directory with its snapshots, after the inventory has dealt with the
-// disks. Returns 0 or -errno with a message.
-int disk_files_delete_machine_directory(const char *path, struct error *err);
+// Deletes a machine's data directory with its snapshots, or a template, after the inventory has
+// dealt with the disks. The entry `first` goes before all others. Returns 0 or -errno with a
+// message.
+int disk_files_delete_directory(const char *path, const char *first, struct error *err);
 
 // Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that
 // exists. Returns 0 or -errno.

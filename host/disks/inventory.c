@@ -467,18 +467,23 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     return r;
 }
 
+int inventory_lock_root(int root)
+{
+    int lock = fcntl(root, F_DUPFD_CLOEXEC, 1);
+    if (lock < 0)
+        return -errno;
+    while (flock(lock, LOCK_EX) != 0 && errno == EINTR)
+        continue;
+    return lock;
+}
+
 static int inventory_read_machines(struct inventory *inventory, const char *name, unsigned flags)
 {
     auto_close int root = open(inventory->root, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (root < 0)
         return errno == ENOENT ? 0 : -errno;
-    if (flags & INVENTORY_LOCK) {
-        inventory->lock = fcntl(root, F_DUPFD_CLOEXEC, 1);
-        if (inventory->lock < 0)
-            return -errno;
-        while (flock(inventory->lock, LOCK_EX) != 0 && errno == EINTR)
-            continue;
-    }
+    if (flags & INVENTORY_LOCK && (inventory->lock = inventory_lock_root(root)) < 0)
+        return inventory->lock;
     if (!(flags & (INVENTORY_AWAY | INVENTORY_EVERYTHING)))
         return inventory_read_machine(inventory, root, name, flags, true);
     auto_free char **names = directory_names(root, ".");

@@ -73,6 +73,8 @@ enum inventory_flags {
 // machines are not an error. Close the inventory even after a failure.
 int inventory_open(struct inventory *inventory, const char *root, const char *name, unsigned flags,
                    struct error *err);
+// Only takes the lock, on the open directory ROOT. Returns a descriptor that holds it, or -errno.
+int inventory_lock_root(int root);
 void inventory_unlock(struct inventory *inventory);
 void inventory_close(struct inventory *inventory);
 // These two return NULL if nothing matches. `machine` may be NULL.
@@ -111,6 +113,9 @@ const char *inventory_name_disk(const struct inventory_machine *machine,
 int inventory_find(const struct inventory *inventory, const char *reference,
                    struct inventory_machine **machine, struct inventory_disk **disk,
                    struct error *err);
+// Returns [{"path", "user"}] for all machines other than `except`, or NULL if out of memory.
+json_t *inventory_list_needs(const struct inventory *inventory,
+                             const struct inventory_machine *except);
 // Fails with -EBUSY if a description or a snapshot can't be read, because it may need any file.
 // The machine `except`, which may be NULL, doesn't count.
 int inventory_check_readable(const struct inventory *inventory,

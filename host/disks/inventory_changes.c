@@ -344,5 +344,7 @@ int inventory_remove_machine(const struct inventory *inventory,
         if (facts.made_by_ferry)
             r = disk_files_delete(machine->disks[i].path, &facts, err);
     }
-    return r ? r : disk_files_delete_machine_directory(machine->directory, err);
+    // Delete the description first, so that the machine can't start after an interrupted deletion,
+    // when its migration record may already be gone.
+    return r ? r : disk_files_delete_directory(machine->directory, "description.json", err);
 }

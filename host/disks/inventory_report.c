@@ -88,9 +88,8 @@ static bool inventory_is_attached(const struct inventory_machine *machine,
            machine->migration != SAVED_ARRIVING;
 }
 
-// Returns [{"path", "user"}] for all machines other than `except`, or NULL if out of memory.
-static json_t *inventory_list_needs(const struct inventory *inventory,
-                                    const struct inventory_machine *except)
+json_t *inventory_list_needs(const struct inventory *inventory,
+                             const struct inventory_machine *except)
 {
     json_auto_t *needs = json_array();
     int r = 0;

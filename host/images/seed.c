@@ -12,6 +12,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/text/base64.h"
+#include "base/text/hex.h"
 #include "devices/net/net_mac.h"
 #include "host/images/iso9660.h"
 
@@ -152,6 +153,22 @@ static char *make_mount_script(const struct seed *seed)
     return NULL;
 }
 
+// journald names its directory after the machine ID.
+static json_t *seed_make_machine_id_part(const struct seed *seed)
+{
+    char id[2 * sizeof(seed->uuid.bytes) + 1];
+    hex_format(seed->uuid.bytes, sizeof(seed->uuid.bytes), id);
+    json_t *script =
+        json_sprintf("#!/bin/sh\n"
+                     "id=%s\n"
+                     "[ -e /etc/machine-id ] && ! grep -qx $id /etc/machine-id || exit 0\n"
+                     "echo $id >/etc/machine-id\n"
+                     "[ ! -f /var/lib/dbus/machine-id ] || echo $id >/var/lib/dbus/machine-id\n"
+                     "systemctl --no-block try-restart systemd-journald 2>/dev/null || true\n",
+                     id);
+    return json_pack("{s:s, s:o}", "type", "text/cloud-boothook", "content", script);
+}
+
 static json_t *make_vendor_data(const struct seed *seed)
 {
     char script[sizeof(console_script) + USER_LIMIT];
@@ -161,6 +178,10 @@ static json_t *make_vendor_data(const struct seed *seed)
     json_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s}]", "type", "text/cloud-config", "content",
                               text, "type", "text/cloud-boothook", "content", script);
     free(text);
+    if (seed->is_of_clone && json_array_append_new(parts, seed_make_machine_id_part(seed)) != 0) {
+        json_decref(parts);
+        return NULL;
+    }
     if (!seed->share_count)
         return parts;
     char *mounts = make_mount_script(seed);
@@ -242,6 +263,19 @@ int seed_write_early_script(const char *script, const char *path, struct error *
 
 // ---- credentials ----
 
+#define CREDENTIAL "io.systemd.credential.binary:"
+static const char *const credential_names[SEED_CREDENTIALS] = {
+    CREDENTIAL "system.hostname=", CREDENTIAL "ssh.authorized_keys.root=",
+    CREDENTIAL "tmpfiles.extra="};
+
+bool seed_is_credential(const char *text)
+{
+    for (int i = 0; i < SEED_CREDENTIALS; i++)
+        if (strncmp(text, credential_names[i], strlen(credential_names[i])) == 0)
+            return true;
+    return false;
+}
+
 // Formats io.systemd.credential.binary:NAME=BASE64.
 static char *make_credential(const char *name, const char *value)
 {
@@ -249,7 +283,7 @@ static char *make_credential(const char *name, const char *value)
     char *encoded = malloc(BASE64_SIZE(length) + 1), *credential = NULL;
     if (value && encoded) {
         base64_encode((const uint8_t *)value, length, encoded);
-        if (asprintf(&credential, "io.systemd.credential.binary:%s=%s", name, encoded) < 0)
+        if (asprintf(&credential, "%s%s", name, encoded) < 0)
             credential = NULL;
     }
     free(encoded);
@@ -291,9 +325,9 @@ int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS
     auto_free char *keys = join_keys(seed->keys);
     auto_free char *lines = seed->host_key ? make_host_key_lines(seed) : NULL;
     make_host_name(seed->name, host, sizeof(host));
-    credentials[0] = make_credential("system.hostname", host);
-    credentials[1] = make_credential("ssh.authorized_keys.root", keys);
-    credentials[2] = seed->host_key ? make_credential("tmpfiles.extra", lines) : NULL;
+    credentials[0] = make_credential(credential_names[0], host);
+    credentials[1] = make_credential(credential_names[1], keys);
+    credentials[2] = seed->host_key ? make_credential(credential_names[2], lines) : NULL;
     if (credentials[0] && credentials[1] && (credentials[2] || !seed->host_key))
         return 0;
     for (int i = 0; i < SEED_CREDENTIALS; i++) {

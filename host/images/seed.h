@@ -42,6 +42,9 @@ struct seed {
     unsigned share_count;
     const void *user_data; // NULL for none
     size_t user_data_length;
+    // The disk has another machine's /etc/machine-id, which cloud-init would keep. The UUID
+    // replaces it.
+    bool is_of_clone;
 };
 
 // Whether `name` can be a user's name in any distribution: [a-z_][a-z0-9_-]{0,31}.
@@ -62,3 +65,5 @@ int seed_write_early_script(const char *script, const char *path, struct error *
 // the host name, root's SSH keys, and the host key (systemd 252). Without a host key, the last
 // string is NULL. The caller frees them. Returns 0 or -ENOMEM.
 int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS]);
+// Whether an SMBIOS string is one of these.
+bool seed_is_credential(const char *text);

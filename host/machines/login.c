@@ -320,6 +320,7 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
         return r;
     const struct seed seed = {.name = config->name,
                               .uuid = config->uuid,
+                              .is_of_clone = options->is_of_clone,
                               .user = login_find_user(options),
                               .keys = options->keys.lines,
                               .host_key = files->host_key,
@@ -347,6 +348,12 @@ int login_create(struct machine_config *config, const char *directory,
         r = login_add_port(config, 0, err);
     if (!r)
         r = make_keys(&files, &options->keys, err);
+    if (!r && options->made) {
+        *options->made = json_pack("{s:s, s:s, s:s, s:s}", "user", login_find_user(options), "key",
+                                   options->keys.lines[options->keys.count - 1], "host_key",
+                                   files.host_key, "public_host_key", files.public_host_key);
+        r = *options->made ? 0 : error_set(err, ENOMEM, "out of memory");
+    }
     if (!r) {
         login_keys_add_own(&options->keys);
         r = login_write_seed(config, &files, options, seed, err);

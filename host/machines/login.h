@@ -25,6 +25,10 @@ struct login_options {
     const char *user;       // who logs in; NULL: the user who runs ferry
     const char *user_data;  // a file for cloud-init; may be NULL
     struct login_keys keys; // authorized in addition to the keys of the user who runs ferry
+    bool is_of_clone;       // as in struct seed
+    // Optional: login_create() returns {user, key, host_key, public_host_key} here, for a guest
+    // that doesn't boot. The caller frees the object.
+    json_t **made;
 };
 
 // `type` is the struct with the command's values, and `login` its member of struct login_options.

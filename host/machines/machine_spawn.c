@@ -135,6 +135,7 @@ static struct spawn_document spawn_begin(const struct start_request *request)
         json_from_fields((struct json_field[]){{"foreground", json_boolean(request->foreground)},
                                                {"load_whole", json_boolean(request->load_whole)},
                                                {"keep_clock", json_boolean(request->keep_clock)},
+                                               {"is_clone", json_boolean(request->is_clone)},
                                                {"force", json_boolean(request->force)},
                                                {"save", json_boolean(request->save)},
                                                {"again", json_boolean(request->again)},

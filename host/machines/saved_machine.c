@@ -15,6 +15,7 @@
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 #include "base/files/whole_file.h"
+#include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -76,6 +77,28 @@ bool saved_machine_has_directory(const char *runtime_dir, const char *name)
     char path[PATH_MAX];
     struct stat st;
     return make_path(runtime_dir, name, NULL, path, NULL) == 0 && lstat(path, &st) == 0;
+}
+
+int saved_machine_refuse_name(const char *name, struct error *err)
+{
+    return error_set(err, EEXIST,
+                     "there is already a machine named '%s': start it (ferry start %s), remove it "
+                     "(ferry rm %s), or choose another --name",
+                     name, name, name);
+}
+
+int saved_machine_reserve(const char *runtime_dir, const char *name, struct error *err)
+{
+    char root[PATH_MAX], path[PATH_MAX];
+    int r = saved_machine_path(runtime_dir, name, NULL, path, err);
+    if (r || (r = find_dir(runtime_dir, root, err)))
+        return r;
+    r = data_dir_create(root);
+    if (!r && mkdir(path, 0700) != 0)
+        r = -errno;
+    if (r == -EEXIST)
+        return saved_machine_refuse_name(name, err);
+    return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
 }
 
 // ---- the description ----
@@ -275,7 +298,11 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     r = saved_machine_inventory(runtime_dir, name, INVENTORY_LOCK | INVENTORY_EVERYTHING,
                                 &inventory, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    return r || !machine ? r : inventory_remove_machine(&inventory, machine, err);
+    if (r || !machine || (r = inventory_remove_machine(&inventory, machine, err)))
+        return r;
+    inventory_unlock(&inventory);
+    saved_machine_collect_templates(runtime_dir);
+    return 0;
 }
 
 // Holds the machine's name meanwhile, so that no other process can start it.
@@ -325,6 +352,14 @@ int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned 
     char root[PATH_MAX];
     int r = saved_machine_root(runtime_dir, root, err);
     return r ? r : inventory_open(inventory, root, name, flags, err);
+}
+
+void saved_machine_collect_templates(const char *runtime_dir)
+{
+    char root[PATH_MAX];
+    struct error ignored = {0};
+    if (saved_machine_root(runtime_dir, root, &ignored) == 0)
+        inventory_templates_collect(root, false, NULL, &ignored);
 }
 
 int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,

@@ -43,6 +43,10 @@ bool saved_machine_has_directory(const char *runtime_dir, const char *name);
 bool saved_machine_has_files(const char *runtime_dir, const char *name);
 // Whether a command is creating the machine at this moment. Needs no claim.
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name);
+// Makes the data directory of a new machine, which decides which of two commands gets the name.
+// Needs no claim. Returns 0 or -errno with a message: -EEXIST from saved_machine_refuse_name().
+int saved_machine_reserve(const char *runtime_dir, const char *name, struct error *err);
+int saved_machine_refuse_name(const char *name, struct error *err);
 
 // Saves the description, and replaces an earlier one. The file is durable when this returns 0. The
 // directory must exist: see saved_migration_open().
@@ -90,6 +94,9 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
 // Calls inventory_open() for this host's machines. Needs no claim.
 int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,
                             struct inventory *inventory, struct error *err);
+// Deletes the templates that have lost their last clone or their snapshot. After a failure, the
+// next call tries again. The inventory must not be locked. Needs no claim.
+void saved_machine_collect_templates(const char *runtime_dir);
 // Opens the inventory, and makes the image store consult it before removing an image. Needs no
 // claim.
 int saved_machine_protect_images(const char *runtime_dir, struct inventory *inventory,

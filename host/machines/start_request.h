@@ -40,6 +40,8 @@ struct start_request {
     bool own_images; // use the kernel and initrd of `grants`, not the received ones
     bool load_whole; // read the snapshot's memory instead of mapping it
     bool keep_clock; // the guest's clock continues from the time of the snapshot
+    // The snapshot is a template's memory. The guest runs even if the original was paused.
+    bool is_clone;
     // With a snapshot: restore it even if a disk has changed since. With `again`: start the machine
     // even if it may run on another host.
     bool force;

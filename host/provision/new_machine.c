@@ -90,14 +90,6 @@ int new_machine_end_options(struct new_machine *machine, struct machine_config *
 
 // ---- images ----
 
-static int refuse_name(const char *name, struct error *err)
-{
-    return error_set(err, EEXIST,
-                     "there is already a machine named '%s': start it (ferry start %s), remove it "
-                     "(ferry rm %s), or choose another --name",
-                     name, name, name);
-}
-
 static int check_catalogue(const char *what, struct error *err)
 {
     struct catalogue catalogue;
@@ -138,7 +130,7 @@ static int check_before_download(const struct new_machine *machine, struct machi
     if (described)
         return described;
     if (*config->name && saved_machine_has_directory(machine->runtime_dir, config->name))
-        return refuse_name(config->name, err);
+        return saved_machine_refuse_name(config->name, err);
     int r = program_check_installed("ssh-keygen", "openssh-client", err);
     return r ? r : machine_files_check_host(config, err);
 }
@@ -313,19 +305,8 @@ void new_machine_choose_name(struct new_machine *machine, struct machine_config 
 static int create_directory(struct new_machine *machine, const char *name, struct error *err)
 {
     int r = saved_machine_path(machine->runtime_dir, name, NULL, machine->directory, err);
-    if (r)
+    if (r || (r = saved_machine_reserve(machine->runtime_dir, name, err)))
         return r;
-    char above[PATH_MAX];
-    snprintf(above, sizeof(above), "%s", machine->directory);
-    *strrchr(above, '/') = 0;
-    r = data_dir_create(above);
-    // mkdir() decides which of two commands gets the name.
-    if (!r && mkdir(machine->directory, 0700) != 0)
-        r = -errno;
-    if (r == -EEXIST)
-        return refuse_name(name, err);
-    if (r)
-        return error_set_errno(err, -r, "making '%s'", machine->directory);
     r = saved_migration_open(machine->runtime_dir, name, true, err);
     if (r < 0)
         return r;

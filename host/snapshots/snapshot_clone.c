@@ -168,6 +168,7 @@ static int clone_renew_login(struct clone *c, struct error *err)
     if (r || (!c->had_seed && !options.user))
         return r;
     machine_config_clear_oem_strings(&c->config); // they contain the original machine's keys
+    options.is_of_clone = true;
     r = login_create(&c->config, c->directory, &options, err);
     login_keys_free(&options.keys);
     return r;

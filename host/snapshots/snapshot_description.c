@@ -284,7 +284,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
     if (memory && describe_with_memory(plan, source, description, notes, &why))
         return error_set(err, why.code,
                          "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
-                         "restore with --disks-only",
+                         "use --disks-only",
                          why.message);
     int r = memory ? 0 : machine_config_from_json(&plan->config, description, err);
     if (!r && !memory)

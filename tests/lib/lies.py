@@ -11,6 +11,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -130,7 +131,7 @@ class Hosts:
         for path, value in members(description):
             keys = tuple(key for key in path if isinstance(key, str))
             if not isinstance(value, (dict, list)) and not OF_THE_GUEST & set(keys):
-                self.given.add((keys, value))
+                self.given.add((keys, re.sub(r"/\.templates/\w+/", "/.templates/ID/", value) if isinstance(value, str) else value))
 
     def observe(self):
         """Adds to `given` what the hosts' records say, and which ports are open."""

@@ -1,5 +1,6 @@
 #!/bin/sh
 # test[backup]: soak lab -- docs/guide/backup.md
+# test[clones]: soak lab -- docs/guide/clones.md
 # test[cluster]: soak lab -- docs/guide/cluster.md
 # test[cpu-time]: soak lab -- docs/guide/cpu-time.md
 # test[disks]: soak lab -- docs/guide/disks.md

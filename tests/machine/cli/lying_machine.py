@@ -38,6 +38,7 @@ READING = {
 CHANGING = {
     "snapshot": ["snapshot web one", "snapshot web two --disks-only", "disk export web/disk0 export.raw --snapshot two",
                  "restore web one --yes", "restore web two --name copy"],
+    "clone": ["clone web --name copy", "template ls"],
     "file": ["snapshot web ./state", "kill web", "restore ./state --detach --disk disk0=disk --allow-net user"],
     "set": ["set web --memory 24M --cpu-weight 50 --disk second,size=64K"],
     "plug": ["device add web --disk second,size=64K", "device set web disk1 iops=70", "device resize web disk1 128K",

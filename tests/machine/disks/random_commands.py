@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
+# test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
+# test[clone-power]: soak kvm namespaces -- --file-system ext4 --replay run:3,write:1,snapshot:1,write:2,stop:1,each_step_of_snapshot:1,each_step_of_stopped:1
 # test[resize]: soak kvm namespaces -- --file-system ext4 --replay run:8305811,resize:16584494,reboot:1649101
 # test[xfs]: soak kvm namespaces cpu limit=3600 -- --seed 8000 --runs 100 --file-system xfs
 """The model of disks: every command that touches a disk, in random order, on hosts without a cluster. The rules:
@@ -24,6 +26,7 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
 # pylint: disable=wrong-import-position
 import model
+from disk_clones import CloneOperations
 from disk_guest import fill, read_disk, summary
 from disk_model import IMAGES, Attachment, Disk, Hosts, Machine, Snapshot, UserFile, compare, lineages, random_contents
 from model import Inapplicable, Wrong, operation
@@ -461,7 +464,7 @@ class SnapshotOperations(MachineOperations):
         self.ferry(machine.host, "snapshot", "verify", machine.name, name)
 
 
-class World(SnapshotOperations):
+class World(SnapshotOperations, CloneOperations):
     def waiting_files(self, machine, old):
         """{ID: UserFile}: the files on the target that the machine's disks return to."""
         files = {disk_id: disk.former_files.get(old.host) for disk_id, (disk, _) in machine.disks.items()}
