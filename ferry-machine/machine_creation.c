@@ -27,6 +27,7 @@
 #include "host/machines/run_record.h"
 #include "host/machines/supervisor.h"
 #include "host/pools/pools.h"
+#include "host/snapshots/saved_changes.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/disks/variables_owner.h"
 #include "vmm/doctor/doctor.h"
@@ -175,6 +176,20 @@ static void choose_user(struct process *p, struct sandbox_access *allowed)
         allowed->user = 0;
 }
 
+// Opens the file for the disks' maps of changes, if the machine has or brings any maps.
+static int machine_creation_open_changes(const struct process *p)
+{
+    const struct start_request *request = p->request;
+    bool brings_maps = false;
+    for (unsigned i = 0; request->incoming && i < p->config->disk_count; i++)
+        brings_maps |= migration_target_disk(request->incoming, i)->has_changes;
+    if (request->lease)
+        return cluster_snapshots_open_changes(p->config, brings_maps);
+    if (p->saving.migration_fd < 0 || (!request->again && !request->incoming))
+        return -ENOENT;
+    return saved_changes_open(SNAPSHOTS_OF(request->runtime_dir, p->config->name), brings_maps);
+}
+
 // Enters the sandbox. This happens after the last file is opened by name, and before the first
 // thread starts.
 static int enter_sandbox(struct process *p, struct error *err)
@@ -189,6 +204,7 @@ static int enter_sandbox(struct process *p, struct error *err)
         cpu_cgroup_directories(p->cpu.cgroup, allowed.cgroup_parents, allowed.cgroup_dirs);
     if (p->request->lease)
         log_holders(p);
+    p->changes_fd = machine_creation_open_changes(p);
     choose_user(p, &allowed);
     struct error why = {0}; // a machine must start even on a full file system
     if (run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)

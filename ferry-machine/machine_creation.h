@@ -40,6 +40,7 @@ struct process {
     int way_in;
     uint16_t ssh_port; // chosen by this host for a cluster's machine, or 0
     struct machine_files files;
+    int changes_fd; // the saved maps of changes, until the machine takes the file; or negative
     struct execution_trace *trace; // NULL without a trace
     struct machine_listener listener;
     struct console_hub *hub;

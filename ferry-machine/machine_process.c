@@ -20,6 +20,7 @@
 #include "ferry-machine/machine_creation.h"
 #include "ferry-machine/machine_end.h"
 #include "host/machines/supervisor.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine_migration.h"
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
@@ -292,12 +293,23 @@ static enum supervisor_report process_describe_end(const struct process *p, int 
 
 // ---- the start ----
 
+static void process_pass_changes(struct process *p)
+{
+    if (p->changes_fd < 0)
+        return;
+    if (!p->request->incoming)
+        machine_changes_load(p->machine, p->changes_fd);
+    machine_changes_keep(p->machine, p->changes_fd);
+    p->changes_fd = -1;
+}
+
 // Runs the machine for the first time, from images or from a snapshot.
 static int process_start_machine(struct process *p, struct error *err)
 {
     int r = p->request->snapshot || p->request->lease ? machine_disks_acquire(p->machine, err) : 0;
     if (r)
         return r;
+    process_pass_changes(p);
     if (p->request->offline)
         return machine_start_loaded(p->machine, false, err);
     return p->request->snapshot
@@ -413,6 +425,7 @@ static int start_incoming(struct process *p, struct error *err)
         .ask = on_incoming_ask,
         .opaque = p,
     };
+    process_pass_changes(p);
     migrate_control_set_target(p->migrate, p->request->incoming);
     return migration_target_start(p->request->incoming, p->machine, &p->loop, &listener, err);
 }
@@ -457,6 +470,8 @@ static void process_clean_up(struct process *p, enum supervisor_report end)
     control_destroy(p->control);
     if (p->control_fd >= 0)
         close(p->control_fd);
+    if (p->changes_fd >= 0)
+        close(p->changes_fd);
     machine_destroy(p->machine);
     cpu_control_unprepare(&p->cpu);
     execution_trace_close(p->trace);
@@ -533,6 +548,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         .control_fd = -1,
         .machine_lock = -1,
         .way_in = -1,
+        .changes_fd = -1,
         .cpu.run_queue_fd = -1,
         .listener = {.event = on_machine_event, .device_event = on_device_event, .opaque = &p},
     };
@@ -562,6 +578,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
                                          .runtime = &p.runtime,
                                          .started = p.started,
                                          .foreground = request->foreground};
+        machine_changes_save(p.machine);
         status = machine_end_status(&what);
         end = process_describe_end(&p, status);
         foreground_stop(p.foreground); // the report needs the terminal in its normal mode

@@ -94,6 +94,8 @@ json_t *migrate_disk_to_json(const struct migrate_disk *disk, const struct disk_
     json_t *object = json_pack("{s:I, s:I, s:I}", "size", (json_int_t)disk->size, "data",
                                (json_int_t)disk->data, "mark", (json_int_t)disk->probe);
     disk_identity_to_json(identity, object);
+    if (disk->has_changes)
+        json_object_set_new(object, "changes", json_true());
     return object;
 }
 
@@ -130,6 +132,7 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
         d->disks[i].size = (uint64_t)size;
         d->disks[i].data = (uint64_t)data;
         d->disks[i].probe = (uint64_t)json_integer_value(json_object_get(disk, "mark"));
+        d->disks[i].has_changes = json_is_true(json_object_get(disk, "changes"));
     }
     return 0;
 }

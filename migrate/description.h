@@ -11,9 +11,10 @@
 #include "vmm/cpu/cpuid.h"
 
 struct migrate_disk {
-    uint64_t size;  // bytes; 0 if the source won't send a copy
-    uint64_t data;  // allocated bytes, excluding holes; 0 if unknown
-    uint64_t probe; // on the source's open file (devices/block/block_image.h); 0 for none
+    uint64_t size;    // bytes; 0 if the source won't send a copy
+    uint64_t data;    // allocated bytes, excluding holes; 0 if unknown
+    uint64_t probe;   // on the source's open file (devices/block/block_image.h); 0 for none
+    bool has_changes; // it has a map of changes
 };
 
 struct migrate_description {

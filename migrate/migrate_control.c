@@ -3,11 +3,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/control/control_server.h"
 #include "base/filter/thread_filter.h"
+#include "base/json_fields.h"
+#include "migrate/change_control.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
@@ -27,7 +28,7 @@ struct migrate_control {
     struct migration_target *target;  // if this machine came from another host; else NULL
     struct snapshot_writer *snapshot; // the one under way, or the last one
     struct control_request *snapshot_request;
-    struct dirty_maps dirty;
+    struct change_control changes;
 };
 
 // ---- parameters ----
@@ -297,8 +298,6 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0) {
         migration_source_free(mc->source);
         mc->source = NULL;
-        // The migration tracks dirty blocks itself, and may unlock the disks.
-        dirty_maps_end(&mc->dirty);
         rc = migration_source_start(&mc->source, mc->machine, mc->loop, &params, &listener, &err);
     } else {
         migration_params_free(&params);
@@ -410,19 +409,28 @@ static int snapshot_check(const struct migrate_control *mc, struct error *err)
                                           "the machine can't have snapshots", err);
 }
 
+static int snapshot_check_backup(const struct migrate_control *mc, const json_t *params,
+                                 struct error *err)
+{
+    if (json_field_number(params, "disk_count") != machine_config(mc->machine)->disk_count)
+        return error_set(err, EBUSY, "a disk was added or removed");
+    return change_control_check(mc->machine, err);
+}
+
 static void snapshot(void *opaque, struct control_request *request, json_t *params)
 {
     struct migrate_control *mc = opaque;
     const struct snapshot_listener listener = {on_snapshot_done, mc};
     const json_t *files = json_object_get(params, "files"), *file = json_object_get(params, "file");
-    struct snapshot_disks disks = {.dirty = &mc->dirty};
+    struct snapshot_disks disks = {.buffer_limit = json_field_number(params, "buffer")};
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
     const json_t *wants_gate = json_object_get(params, "gate");
     int gate = wants_gate && !err.code ? control_request_take_fd(request, wants_gate, &err) : -1;
     int rc = err.code ? -err.code : read_files(request, files, &disks, &err);
     if (rc == 0)
-        rc = snapshot_check(mc, &err);
+        rc =
+            disks.buffer_limit ? snapshot_check_backup(mc, params, &err) : snapshot_check(mc, &err);
     if (rc == 0) {
         snapshot_writer_free(mc->snapshot);
         mc->snapshot = NULL;
@@ -441,46 +449,8 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
         mc->snapshot_request = request;
 }
 
-// Describes a disk's dirty map, and starts tracking the disk if it has none.
-static json_t *snapshot_describe_dirty(struct migrate_control *mc, const char *path,
-                                       struct error *err)
-{
-    struct stat st;
-    int disk = -1, map_fd;
-    int fd = path ? machine_find_file(mc->machine, path, &disk, &map_fd) : -1;
-    if (disk < 0) {
-        error_set(err, EINVAL, "\"path\" must be a disk that the machine writes to");
-        return NULL;
-    }
-    // Chunks of an image that is still arriving aren't tracked.
-    if (machine_disks_check_complete(mc->machine, err) < 0)
-        return NULL;
-    const struct dirty_map *dirty =
-        fstat(fd, &st) < 0
-            ? NULL
-            : dirty_maps_get(&mc->dirty, (unsigned)disk, (uint64_t)st.st_size, false);
-    if (dirty)
-        return json_pack("{s:s, s:I, s:I}", "since", dirty->point, "device", (json_int_t)st.st_dev,
-                         "inode", (json_int_t)st.st_ino);
-    error_set_errno(err, errno, "tracking writes to '%s'", path);
-    return NULL;
-}
-
-static void snapshot_mark(void *opaque, struct control_request *request, json_t *params)
-{
-    struct error err = {0};
-    const char *path = json_string_value(json_object_get(params, "path"));
-    json_t *result =
-        snapshot_check(opaque, &err) ? NULL : snapshot_describe_dirty(opaque, path, &err);
-    if (result)
-        control_request_reply(request, result);
-    else
-        control_request_fail_error(request, &err);
-}
-
 static const struct control_method methods[] = {
     {"snapshot", snapshot},
-    {"snapshot.mark", snapshot_mark},
     {"migrate.start", migrate_control_start},
     {"migrate.status", status},
     {"migrate.cancel", cancel},
@@ -503,11 +473,11 @@ int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct
         return error_set_errno(err, ENOMEM, "preparing for migrations");
     mc->loop = loop;
     mc->machine = machine;
-    mc->dirty.machine = machine;
     mc->control = control;
     mc->listener = *listener;
     mc->service = (struct control_service){.methods = methods, .features = features, .opaque = mc};
     control_add_service(control, &mc->service);
+    change_control_init(&mc->changes, loop, machine, control);
     *out = mc;
     return 0;
 }
@@ -536,7 +506,7 @@ void migrate_control_destroy(struct migrate_control *mc)
         return;
     migration_source_free(mc->source);
     snapshot_writer_free(mc->snapshot);
-    dirty_maps_end(&mc->dirty);
+    change_control_destroy(&mc->changes);
     if (mc->snapshot_request) // no reply was sent yet
         control_request_fail(mc->snapshot_request, "failed", "the machine ended");
     free(mc);

@@ -57,6 +57,7 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_DISK_MISSING] = "DISK_MISSING",
         [MIGRATE_SNAPSHOTS] = "SNAPSHOTS",
         [MIGRATE_NETWORK_KEY] = "NETWORK_KEY",
+        [MIGRATE_CHANGES] = "CHANGES",
     };
     return type < sizeof(names) / sizeof(names[0]) && names[type] ? names[type]
                                                                   : "an unknown frame";

@@ -19,6 +19,7 @@
 //                               <-      NETWORK_KEY             then the relays get the connection
 //   DISK_COMPARE...             ->                              of new disks that don't begin empty
 //                               <-      DISK_MISSING
+//   CHANGES...                  ->                              before each round, also the last
 //   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
 //                                                               DISK_DATA, DISK_ZERO of new disks
 //                               <-      ROUND_DONE n            all data connections passed round n
@@ -48,13 +49,14 @@ enum {
     MIGRATE_VERSION_MAJOR = 1, // another major is refused
     // A newer minor version only adds what the older side can do without. One exception: a machine
     // with disks needs the disk frames on both sides.
-    MIGRATE_VERSION_MINOR = 5,
+    MIGRATE_VERSION_MINOR = 6,
     MIGRATE_MINOR_COMING = 1,   // first minor version with COMING
     MIGRATE_MINOR_DISKS = 2,    // first minor version with the disk frames
     MIGRATE_MINOR_PAUSED = 2,   // first minor version with PAUSED
     MIGRATE_MINOR_COPIES = 3,   // first minor version that can receive disks
     MIGRATE_MINOR_REPLY = 4,    // first minor version that answers a probe lock with its own
     MIGRATE_MINOR_NETWORKS = 5, // of a target that links the relays of `user` networks
+    MIGRATE_MINOR_CHANGES = 6,  // of a target that takes maps of changes
     MIGRATE_ID_SIZE = 16,
     MIGRATE_STREAMS_LIMIT = 16,
     MIGRATE_TEXT_LIMIT = 600, // a message of struct error
@@ -63,9 +65,6 @@ enum {
     MIGRATE_COMPARE_LIMIT = 4096,
     MIGRATE_COMPARE_KEY_SIZE = 4096,
     MIGRATE_FINGERPRINT_SIZE = 16,
-    // Of a question about disks. DISK_COMPARE is the longest.
-    MIGRATE_DISK_FRAME_LIMIT =
-        20 + MIGRATE_COMPARE_KEY_SIZE + MIGRATE_COMPARE_LIMIT * MIGRATE_FINGERPRINT_SIZE,
     MIGRATE_TOKEN_SIZE = 65, // with the terminating zero
     MIGRATE_DESCRIPTION_LIMIT = 1 << 20,
     MIGRATE_STATE_LIMIT = 64 << 20,
@@ -108,6 +107,7 @@ enum migrate_frame {
     MIGRATE_DISK_MISSING = 26, // one bit for each of these clusters: it must be sent
     MIGRATE_SNAPSHOTS = 27,    // snapshot_relay.h
     MIGRATE_NETWORK_KEY = 28,  // 32 bytes; the last frame of its connection
+    MIGRATE_CHANGES = 29,      // u32 disk, u8 last one, a part of its map of changes
 };
 
 enum migrate_disk_state {

@@ -114,7 +114,9 @@ static int start_log(struct migration_source *s, struct error *err)
 // Sends the set as one more round and empties it.
 static int source_send_round(struct migration_source *s, bool capped, struct error *err)
 {
-    int rc = ram_sender_round(s->sender, &s->pages, ++s->round, capped, err);
+    int rc = source_send_changes(s, err);
+    if (rc == 0)
+        rc = ram_sender_round(s->sender, &s->pages, ++s->round, capped, err);
     if (rc < 0) {
         // The target sends its reason over the control connection, if it can.
         struct byte_writer frame;

@@ -136,6 +136,7 @@ static void describe_on_main(void *opaque)
         d->config.disks[i].no_links = false; // the target decides, and older ones don't know it
         d->disks[i] = source_offer_disk(call->source, i);
         call->source->offered_disks |= d->disks[i].size ? 1u << i : 0;
+        call->source->next_generations[i] = d->disks[i].has_changes;
     }
     d->cpuid = *machine_cpuid(m);
     d->streams = call->source->params.streams;

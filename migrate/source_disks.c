@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "migrate/source_internal.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine_migration.h"
 
 enum { WHOLE_RANGES = 4 }; // ranges in one frame, when a whole disk is compared
@@ -63,6 +64,7 @@ struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned
         .size = copy ? machine_disk_size(s->machine, index) : 0,
         .data = copy ? machine_disk_data(s->machine, index) : 0,
         .probe = wanted == MIGRATE_DISKS_COPY ? 0 : s->probes[index],
+        .has_changes = machine_changes_has_map(s->machine, index),
     };
 }
 

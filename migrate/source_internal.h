@@ -77,6 +77,8 @@ struct migration_source {
     unsigned new_disks;     // one bit for each disk of which the target wants a copy
     unsigned similar_disks; // those of them that it may have in part
     struct disk_sender *disk_sender; // NULL without such disks
+    // The generation of each disk's map of changes that is sent next; 0: no map is sent.
+    uint32_t next_generations[MACHINE_DISKS_LIMIT];
     bool was_running, frozen, disks_released, held;
     struct arbiter arbiter;
     bool was_heard; // a question may have reached the arbiter
@@ -130,6 +132,8 @@ int source_check_disks(struct migration_source *s, struct error *err);
 int source_find_difference(struct migration_source *s, struct error *err);
 // Checks the remaining disks when the guest is frozen.
 int source_check_frozen_disks(struct migration_source *s, struct error *err);
+// source_changes.c: brings the target's maps of changes up to date.
+int source_send_changes(struct migration_source *s, struct error *err);
 
 // source_networks.c: finds the cards of `user` networks. Main thread.
 void source_networks_list(struct migration_source *s);

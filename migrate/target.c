@@ -218,7 +218,7 @@ static bool all_connected(const struct migration_target *t)
 static bool is_of_disks(uint32_t type)
 {
     return type == MIGRATE_DISK_PROBES || type == MIGRATE_DISK_CHECK ||
-           type == MIGRATE_DISK_COMPARE;
+           type == MIGRATE_DISK_COMPARE || type == MIGRATE_CHANGES;
 }
 
 // Control has input before the data connections exist: a question about the disks, or the end of
@@ -228,7 +228,7 @@ static int answer_early(struct migration_target *t, struct error *err)
     struct byte_writer frame;
     uint32_t type;
     byte_writer_init(&frame);
-    int rc = channel_receive_frame(&t->control, MIGRATE_DISK_FRAME_LIMIT, &type, &frame);
+    int rc = channel_receive_frame(&t->control, MIGRATE_STATE_LIMIT, &type, &frame);
     if (rc == 0 && is_of_disks(type))
         rc = target_answer_of_disks(t, type, &frame, err);
     else if (rc == 0 && type == MIGRATE_SNAPSHOTS)

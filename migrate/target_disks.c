@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "migrate/target_internal.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine_migration.h"
 
 enum { SECTOR = 512 };
@@ -126,6 +127,19 @@ int target_check_disk_version(struct migration_target *t, struct error *err)
                      t->hello.major, t->hello.minor, MIGRATE_VERSION_MAJOR, MIGRATE_MINOR_DISKS);
 }
 
+static void target_take_changes_on_main(void *opaque)
+{
+    struct disk_call *call = opaque;
+    const uint32_t index = byte_reader_u32(&call->question);
+    const bool is_last = byte_reader_u8(&call->question);
+    const size_t length = byte_reader_left(&call->question);
+    const uint8_t *map = byte_reader_view(&call->question, length);
+    if (!map || index >= MACHINE_DISKS_LIMIT ||
+        !machine_changes_receive(call->target->machine, index, map, length, is_last,
+                                 target_new_disks(call->target) & 1u << index))
+        call->result = error_set(call->err, EPROTO, "the source sent an invalid map of changes");
+}
+
 int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err)
 {
@@ -134,6 +148,10 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
                       : type == MIGRATE_DISK_CHECK ? MIGRATE_DISK_SUMS
                                                    : MIGRATE_DISK_MISSING;
     byte_reader_init(&call.question, frame->data, frame->length);
+    if (type == MIGRATE_CHANGES) { // it has no answer
+        loop_call(t->main, target_take_changes_on_main, &call);
+        return call.result;
+    }
     byte_writer_init(&call.answer);
     if (type == MIGRATE_DISK_COMPARE)
         call.result =

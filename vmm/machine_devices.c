@@ -529,6 +529,7 @@ void machine_devices_destroy(struct machine *m)
     m->rings = NULL;
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
         machine_disk_close(m, i);
+    machine_changes_destroy(m);
     m->serial = NULL;
     m->acpi_pm = NULL;
     m->hotplug = NULL;

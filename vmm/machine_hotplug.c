@@ -265,6 +265,7 @@ static void remove_device(struct machine *m, struct device *d)
     machine_devices_remove(m, d);
     if (disk >= 0) {
         machine_disk_close(m, (unsigned)disk);
+        machine_changes_remove(m, (unsigned)disk);
         if (m->files.epoch_fds[disk] >= 0)
             close(m->files.epoch_fds[disk]);
         machine_config_remove_disk(&m->config, (unsigned)disk);
@@ -377,6 +378,7 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
         if (rc < 0)
             return error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);
     }
+    machine_changes_void(m, (unsigned)index, CHANGES_RESIZED);
     rc = virtio_blk_refresh_size(machine_devices_find(m, id), err);
     if (rc < 0)
         return rc;

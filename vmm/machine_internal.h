@@ -23,6 +23,7 @@
 #include "vmm/cpu/interrupts.h"
 #include "vmm/cpu/irqchip.h"
 #include "vmm/cpu/vcpu.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine.h"
 #include "vmm/ram.h"
 
@@ -116,6 +117,7 @@ struct machine {
     // valid for both.
     int lock_fds[MACHINE_DISKS_LIMIT];
     int map_fds[MACHINE_DISKS_LIMIT]; // the same for the maps of overlays; else -1
+    struct machine_changes changes;
     // The epochs for which this process has claimed the disks last; 0 for never.
     uint64_t claimed_epochs[MACHINE_DISKS_LIMIT];
     unsigned disowned_disks;     // one bit for each disk that has left as a copy

@@ -81,8 +81,6 @@ bool machine_disk_can_be_copied(struct machine *machine, unsigned index);
 // machine_disks_release() doesn't flush it.
 void machine_disk_track(struct machine *machine, unsigned index, struct block_changes *changes,
                         uint64_t bytes_per_second);
-// Returns where the guest's writes are marked, or NULL.
-const struct block_changes *machine_disk_changes(const struct machine *machine, unsigned index);
 // Marks what the disk has. Holes don't count. Any thread, while the machine is held.
 void machine_disk_mark_data(struct machine *machine, unsigned index, struct block_changes *changes);
 // How many bytes of the disk are no holes.

@@ -23,6 +23,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/restore_check.h"
 #include "host/pools/pools.h"
+#include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot_relay.h"
@@ -78,6 +79,13 @@ static int snapshot_dir_find(struct snapshot_dir *location, const struct machine
                      "a cluster keeps snapshots next to a disk file, and '%s' has none. Save its "
                      "memory to a file (ferry snapshot %s ./FILE)",
                      machine, machine);
+}
+
+int cluster_snapshots_open_changes(const struct machine_config *config, bool create)
+{
+    struct snapshot_dir location;
+    int r = snapshot_dir_find(&location, config, config->name, NULL);
+    return r ? r : saved_changes_open(&location.home, create);
 }
 
 int cluster_snapshots_remove_directory(const char *directory, bool only_old, struct error *err)

@@ -3,6 +3,7 @@
 //
 //   DISK.ferry-UUID/snapshots, restoring   as in a machine's data directory
 //                                          (host/snapshots/snapshots.h)
+//   DISK.ferry-UUID/changes                likewise (host/snapshots/saved_changes.h)
 //   DISK.ferry-UUID/job                    locked while a process changes the snapshots; contains
 //                                          what the process is doing, or why it has failed
 //
@@ -31,6 +32,8 @@ int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
 // Does what disk_export_open() does, for the machine of a request as in cluster_snapshots_ask().
 int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
                                 disk_export_sink *sink, void *opaque, struct error *err);
+// Does saved_changes_open() for the machine.
+int cluster_snapshots_open_changes(const struct machine_config *config, bool create);
 // Removes DISK.ferry-UUID with all snapshots. With `only_old`, fails with -EPERM instead unless a
 // migration has copied all of them.
 int cluster_snapshots_remove_directory(const char *directory, bool only_old, struct error *err);

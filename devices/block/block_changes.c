@@ -24,22 +24,26 @@ void block_changes_free(struct block_changes *changes)
     *changes = (struct block_changes){0};
 }
 
+uint64_t block_changes_mark_word(struct block_changes *changes, uint64_t word, uint64_t blocks)
+{
+    if (word >= changes->word_count)
+        return 0;
+    uint64_t before = atomic_fetch_or(&changes->words[word], blocks);
+    uint64_t fresh = (uint64_t)__builtin_popcountll(blocks & ~before);
+    if (!atomic_load(&changes->groups[word / GROUP]))
+        atomic_store(&changes->groups[word / GROUP], true);
+    atomic_fetch_add(&changes->marked, fresh);
+    return fresh * DIRTY_BLOCK_SIZE;
+}
+
 uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length)
 {
     uint64_t first = offset / DIRTY_BLOCK_SIZE, fresh = 0;
     uint64_t last = length ? (offset + length - 1) / DIRTY_BLOCK_SIZE : 0;
     for (uint64_t at = first; length && at <= last && at / 64 < changes->word_count;
-         at = (at / 64 + 1) * 64) {
-        uint64_t mask = UINT64_MAX << at % 64;
-        if (at / 64 == last / 64)
-            mask &= UINT64_MAX >> (63 - last % 64);
-        uint64_t before = atomic_fetch_or(&changes->words[at / 64], mask);
-        if (!atomic_load(&changes->groups[at / 64 / GROUP]))
-            atomic_store(&changes->groups[at / 64 / GROUP], true);
-        fresh += (uint64_t)__builtin_popcountll(mask & ~before);
-    }
-    atomic_fetch_add(&changes->marked, fresh);
-    return fresh * DIRTY_BLOCK_SIZE;
+         at = (at / 64 + 1) * 64)
+        fresh += block_changes_mark_word(changes, at / 64, block_changes_mask(at, last));
+    return fresh;
 }
 
 uint64_t block_changes_next(struct block_changes *changes, uint64_t word)

@@ -29,6 +29,13 @@ void block_changes_free(struct block_changes *changes);
 // Marks a range of the disk. What lies behind its end is ignored. Returns how many bytes had no
 // dirty bit before.
 uint64_t block_changes_mark(struct block_changes *changes, uint64_t offset, uint64_t length);
+// The same for some blocks of one word.
+uint64_t block_changes_mark_word(struct block_changes *changes, uint64_t word, uint64_t blocks);
+// The bits of the blocks from `first` to `last`, as far as they are in the word of `first`.
+static inline uint64_t block_changes_mask(uint64_t first, uint64_t last)
+{
+    return UINT64_MAX << first % 64 & UINT64_MAX >> (first / 64 == last / 64 ? 63 - last % 64 : 0);
+}
 // Returns the first word from `word` on that has dirty bits, or word_count. It skips the parts of
 // the disk that weren't written. One thread at a time.
 uint64_t block_changes_next(struct block_changes *changes, uint64_t word);

@@ -373,3 +373,13 @@ int block_map_save(struct block_map *map, int fd)
     }
     return 0;
 }
+
+int block_map_write_unsaved(const struct block_map *map, int fd)
+{
+    int r = 0;
+    for (uint64_t i = 0; i < map->page_count && !r; i++)
+        if (__atomic_load_n(&map->pages[i], __ATOMIC_ACQUIRE))
+            r = file_range_write(fd, (const uint8_t *)map->bits + i * BLOCK_MAP_PAGE,
+                                 BLOCK_MAP_PAGE, (i + 1) * BLOCK_MAP_PAGE);
+    return r;
+}

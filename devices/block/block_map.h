@@ -3,15 +3,9 @@
 //
 // Bits are only ever set. A new point starts a new file. So after a power failure, any mixture of
 // old and new bytes of a page of the map is a valid state, and pages need no checksum and no
-// journal. What is left to the user of the map is the order between a block and its bit:
-//
-//   Overlay: the bit says that the image has the block's contents. So the data must be durable
-//   before the bit is: mark after the write has completed, stage, sync the image, write the staged
-//   pages, sync the map.
-//
-//   Changes since a point (backups, migration of disks): the bit says that the block may have
-//   changed. So the bit must be durable before the data is written: mark, stage, write the staged
-//   pages, sync the map, write the data. Only the first write to a block has to wait.
+// journal. What is left to the user of the map is the order between a block and its bit. The bit
+// says that the image has the block's contents. So the data must be durable before the bit is: mark
+// after the write has completed, stage, sync the image, write the staged pages, sync the map.
 //
 // The map does no writes itself: the caller passes them to the host together with its other I/O.
 //
@@ -117,6 +111,9 @@ void block_map_written(struct block_map *map, const struct iovec *data);
 // Stages and writes all changed pages, for a caller that may wait. It doesn't sync. Returns 0 or
 // -errno.
 int block_map_save(struct block_map *map, int fd);
+// Writes the pages with bits that the map's file may lack to another file, for block_map_reload().
+// Any thread; bits that are being set may be missing. Returns 0 or -errno.
+int block_map_write_unsaved(const struct block_map *map, int fd);
 // Whether the file lacks bits.
 static inline bool block_map_is_unsaved(const struct block_map *map)
 {

@@ -640,6 +640,11 @@ static int overlay_find(const struct block_backend *backend, enum block_file_rol
                                          : o->files->ops->find(o->files, file_role, offset, length);
 }
 
+int block_overlay_write_unsaved(const struct block_backend *backend, int fd)
+{
+    return block_map_write_unsaved(&((const struct block_overlay *)backend)->map, fd);
+}
+
 static void free_overlay(struct block_overlay *o)
 {
     while (o->splits) {

@@ -47,3 +47,5 @@ int block_overlay_create(struct block_backend **backend, const struct block_file
 // disk; for tests too. `map_fd` belongs to that backend.
 int block_overlay_create_above(struct block_backend **backend, struct block_backend *files,
                                int map_fd, const char *name, struct error *err);
+// Does block_map_write_unsaved() for the map of an overlay's backend.
+int block_overlay_write_unsaved(const struct block_backend *backend, int fd);

@@ -146,6 +146,12 @@ size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uin
     return last - first < in_piece ? last - first : in_piece;
 }
 
+void block_reader_forget_holes(struct block_reader *reader)
+{
+    for (size_t i = 0; i < reader->count; i++)
+        reader->layers[i].data_end = 0;
+}
+
 int block_reader_visit(struct block_reader *reader, uint64_t offset, uint64_t end,
                        block_reader_visitor *visit, void *opaque)
 {

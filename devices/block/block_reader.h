@@ -1,4 +1,4 @@
-// The one reader of disks that no machine uses: a raw image, an overlay with its base, or the
+// The one reader of disks outside their machine: a raw image, an overlay with its base, or the
 // layers of a snapshot. Each is a stack of files. A file with a map has the blocks that the map
 // marks, and the files below it have the others. The lowest file has no map. The base of an overlay
 // lies on top, and has the blocks that the overlay's map doesn't mark. So the overlay's image can
@@ -62,6 +62,9 @@ int block_reader_read(const struct block_reader *reader, uint8_t *buffer, size_t
 // *offset at `end`, if there are only holes up to `end`. The data consists of whole blocks, except
 // at `end`, lies within one piece, and may be zero, too.
 size_t block_reader_find_data(struct block_reader *reader, uint64_t *offset, uint64_t end);
+
+// Forgets where the holes are, because a machine has written to the files.
+void block_reader_forget_holes(struct block_reader *reader);
 
 // Gets data that block_reader_find_data() has found. Returns 0 or -errno.
 typedef int block_reader_visitor(void *opaque, const uint8_t *data, size_t length, uint64_t offset);

@@ -10,6 +10,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "devices/block/change_map.h"
 #include "devices/virtio/kinds.h"
 
 enum {
@@ -94,6 +95,8 @@ struct virtio_blk {
     uint64_t linger_ns, idle_since;
     struct rate_limiter limiter;
     struct rate_limiter changes; // how fast the guest may change a disk that is being copied
+    struct change_map *map;      // NULL: none
+    struct rate_limiter backup;  // how fast the guest may add to the map's present generation
     _Atomic uint64_t errors;     // requests that failed on the host
     uint64_t errors_reported;    // time of the last log line, ns
 };
@@ -183,14 +186,21 @@ static void note_error(struct virtio_blk *blk, const struct block_request *block
               strerror(-block->result), (int)(ERRORS_APART_NS / NSEC_PER_SEC));
 }
 
+static void blk_mark_changed(struct virtio_blk *blk, uint64_t offset, uint64_t length)
+{
+    if (blk->map)
+        rate_limiter_charge(&blk->backup, 0, change_map_mark(blk->map, offset, length));
+    if (blk->backend->changes)
+        rate_limiter_charge(&blk->changes, 0,
+                            block_changes_mark(blk->backend->changes, offset, length));
+}
+
 static void blk_completed(void *opaque, struct block_request *block)
 {
     struct virtio_blk *blk = opaque;
     struct blk_request *r = (struct blk_request *)block; // its first member
-    if (blk->backend->changes && block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH)
-        rate_limiter_charge(
-            &blk->changes, 0,
-            block_changes_mark(blk->backend->changes, block->offset, block->length));
+    if (block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH)
+        blk_mark_changed(blk, block->offset, block->length);
     // A driver without FLUSH expects each write to be stable when it completes (5.2.6.2).
     bool write_through = r->type != VIRTIO_BLK_T_IN && r->type != VIRTIO_BLK_T_FLUSH &&
                          !virtio_device_has(&blk->virtio, F_FLUSH);
@@ -397,7 +407,8 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
             submit_and_publish(blk, q);
         if (none && n && blk_is_idle(blk))
             linger(blk);
-        if (!rate_limiter_allows(&blk->limiter) || !rate_limiter_allows(&blk->changes)) {
+        if (!rate_limiter_allows(&blk->limiter) || !rate_limiter_allows(&blk->changes) ||
+            !rate_limiter_allows(&blk->backup)) {
             again =
                 false; // the limiter serves every queue later; no notification is needed until then
             break;
@@ -437,6 +448,7 @@ static void blk_stop(struct virtio_device *d)
     struct virtio_blk *blk = blk_from_virtio(d);
     rate_limiter_stop(&blk->limiter);
     rate_limiter_stop(&blk->changes);
+    rate_limiter_stop(&blk->backup);
     blk->backend->ops->drain(blk->backend);
     d->holding = blk->backend->holding;
     for (unsigned i = 0; i < d->queue_count; i++)
@@ -487,6 +499,7 @@ static void blk_destroy(struct virtio_device *d)
     blk->backend->ops->destroy(blk->backend);
     rate_limiter_destroy(&blk->limiter);
     rate_limiter_destroy(&blk->changes);
+    rate_limiter_destroy(&blk->backup);
     free_requests(blk->requests);
     free(blk);
 }
@@ -578,6 +591,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     blk->backend->opaque = blk;
     rate_limiter_init(&blk->limiter, env->io_thread, ring_all, blk);
     rate_limiter_init(&blk->changes, env->io_thread, ring_all, blk);
+    rate_limiter_init(&blk->backup, env->io_thread, ring_all, blk);
     rc = rate_limiter_set(&blk->limiter, &config->limits);
     if (rc < 0) {
         error_set_errno(err, -rc, "disk '%s': setting up rate limits", env->id);
@@ -604,6 +618,7 @@ detach_backend:
 free_blk:
     rate_limiter_destroy(&blk->limiter);
     rate_limiter_destroy(&blk->changes);
+    rate_limiter_destroy(&blk->backup);
     free_requests(requests);
     free(blk);
     return rc;
@@ -638,6 +653,7 @@ int virtio_blk_refresh_size(struct device *device, struct error *err)
 struct track_call {
     struct virtio_blk *blk;
     struct block_changes *changes;
+    struct change_map *map;
     struct rate_limits limits;
 };
 
@@ -657,6 +673,22 @@ void virtio_blk_track(struct device *device, struct block_changes *changes,
     struct track_call call = {
         .blk = blk, .changes = changes, .limits.bytes_per_second = bytes_per_second};
     virtio_device_call(&blk->virtio, track, &call);
+}
+
+static void blk_set_change_map(void *opaque)
+{
+    struct track_call *call = opaque;
+    rate_limiter_set(&call->blk->backup, &call->limits);
+    call->blk->map = call->map;
+}
+
+void virtio_blk_set_change_map(struct device *device, struct change_map *map,
+                               uint64_t bytes_per_second)
+{
+    struct virtio_blk *blk = (struct virtio_blk *)device;
+    assert(blk->virtio.ops == &virtio_blk_ops);
+    struct track_call call = {.blk = blk, .map = map, .limits.bytes_per_second = bytes_per_second};
+    virtio_device_call(&blk->virtio, blk_set_change_map, &call);
 }
 
 struct reload_call {

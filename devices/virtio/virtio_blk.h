@@ -30,6 +30,10 @@ int virtio_blk_reload(struct device *device, struct error *err);
 // add only so many marked bytes per second; 0: no limit. On the main thread.
 void virtio_blk_track(struct device *device, struct block_changes *changes,
                       uint64_t bytes_per_second);
+// The same for the disk's map of changes, independently of that.
+struct change_map;
+void virtio_blk_set_change_map(struct device *device, struct change_map *map,
+                               uint64_t bytes_per_second);
 
 enum virtio_blk_latency { VIRTIO_BLK_READS, VIRTIO_BLK_WRITES, VIRTIO_BLK_FLUSHES };
 // The latency of requests, from the pop of a chain until it is pushed back. Flushes include

@@ -316,6 +316,7 @@ static int template_copy_machine(struct clone_template *t, const struct template
 {
     struct snapshot_copy copy;
     int r = snapshot_copy_begin(&copy, home, home->config, OWN_SNAPSHOT, err);
+    copy.is_elsewhere = true;
     if (!r)
         r = client ? snapshot_copy_running(&copy, client, t->has_memory, template_freeze,
                                            (void *)request, err)

@@ -9,6 +9,7 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
 #include "host/images/image_store.h"
+#include "vmm/disks/change_file.h"
 
 // ---- starts ----
 
@@ -287,7 +288,8 @@ static bool inventory_is_own_name(const char *name)
 {
     static const char pattern[] =
         "@(description.json|description.next|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
-        "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_key|ssh_config|"
+        "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_key|ssh_"
+        "config|" CHANGE_FILE_NAME "|"
         "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*)"
         "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.incoming-+([0-9a-f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;

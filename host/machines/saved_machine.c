@@ -17,6 +17,7 @@
 #include "base/files/whole_file.h"
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
+#include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 
 #define NEXT_DESCRIPTION "description.next"
@@ -232,7 +233,8 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 // Whether a file may hold guest data. Records, and a kernel or initrd from a migration, don't.
 static bool saved_machine_is_own_file(const char *file)
 {
-    static const char *const others[] = {MIGRATION_RECORD, INVENTORY_FILE, "kernel", "initrd"};
+    static const char *const others[] = {MIGRATION_RECORD, INVENTORY_FILE, CHANGE_FILE_NAME,
+                                         "kernel", "initrd"};
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]); i++)
         if (strcmp(file, others[i]) == 0)
             return false;

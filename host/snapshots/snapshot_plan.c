@@ -2,12 +2,14 @@
 
 #include <fcntl.h>
 #include <linux/fs.h>
+#include <string.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/json_fields.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "migrate/snapshot/snapshot.h"
 
@@ -21,19 +23,27 @@ static bool plan_can_share(const struct snapshot_copy *copy, int from)
     return probe >= 0 && ioctl(probe, FICLONERANGE, &start) == 0;
 }
 
+// The point of the disk's map of changes at which the parent was made, or "".
+static const char *plan_point_of_parent(const struct snapshot_copy *copy, const json_t *file)
+{
+    const json_t *files = json_object_get(copy->parent_record, "files");
+    return json_field_text(json_list_find(files, "path", snapshot_path_of(file)), "point");
+}
+
 // Makes the machine track its writes to `disk`, and notes the point at which the tracking began.
 // Returns 1, 0 if the machine has a different file open from the one that this process finds at its
 // path, or -errno with a message.
-static int plan_start_tracking(struct control_client *client, json_t *file, int disk,
-                               struct error *err)
+static int plan_start_tracking(const struct snapshot_copy *copy, struct control_client *client,
+                               json_t *file, int disk, struct error *err)
 {
     json_auto_t *dirty = NULL;
     json_int_t device, inode;
     struct stat st;
     const char *since;
     int r = control_client_call(client, "snapshot.mark",
-                                json_pack("{s:s}", "path", snapshot_path_of(file)), NULL, 0,
-                                MARK_TIMEOUT_MS, &dirty, err);
+                                json_pack("{s:s, s:s}", "path", snapshot_path_of(file), "parent",
+                                          plan_point_of_parent(copy, file)),
+                                NULL, 0, MARK_TIMEOUT_MS, &dirty, err);
     if (r)
         return r;
     return json_unpack(dirty, "{s:s, s:I, s:I}", "since", &since, "device", &device, "inode",
@@ -42,12 +52,11 @@ static int plan_start_tracking(struct control_client *client, json_t *file, int 
            json_object_set_new(file, "since", json_string(since)) == 0;
 }
 
-// Whether the machine's dirty bits cover all changes since the parent.
+// Whether the machine's map has all changes since the parent.
 static bool plan_tracking_suffices(const struct snapshot_copy *copy, const json_t *file)
 {
-    int i = snapshot_find_file(copy->parent_record, snapshot_path_of(file), NULL);
-    const json_t *before = json_array_get(json_object_get(copy->parent_record, "files"), (size_t)i);
-    return json_equal(json_object_get(file, "since"), json_object_get(before, "point"));
+    const char *since = json_field_text(file, "since");
+    return *since && strcmp(since, plan_point_of_parent(copy, file)) == 0;
 }
 
 // Begins a layer over the parent, with the changes that the machine has no dirty bits for. Returns
@@ -63,7 +72,7 @@ static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *c
                                &why) == 0 &&
             below.reader.count < SNAPSHOT_LAYERS_LIMIT;
     if (r && client)
-        r = plan_start_tracking(client, file, disk, err);
+        r = plan_start_tracking(copy, client, file, disk, err);
     if (r > 0 && lseek(disk, 0, SEEK_END) != (off_t)below.reader.size)
         r = 0;
     int failed = r > 0 ? snapshot_layers_create(copy->fd, number, below.reader.size) : 0;

@@ -24,6 +24,7 @@
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_plan.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_tree.h"
@@ -336,6 +337,8 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
                          "./FILE)",
                          copy->home.machine, copy->home.machine);
     copy->has_state = memory;
+    if (!copy->is_elsewhere)
+        saved_changes_pass(&copy->home, client);
     // All descriptors must fit into one message: the gate, the state, each file, and one map for
     // each layer. This limits the number of layers.
     int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);

@@ -66,6 +66,7 @@ struct snapshot_copy {
     json_t *files;         // "path", and later "size" and "changed_ns"
     json_t *description;
     bool has_state, was_running;
+    bool is_elsewhere; // set by the caller if `home` is not the machine's own directory
 };
 
 // Prepares a snapshot: finds the files to copy, and waits for merges. Returns 0 or -errno

@@ -6,11 +6,13 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/bytes.h"
 #include "base/files/file_range.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine_migration.h"
 
 enum { PIECE = 1 << 20 }; // bytes that are read at once
@@ -19,6 +21,9 @@ static int snapshot_disks_fail(const struct snapshot_file_copy *file, int code, 
 {
     if (code == -ESTALE)
         return error_set(err, EBUSY, "'%s' was resized during the snapshot: try again", file->path);
+    if (code == -ENOBUFS)
+        return error_refuse(err, "too-large", ENOBUFS,
+                            "the last changes don't fit into the buffer");
     return error_set_errno(err, -code, "copying '%s' for the snapshot", file->path);
 }
 
@@ -29,28 +34,42 @@ static int find_unit(struct snapshot_file_copy *file, int map_fd, struct error *
 {
     struct block_map_header header;
     int r = map_fd < 0 ? 0 : block_map_read_header(map_fd, file->path, &header, err);
+    file->is_overlay = map_fd >= 0;
     file->unit = map_fd < 0 || r ? DIRTY_BLOCK_SIZE : header.block_size;
     return r;
 }
 
-// A layer needs all dirty bits since its point. A whole copy needs no earlier dirty bits.
-static int snapshot_disks_take_dirty(struct snapshot_disks *d, struct snapshot_file_copy *file,
-                                     struct error *err)
+// A layer begins with the changes since its point. A whole copy needs no earlier changes.
+static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_copy *file,
+                                struct error *err)
 {
-    bool is_layer = file->map_fd >= 0;
-    struct dirty_map *dirty = dirty_maps_get(d->dirty, (unsigned)file->disk, file->size, !is_layer);
-    if (!dirty)
-        return snapshot_disks_fail(file, -errno, err);
-    if (is_layer && strcmp(dirty->point, file->point) != 0)
-        return error_set(err, EBUSY,
-                         "'%s' was resized, replaced or copied during the snapshot: try again",
+    const struct change_map *map = machine_changes_get(d->machine, (unsigned)file->disk, err);
+    if (!map)
+        return -err->code;
+    const uint32_t since = change_map_find(map, file->point);
+    if (file->map_fd >= 0 && !since)
+        return error_set(err, EBUSY, "'%s' was resized or replaced while it was copied",
                          file->path);
-    int r = dirty_maps_renew(dirty);
-    if (r < 0)
-        return snapshot_disks_fail(file, r, err);
-    memcpy(file->point, dirty->point, sizeof(file->point));
-    file->changes = &dirty->changes;
+    file->changes = calloc(1, sizeof(*file->changes));
+    if (!file->changes || block_changes_init(file->changes, file->size) < 0) {
+        free(file->changes);
+        file->changes = NULL;
+        return snapshot_disks_fail(file, -ENOMEM, err);
+    }
+    // In this order, so that no write falls between the two.
+    machine_disk_track(d->machine, (unsigned)file->disk, file->changes, 0);
+    if (since)
+        change_map_collect(map, since, file->changes);
     return 0;
+}
+
+// Reads the size and the time of the original, which may be a block device.
+static int snapshot_disks_measure(struct snapshot_file_copy *file)
+{
+    int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
+    off_t end = lseek(file->from, 0, SEEK_END);
+    file->size = (uint64_t)end;
+    return end < 0 ? -errno : r;
 }
 
 static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_file_copy *file,
@@ -63,20 +82,18 @@ static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_f
     if (disk >= 0 && snapshot_disks_have(d, (unsigned)disk))
         return error_set(err, EINVAL, "'%s' is named twice", file->path);
     file->disk = disk;
-    int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
+    int r = snapshot_disks_measure(file);
     if (r == 0 && ftruncate(file->fd, (off_t)file->size) < 0)
         r = -errno;
     if (r < 0)
         return snapshot_disks_fail(file, r, err);
     if (disk < 0)
         return 0;
-    r = snapshot_disks_take_dirty(d, file, err);
+    r = snapshot_disks_track(d, file, err);
     if (r == 0)
         r = find_unit(file, map_fd, err);
     if (r == 0 && file->map_fd >= 0)
         r = block_map_load(&file->map, file->map_fd, "the layer's map", file->size, err);
-    if (r == 0 && file->map.header.block_size > file->unit)
-        file->unit = file->map.header.block_size;
     return r;
 }
 
@@ -107,11 +124,30 @@ void snapshot_disks_limit(struct snapshot_disks *d, uint64_t bytes_per_second)
                                bytes_per_second / d->count);
 }
 
+int snapshot_disks_set_points(struct snapshot_disks *d, struct error *err)
+{
+    for (struct snapshot_file_copy *file = d->files; file < d->files + d->count; file++) {
+        if (!file->changes)
+            continue;
+        const unsigned disk = (unsigned)file->disk;
+        const struct change_map *map = machine_changes_get(d->machine, disk, err);
+        if (!map)
+            return -err->code;
+        change_map_point(map, machine_changes_advance(d->machine, disk, !d->buffer_limit),
+                         file->point);
+    }
+    return 0;
+}
+
 void snapshot_disks_end(struct snapshot_disks *d)
 {
-    snapshot_disks_limit(d, 0); // dirty tracking continues, for the next snapshot
     for (unsigned i = 0; i < d->count; i++) {
         struct snapshot_file_copy *file = &d->files[i];
+        if (file->changes) {
+            machine_disk_track(d->machine, (unsigned)file->disk, NULL, 0);
+            block_changes_free(file->changes);
+            free(file->changes);
+        }
         file->changes = NULL;
         block_map_free(&file->map);
         if (file->fd >= 0)
@@ -128,6 +164,32 @@ void snapshot_disks_end(struct snapshot_disks *d)
 
 // ---- copying ----
 
+// Returns how much is copied for a write at `offset`. A layer gets each of its blocks whole at
+// first.
+static uint64_t snapshot_disks_unit_at(const struct snapshot_file_copy *file, uint64_t offset)
+{
+    const uint64_t block = file->map.header.block_size;
+    return block > file->unit && offset < file->size && !block_map_has(&file->map, offset)
+               ? block
+               : file->unit;
+}
+
+// Writes the data in d->buffer to the copy. -ENOBUFS: a backup's buffer is full.
+static int snapshot_disks_store(struct snapshot_disks *d, struct snapshot_output *output,
+                                const struct snapshot_file_copy *file, size_t length,
+                                uint64_t offset)
+{
+    const uint64_t block = file->map.header.block_size, end = offset + length;
+    for (uint64_t at = offset, next; d->buffer_limit && block && at < end; at = next) {
+        next = MIN((at / block + 1) * block, end);
+        if (!block_map_has(&file->map, at) || file_range_is_hole(file->fd, next - at, at))
+            d->buffered += next - at;
+    }
+    return d->buffered > d->buffer_limit
+               ? -ENOBUFS
+               : snapshot_output_write(output, file->fd, d->buffer, length, offset);
+}
+
 // A guest that discards its free space marks most of its disk. So holes aren't read.
 static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output *output,
                                struct snapshot_file_copy *file, uint64_t offset, uint64_t end)
@@ -143,7 +205,7 @@ static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output 
             length = hole / PIECE * PIECE;
         r = is_hole ? 0 : machine_file_read(file->from, d->buffer, length, offset);
         if (r == 0 && !is_hole && !bytes_are_zero(d->buffer, length))
-            r = snapshot_output_write(output, file->fd, d->buffer, length, offset);
+            r = snapshot_disks_store(d, output, file, length, offset);
         else if (r == 0)
             r = file_range_zero(file->fd, length, offset);
         if (file->map_fd >= 0)
@@ -182,12 +244,13 @@ static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output
         for (; dirty && r == 0; dirty &= dirty - 1) {
             uint64_t at =
                 word * BLOCK_CHANGES_WORD + (uint64_t)__builtin_ctzll(dirty) * DIRTY_BLOCK_SIZE;
-            at = at / file->unit * file->unit;
+            const uint64_t unit = snapshot_disks_unit_at(file, at);
+            at = at / unit * unit;
             if (at > end) {
                 r = snapshot_disks_copy(d, output, file, begin, end);
                 begin = at;
             }
-            end = at + file->unit;
+            end = MAX(end, at + unit);
         }
     }
     return r ? r : snapshot_disks_copy(d, output, file, begin, end);
@@ -214,20 +277,36 @@ int snapshot_disks_round(struct snapshot_disks *d, struct snapshot_output *outpu
     return 0;
 }
 
+// The bytes of the large blocks that a layer lacks, and that have changed.
+static uint64_t snapshot_disks_left_in_blocks(const struct snapshot_file_copy *file)
+{
+    const uint64_t block = file->map.header.block_size, words = block / BLOCK_CHANGES_WORD;
+    uint64_t bytes = 0;
+    for (uint64_t word = 0;
+         words && (word = block_changes_next(file->changes, word)) < file->changes->word_count;
+         word = (word / words + 1) * words)
+        if (snapshot_disks_unit_at(file, word * BLOCK_CHANGES_WORD) == block)
+            bytes += block;
+    return bytes;
+}
+
 uint64_t snapshot_disks_left(const struct snapshot_disks *d)
 {
     uint64_t bytes = 0;
     for (unsigned i = 0; i < d->count; i++)
         if (d->files[i].changes)
-            bytes += block_changes_bytes(d->files[i].changes);
+            bytes += block_changes_bytes(d->files[i].changes) +
+                     snapshot_disks_left_in_blocks(&d->files[i]);
     return bytes;
 }
 
 int snapshot_disks_sync(struct snapshot_disks *d, struct error *err)
 {
-    for (unsigned i = 0; i < d->count; i++)
-        if (fdatasync(d->files[i].fd) < 0 || fdatasync(d->files[i].from) < 0)
-            return snapshot_disks_fail(&d->files[i], -errno, err);
+    // A backup needs nothing to be durable, but each pause flushes the overlays.
+    for (struct snapshot_file_copy *file = d->files; file < d->files + d->count; file++)
+        if ((!d->buffer_limit && fdatasync(file->fd) < 0) ||
+            ((!d->buffer_limit || file->is_overlay) && fdatasync(file->from) < 0))
+            return snapshot_disks_fail(file, -errno, err);
     return 0;
 }
 
@@ -235,7 +314,7 @@ static int snapshot_disks_finish_file(struct snapshot_disks *d, struct snapshot_
                                       struct snapshot_file_copy *file)
 {
     uint64_t size = file->size;
-    int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
+    int r = snapshot_disks_measure(file);
     if (r == 0 && file->size != size && file->changes)
         return -ESTALE;
     // The pause has saved an overlay's map, which grows with the guest's writes.

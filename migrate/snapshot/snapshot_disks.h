@@ -1,16 +1,19 @@
 // Copies the files that a machine writes to, for a snapshot, while the guest uses them.
 //
 // A whole copy of a disk begins with all of the disk's data, or shares its blocks if the file
-// system can do that. A layer begins with what has changed since a point (dirty_maps.h). Then
+// system can do that. A layer begins with what has changed since a point (change_map.h). Then
 // both get what the guest has written meanwhile, in rounds. The last round is in the pause. Small
 // files are copied in the pause: the maps of overlays and the UEFI variables.
 //
-// Threads: begin, limit and end on the main thread, while the machine is held.
+// The buffer for the last changes of a backup is such a layer, too. It has large blocks and a
+// limited size, and needn't be durable.
+//
+// Threads: begin, limit, set_points and end on the main thread, while the machine is held.
 #pragma once
 
 #include "base/error.h"
+#include "devices/block/block_changes.h"
 #include "devices/block/block_map.h"
-#include "migrate/snapshot/dirty_maps.h"
 #include "migrate/snapshot/snapshot_output.h"
 #include "vmm/machine.h"
 
@@ -20,27 +23,29 @@ struct snapshot_file_copy {
     char *path; // as the machine's description has it
     int fd;     // the copy: an empty file, or a layer that has what changed until `point`
     int map_fd; // says which blocks the layer has; -1: a whole copy
-    // Results: the original as it was in the pause, and the point of a disk's dirty bits from then
-    // on.
+    // Results: the original as it was in the pause, and the point of that moment.
     uint64_t size, changed_ns;
     char point[UUID_TEXT_SIZE];
     // The rest is for snapshot_disks.c.
     int from;
-    int disk;                      // whose image this is; -1: another file
-    uint64_t unit;                 // what the copy gets at once, in bytes
-    struct block_changes *changes; // the guest's writes; NULL: no disk
+    int disk;      // whose image this is; -1: another file
+    uint64_t unit; // what a write of the guest changes at least, in bytes
+    bool is_overlay;
+    struct block_changes *changes; // what is left to copy; NULL: no disk
     struct block_map map;          // of a layer
 };
 
 struct snapshot_disks {
-    struct dirty_maps *dirty;
+    uint64_t buffer_limit; // for a backup: the bytes that all layers may take. Else 0
+    uint64_t buffered;
     struct machine *machine;
     struct snapshot_file_copy files[SNAPSHOT_FILES_LIMIT];
     unsigned count;
     uint8_t *buffer;
 };
 
-// Begins with `dirty`, `files` and `count` set. Call snapshot_disks_end() also after a failure.
+// Begins with `buffer_limit`, `files` and `count` set. Call snapshot_disks_end() also after a
+// failure.
 int snapshot_disks_begin(struct snapshot_disks *disks, struct machine *machine, struct error *err);
 // Whether the disk `index` is copied.
 bool snapshot_disks_have(const struct snapshot_disks *disks, unsigned index);
@@ -53,6 +58,8 @@ uint64_t snapshot_disks_left(const struct snapshot_disks *disks);
 void snapshot_disks_limit(struct snapshot_disks *disks, uint64_t bytes_per_second);
 // Writes the disks and their copies to stable storage, so that little is left for the pause.
 int snapshot_disks_sync(struct snapshot_disks *disks, struct error *err);
+// Begins a generation in the map of each disk, in the pause.
+int snapshot_disks_set_points(struct snapshot_disks *disks, struct error *err);
 // The last step, in the pause.
 int snapshot_disks_finish(struct snapshot_disks *disks, struct snapshot_output *output,
                           struct error *err);

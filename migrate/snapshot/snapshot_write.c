@@ -107,6 +107,8 @@ static void snapshot_writer_freeze_on_main(void *opaque)
     s->paused_since_ns = clock_monotonic_ns();
     s->code = machine_freeze(s->machine, &s->layout.running, &s->err);
     s->frozen = s->code == 0;
+    if (s->code == 0)
+        s->code = snapshot_disks_set_points(&s->disks, &s->err);
     if (s->code == 0 && s->fd >= 0)
         s->code = machine_state_save(s->machine, &s->state, &s->err);
     // The saved memory is only usable with matching disks, so flush them, unless the snapshot has
@@ -393,19 +395,21 @@ static void *snapshot_writer_main(void *opaque)
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     int rc = write_most(s, &s->err);
     s->code = rc < 0 ? rc : write_rest(s, &s->err);
-    snapshot_explain_lack_of_space(&s->err);
+    if (!s->disks.buffer_limit)
+        snapshot_explain_lack_of_space(&s->err);
     machine_throttle(s->machine, 0);
     dirty_log_stop(&s->log);
     loop_call(s->main, snapshot_writer_release_on_main, s);
     s->result.bytes = s->output.bytes;
     s->result.was_running = s->layout.running;
     s->result.disks = &s->disks;
+    const char *what = s->disks.buffer_limit ? "backup" : "snapshot";
     if (s->code == 0)
-        log_info("snapshot: %llu bytes, the machine was paused for %llu us",
+        log_info("%s: %llu bytes, the machine was paused for %llu us", what,
                  (unsigned long long)s->result.bytes,
                  (unsigned long long)(s->result.paused_ns / NSEC_PER_USEC));
     else
-        log_error("snapshot: %s", s->err.message);
+        log_error("%s: %s", what, s->err.message);
     uv_async_send(s->finished);
     return NULL;
 }

@@ -24,11 +24,6 @@ void machine_disk_track(struct machine *m, unsigned index, struct block_changes 
                      bytes_per_second);
 }
 
-const struct block_changes *machine_disk_changes(const struct machine *m, unsigned index)
-{
-    return m->disks[index]->changes;
-}
-
 // Finds the next part of the disk that may have data, from `offset` on. Returns false if there is
 // none. A hole of the file reads as zero.
 static bool find_data(const struct block_backend *disk, uint64_t *offset, uint64_t *length)

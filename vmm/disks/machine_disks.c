@@ -86,6 +86,7 @@ static void machine_disks_unlock_variables(struct machine *m)
 
 void machine_disks_unlock(struct machine *m)
 {
+    machine_changes_unlocking(m);
     for (unsigned i = 0; i < m->config.disk_count; i++) {
         machine_disk_unlock(m, i);
         if (m->files.epoch_fds[i] >= 0)
@@ -249,6 +250,8 @@ int machine_disks_take(struct machine *m, uint64_t epoch, uint64_t most, struct 
         r = forget_old_contents(m, err);
     if (r < 0)
         machine_disks_unlock(m);
+    else
+        machine_changes_locked(m);
     return r;
 }
 

@@ -50,12 +50,16 @@ check "the latest snapshot goes" ferry snapshot rm web dropped --wait
 check "then the marks aren't those since the parent" take after-removal --disks-only
 check "so the disk is compared" have_contents after-removal
 
-# A migration can unlock the disk, so it ends the marks.
-ferry pause web >/dev/null
-printf migration | dd of="$disk" bs=1M seek=21 conv=notrunc status=none
+# The map of changes outlasts a migration that fails, and the machine's process.
 says "a migration that fails" 1 "*" ferry migrate web tcp://127.0.0.1:1
-check "the next snapshot" take after-migration --disks-only
-check "doesn't rely on the marks" have_contents after-migration
+goes_on
+ferry kill web >/dev/null
+await is_state web ended
+ferry start web >/dev/null
+goes_on
+[ ! -r /proc/self/io ] || check "the next snapshot doesn't read the disk" [ "$(reads ferry snapshot web restarted --disks-only)" -lt 8 ]
+check "another one" take after-migration --disks-only
+check "has all changes" have_contents after-migration
 check "a disk that has grown" ferry device resize web disk0 26M
 check "gets a snapshot" take grown --disks-only
 check "with all of it" have_contents grown

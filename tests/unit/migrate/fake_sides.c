@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "tests/unit/await.h"
+#include "vmm/disks/machine_changes.h"
 #include "vmm/machine_forwarding.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
@@ -245,6 +246,19 @@ void machine_disk_track(struct machine *m, unsigned index, struct block_changes 
     pthread_mutex_lock(&m->lock);
     m->changes = changes;
     pthread_mutex_unlock(&m->lock);
+}
+bool machine_changes_has_map(const struct machine *m, unsigned index)
+{
+    return false;
+}
+bool machine_changes_send(struct machine *m, unsigned index, uint32_t *next, struct byte_writer *w)
+{
+    return false;
+}
+bool machine_changes_receive(struct machine *m, unsigned index, const void *data, size_t length,
+                             bool is_last, bool is_copy)
+{
+    return false;
 }
 uint64_t machine_disk_data(struct machine *m, unsigned index)
 {

@@ -1,0 +1,340 @@
+#include "host/backups/backup_source.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <sys/param.h>
+
+#include "base/cleanup.h"
+#include "base/files/confined_path.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_incomplete.h"
+#include "devices/block/block_nbd.h"
+#include "devices/block/block_overlay.h"
+#include "host/backups/source_internal.h"
+#include "host/machines/machine_files.h"
+#include "host/snapshots/saved_changes.h"
+
+enum { BLOB = BACKUP_SOURCE_BLOB };
+
+// ---- opening ----
+
+static struct change_stamp backup_source_stamp(const struct source_disk *disk)
+{
+    return change_stamp_read(disk->files.fds[BLOCK_IN_IMAGE], disk->files.fds[BLOCK_IN_MAP]);
+}
+
+static int backup_source_open_disk(struct source_disk *disk, struct error *err)
+{
+    // The cache mode stays, because the page cache can miss a guest's direct writes.
+    struct disk_config config = *disk->config;
+    struct block_files copy;
+    struct stat st;
+    if (block_nbd_is_address(config.path))
+        return error_set(err, ENOTSUP,
+                         "disk%u is on an NBD or Ceph server, and ferry backs up only files and "
+                         "block devices: use the snapshots of that storage",
+                         config.number);
+    if (block_incomplete_exists(config.path))
+        return error_set(err, EAGAIN, "the image of disk%u is still arriving: try again later",
+                         config.number);
+    const bool exists = stat(config.path, &st) == 0;
+    if (exists && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
+        return error_set(err, EINVAL, "disk '%s' is neither a file nor a block device",
+                         config.path);
+    config.read_only = true;
+    if (config.base && block_overlay_find_kind(config.path, NULL) == BLOCK_OVERLAY_COPY)
+        config.base = NULL;
+    int r = machine_files_open_disk(&config, !disk->is_live, &disk->files, err);
+    if (r)
+        return r;
+    if (!disk->is_live) {
+        disk->stamp = backup_source_stamp(disk);
+        change_stamp_settle(&disk->stamp);
+        if (exists && S_ISBLK(st.st_mode)) // another host may have written to it
+            posix_fadvise(disk->files.fds[BLOCK_IN_IMAGE], 0, 0, POSIX_FADV_DONTNEED);
+    }
+    r = block_files_duplicate(&disk->files, &copy);
+    return r ? error_set_errno(err, -r, "disk '%s'", config.path)
+             : block_reader_open(&disk->reader, &copy, config.path, err);
+}
+
+static void backup_source_load_maps(struct backup_reading *b)
+{
+    for (unsigned i = 0; i < b->config->disk_count; i++)
+        b->saved[i] = (struct tracked_disk){.number = b->config->disks[i].number,
+                                            .image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE],
+                                            .overlay_fd = b->disks[i].files.fds[BLOCK_IN_MAP]};
+    b->changes_fd = saved_changes_open(b->home, true);
+    if (b->changes_fd >= 0)
+        change_file_load(b->changes_fd, b->saved, b->config->disk_count);
+}
+
+int backup_source_open(struct backup_source *source, const struct snapshot_home *home,
+                       const struct machine_config *config, struct control_client *client,
+                       struct error *err)
+{
+    struct backup_reading *b = calloc(1, sizeof(*b));
+    *source = (struct backup_source){.variables_fd = -1, .reading = b};
+    if (!b)
+        return error_set(err, ENOMEM, "out of memory");
+    *b = (struct backup_reading){.home = home,
+                                 .config = config,
+                                 .client = client,
+                                 .changes_fd = -1,
+                                 .blob = aligned_alloc(BLOCK_READER_BLOCK, BLOB)};
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
+        b->disks[i] = (struct source_disk){.config = &config->disks[i],
+                                           .files = {{-1, -1, -1}},
+                                           .is_live = client && i < config->disk_count &&
+                                                      !config->disks[i].read_only};
+    if (client && !control_client_has_feature(client, "changes"))
+        return error_set(err, EPROTONOSUPPORT,
+                         "'%s' was started by an older version of ferry, which can't track changes "
+                         "for a backup: stop and start the machine, or migrate it",
+                         home->machine);
+    int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        r = backup_source_open_disk(&b->disks[i], err);
+        source->disks[i].size = b->disks[i].reader.size;
+    }
+    if (!r && client)
+        saved_changes_pass(home, client);
+    else if (!r)
+        backup_source_load_maps(b);
+    return r;
+}
+
+void backup_source_close(struct backup_source *source)
+{
+    struct backup_reading *b = source->reading;
+    if (!b)
+        return;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        block_reader_close(&b->disks[i].reader);
+        block_files_close(&b->disks[i].files);
+        block_changes_free(&b->disks[i].changes);
+        change_map_free(b->saved[i].map);
+    }
+    cleanup_close(&b->changes_fd);
+    cleanup_close(&source->variables_fd);
+    free(b->blob);
+    free(b);
+    source->reading = NULL;
+    source->variables_fd = -1;
+}
+
+// ---- planning ----
+
+int backup_source_set_changes(struct source_disk *disk, const struct change_map *map,
+                              uint32_t since, struct error *err)
+{
+    block_changes_free(&disk->changes);
+    if (block_changes_init(&disk->changes, disk->reader.size) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (map && since)
+        change_map_collect(map, since, &disk->changes);
+    return 0;
+}
+
+// A read-only disk needs no map: its point is its file's stamp.
+static void backup_source_plan_read_only(struct backup_source_disk *result,
+                                         const struct change_stamp *stamp, const char *since)
+{
+    snprintf(result->point, sizeof(result->point), "%" PRIx64 ".%" PRIx64 ".%" PRIx64 ".%" PRIx64,
+             stamp->inode, stamp->file.size, stamp->file.ctime_ns, stamp->overlay);
+    if (!stamp->file.ctime_ns)
+        result->why_everything = change_loss_text(CHANGES_NO_FILE);
+    else if (!since || strcmp(since, result->point) != 0)
+        result->why_everything = "the file of this read-only disk was changed or copied";
+}
+
+static int backup_source_plan_stopped(struct backup_source *source, unsigned index,
+                                      const char *since, struct error *err)
+{
+    struct backup_source_disk *result = &source->disks[index];
+    struct tracked_disk *saved = &source->reading->saved[index];
+    if (!saved->map && !(saved->map = change_map_create(result->size)))
+        return error_set_errno(err, errno, "making a map of changes");
+    const uint32_t generation = change_map_find(saved->map, since);
+    if (!generation)
+        result->why_everything = change_loss_text(saved->loss);
+    if (change_map_has_changes(saved->map, change_map_generation(saved->map)))
+        change_map_advance(saved->map, false);
+    change_map_point(saved->map, change_map_generation(saved->map), result->point);
+    return backup_source_set_changes(&source->reading->disks[index], saved->map, generation, err);
+}
+
+int backup_source_plan(struct backup_source *source, unsigned index, const char *since,
+                       struct error *err)
+{
+    struct backup_source_disk *result = &source->disks[index];
+    struct source_disk *disk = &source->reading->disks[index];
+    int r = 0;
+    result->why_everything = NULL;
+    if (disk->config->read_only)
+        backup_source_plan_read_only(result, &disk->stamp, since);
+    else
+        r = disk->is_live ? source_running_plan(source, index, since, err)
+                          : backup_source_plan_stopped(source, index, since, err);
+    if (!since)
+        result->why_everything = "there is no earlier backup of the disk";
+    disk->is_whole = result->why_everything != NULL;
+    disk->is_planned = !r;
+    return r;
+}
+
+// ---- reading ----
+
+// Finds the next planned blobs from *offset on that are either all holes, or one blob with data.
+// Returns their length, or 0 at the end.
+static uint64_t backup_source_next(struct source_disk *disk, uint64_t *offset, bool *is_hole)
+{
+    const uint64_t size = disk->reader.size;
+    if (!disk->is_whole && *offset < size) {
+        const uint64_t word = block_changes_next(&disk->changes, *offset / BLOCK_CHANGES_WORD);
+        *offset = word < disk->changes.word_count ? word * BLOCK_CHANGES_WORD / BLOB * BLOB : size;
+    }
+    if (*offset >= size)
+        return 0;
+    const uint64_t blob_end = MIN(*offset + BLOB, size);
+    uint64_t data = *offset;
+    if (block_reader_find_data(&disk->reader, &data, disk->is_whole ? size : blob_end))
+        data = data / BLOB * BLOB;
+    *is_hole = data > *offset;
+    return (*is_hole ? data : blob_end) - *offset;
+}
+
+uint64_t backup_source_measure(struct backup_source *source)
+{
+    struct backup_reading *b = source->reading;
+    uint64_t bytes = 0, length;
+    bool is_hole;
+    for (unsigned i = 0; i < b->config->disk_count; i++)
+        for (uint64_t at = 0; (length = backup_source_next(&b->disks[i], &at, &is_hole));
+             at += length)
+            bytes += is_hole ? 0 : length;
+    return bytes;
+}
+
+int backup_source_read(struct backup_source *source, unsigned index, uint64_t offset,
+                       const uint8_t **data, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    const struct source_disk *disk = &b->disks[index];
+    const int image = disk->files.fds[BLOCK_IN_IMAGE];
+    // Direct I/O can't read the end of a file that isn't a whole block.
+    const int flags = offset + BLOB > disk->reader.size && disk->reader.size % BLOCK_READER_BLOCK
+                          ? fcntl(image, F_GETFL)
+                          : -1;
+    if (flags >= 0 && flags & O_DIRECT) {
+        fcntl(image, F_SETFL, flags & ~O_DIRECT);
+        posix_fadvise(image, (off_t)offset, 0, POSIX_FADV_DONTNEED);
+    }
+    int r = block_reader_read(&disk->reader, b->blob, BLOB, offset);
+    if (flags >= 0)
+        fcntl(image, F_SETFL, flags);
+    *data = b->blob;
+    return r ? error_set_errno(err, -r, "reading disk '%s'", disk->config->path) : 0;
+}
+
+static int backup_source_put_blob(struct backup_source *source, unsigned index, uint64_t offset,
+                                  uint64_t length, struct error *err)
+{
+    const struct backup_source_options *options = source->reading->options;
+    const uint8_t *data = NULL;
+    int r = source_running_poll(source, err);
+    if (!r)
+        r = backup_source_read(source, index, offset, &data, err);
+    source->read_bytes += length;
+    source->planned_bytes = MAX(source->planned_bytes, source->read_bytes);
+    return r ? r
+             : options->put(options->opaque, index, offset,
+                            bytes_are_zero(data, length) ? NULL : data, length, err);
+}
+
+int backup_source_round(struct backup_source *source, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    uint64_t length;
+    bool is_hole;
+    int r = 0;
+    source->rounds++;
+    source->planned_bytes = source->read_bytes + backup_source_measure(source);
+    for (unsigned i = 0; i < b->config->disk_count; i++) {
+        struct source_disk *disk = &b->disks[i];
+        for (uint64_t at = 0; !r && (length = backup_source_next(disk, &at, &is_hole));
+             at += length)
+            r = is_hole ? b->options->put(b->options->opaque, i, at, NULL, length, err)
+                        : backup_source_put_blob(source, i, at, length, err);
+        disk->is_whole = false;
+        block_changes_free(&disk->changes);
+        if (disk->is_live)
+            memcpy(source->disks[i].point, disk->next_point, sizeof(disk->next_point));
+    }
+    return r;
+}
+
+// ---- the whole backup ----
+
+// Locks are only advice to other programs.
+static int backup_source_check_unchanged(const struct backup_reading *b, struct error *err)
+{
+    for (const struct source_disk *disk = b->disks; disk < b->disks + b->config->disk_count;
+         disk++) {
+        if (!disk->stamp.file.ctime_ns)
+            continue;
+        const struct change_stamp now = backup_source_stamp(disk);
+        if (!change_stamp_matches(&disk->stamp, &now))
+            return error_set(err, EAGAIN,
+                             "another program has changed disk '%s' during the backup: try again",
+                             disk->config->path);
+    }
+    return 0;
+}
+
+// Two backups may save at the same time. Then one map is lost, or the file's checksum is wrong.
+static int backup_source_save_maps(const struct backup_reading *b, struct error *err)
+{
+    int r = backup_source_check_unchanged(b, err);
+    if (r || b->changes_fd < 0)
+        return r;
+    // Without the file, the next backup reads everything.
+    const bool is_saved = change_file_save(b->changes_fd, b->saved, b->config->disk_count) == 0;
+    r = backup_source_check_unchanged(b, err);
+    if ((r || !is_saved) && ftruncate(b->changes_fd, 0) != 0 && !r)
+        r = error_set_errno(err, errno, "saving the maps of changes");
+    return r;
+}
+
+static int backup_source_copy_stopped(struct backup_source *source, struct error *err)
+{
+    const char *path = source->reading->config->firmware_vars;
+    const int fd = path ? path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0) : -ENOENT;
+    if (fd < 0 && fd != -ENOENT)
+        return error_set_errno(err, -fd, "reading the UEFI variables '%s'", path);
+    source->variables_fd = MAX(fd, -1);
+    int r = backup_source_save_maps(source->reading, err);
+    return r ? r : backup_source_round(source, err);
+}
+
+int backup_source_copy(struct backup_source *source, const struct backup_source_options *options,
+                       struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    b->options = options;
+    int r = b->client ? source_running_copy(source, err) : backup_source_copy_stopped(source, err);
+    return r ? r : backup_source_check_unchanged(b, err);
+}
+
+int backup_source_distrust(struct backup_source *source, unsigned index, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    if (b->disks[index].config->read_only)
+        return 0;
+    if (b->client)
+        return source_running_distrust(source, index, err);
+    change_map_free(b->saved[index].map);
+    b->saved[index].map = NULL;
+    b->saved[index].loss = CHANGES_WRONG;
+    return backup_source_save_maps(b, err);
+}

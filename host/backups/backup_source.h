@@ -1,0 +1,73 @@
+// The disks of a running or stopped machine, as of one moment (docs/internals/change-map.md).
+//
+// The caller's process reads a running machine's files in rounds, while the guest writes to them.
+// The machine copies only the last changes, to a local buffer file. So the sink may block for any
+// time without slowing the guest.
+//
+// Functions return 0, or -errno with a message. Threads: one thread at a time.
+#pragma once
+
+#include <stdint.h>
+
+#include "host/snapshots/snapshots.h"
+
+enum { BACKUP_SOURCE_BLOB = 512 << 10, BACKUP_POINT_SIZE = 96 };
+#define BACKUP_BUFFER_DEFAULT (UINT64_C(4) << 30)
+
+struct backup_source_options {
+    uint64_t buffer_size; // bytes for the last changes; 0: BACKUP_BUFFER_DEFAULT
+    bool slow_guest;      // limit the guest's writes until the last changes fit, instead of failing
+    // Called just before and just after the backup's moment, if the machine runs. They may be
+    // called several times, in pairs. thaw() doesn't follow a freeze() that has failed.
+    int (*freeze)(void *opaque, struct error *err);
+    void (*thaw)(void *opaque);
+    // Gets a part of config->disks[disk] that begins at a multiple of BACKUP_SOURCE_BLOB, and ends
+    // at another one or at the end of the disk. Data is one blob, and valid during the call. NULL
+    // means zeroes, which may be many blobs. A blob may come again: the last one counts.
+    int (*put)(void *opaque, unsigned disk, uint64_t offset, const uint8_t *data, uint64_t length,
+               struct error *err);
+    void *opaque;
+};
+
+struct backup_source_disk {
+    uint64_t size; // bytes
+    // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
+    // whole disk, and this is the reason, such as "the machine didn't end cleanly".
+    const char *why_everything;
+    // After backup_source_copy(): `since` for the next backup. Printable; may be empty.
+    char point[BACKUP_POINT_SIZE];
+};
+
+struct backup_source {
+    struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the description
+    uint64_t read_bytes, planned_bytes; // for progress, without holes; the plan grows in each round
+    // After backup_source_copy():
+    int variables_fd; // the UEFI variables of that moment, or -1. It belongs to the source
+    unsigned rounds;
+    uint64_t buffered_bytes, paused_ns;
+    bool was_slowed;
+    struct backup_reading *reading; // private
+};
+
+// Opens all disks of `config`, also read-only ones, or refuses one with the reason. `client` is the
+// running machine. If it is NULL, the disks are locked until backup_source_close(), so the machine
+// can't start. `home` is as for the machine's snapshots; a cluster's directory needn't exist yet.
+// The arguments must outlive the source. Close the source even after a failure.
+int backup_source_open(struct backup_source *source, const struct snapshot_home *home,
+                       const struct machine_config *config, struct control_client *client,
+                       struct error *err);
+// Includes a disk in the backup, and finds what has changed since an earlier backup's point.
+// `since` may be any text, or NULL for everything.
+int backup_source_plan(struct backup_source *source, unsigned disk, const char *since,
+                       struct error *err);
+// For spot checks, between plan and copy: reads the blob at `offset`. *data is valid until the next
+// call. If put() doesn't get this blob later, the blob must equal that of the earlier backup.
+int backup_source_read(struct backup_source *source, unsigned disk, uint64_t offset,
+                       const uint8_t **data, struct error *err);
+// Passes the planned disks to put(). Call it once.
+int backup_source_copy(struct backup_source *source, const struct backup_source_options *options,
+                       struct error *err);
+// A spot check has failed: voids the disk's map, so that no snapshot or other backup relies on it.
+// Afterwards close the source, and begin again.
+int backup_source_distrust(struct backup_source *source, unsigned disk, struct error *err);
+void backup_source_close(struct backup_source *source);

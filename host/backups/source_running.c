@@ -1,0 +1,481 @@
+// The backup of a running machine: rounds that this process reads, and then the last changes, which
+// the machine copies to a buffer as it does for a snapshot. The machine's answers may be hostile.
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/mman.h>
+#include <sys/param.h>
+#include <sys/socket.h>
+#include <sys/statvfs.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/control/descriptor_message.h"
+#include "base/files/bounded_read.h"
+#include "base/json_fields.h"
+#include "base/units.h"
+#include "base/wait_ready.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
+#include "host/backups/source_internal.h"
+
+enum {
+    CALL_MS = 60000,
+    BUFFER_MS = 1800000, // for the machine to fill the buffer
+    BUSY_MS = 1800000,   // for a snapshot, a migration or another backup to end
+    BUSY_POLL_MS = 100,
+    SMALL_REST = 64 << 20, // bytes that aren't worth another round
+    SETBACKS = 3,          // rounds without progress, or full buffers, before the backup fails
+    SLOWED_SETBACKS = 24,
+    COLLISIONS = 20,        // with a snapshot or backup that has begun just before the last changes
+    LEAST_LIMIT = 16 << 10, // bytes per second
+};
+
+// ---- calls ----
+
+static int source_running_interrupted(struct error *err, const char *what)
+{
+    return error_set(err, EAGAIN, "%s, so the backup is incomplete: try again", what);
+}
+
+// Gives the errors that another attempt may avoid the code EAGAIN.
+static int source_running_explain(int result, struct error *err)
+{
+    const struct error why = *err;
+    if (result == -ECONNRESET || result == -EPIPE)
+        return source_running_interrupted(err, "the machine has stopped or migrated");
+    return result && (error_is(err, "wrong-state") || error_is(err, "busy") ||
+                      error_is(err, "invalid-params"))
+               ? source_running_interrupted(err, why.message)
+               : result;
+}
+
+// Calls a method, and waits while the machine is busy. Takes over `params`.
+static int source_running_call(const struct backup_reading *b, const char *method, json_t *params,
+                               const int *fds, unsigned count, json_t **result, struct error *err)
+{
+    int r;
+    for (unsigned waited = 0;; waited += BUSY_POLL_MS) {
+        *err = (struct error){0};
+        r = control_client_call(b->client, method, json_incref(params), fds, count, CALL_MS, result,
+                                err);
+        if (!r || !error_is(err, "busy") || waited >= BUSY_MS)
+            break;
+        clock_sleep_ns(BUSY_POLL_MS * NSEC_PER_MSEC);
+    }
+    json_decref(params);
+    return source_running_explain(r, err);
+}
+
+static int source_running_limit(struct backup_reading *b, uint64_t limit, struct error *err)
+{
+    b->limit = limit;
+    b->limit_sent_ns = clock_monotonic_ns();
+    return source_running_call(b, "changes.limit",
+                               json_pack("{s:I}", "bytes_per_second", (json_int_t)limit), NULL, 0,
+                               NULL, err);
+}
+
+int source_running_poll(struct backup_source *source, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    if (!b->client || b->has_moment)
+        return 0;
+    struct pollfd machine = {.fd = control_client_descriptor(b->client), .events = POLLRDHUP};
+    if (poll(&machine, 1, 0) > 0)
+        return source_running_explain(-ECONNRESET, err);
+    return b->limit && clock_monotonic_ns() - b->limit_sent_ns > NSEC_PER_SEC
+               ? source_running_limit(b, b->limit, err)
+               : 0;
+}
+
+int source_running_distrust(struct backup_source *source, unsigned index, struct error *err)
+{
+    const struct backup_reading *b = source->reading;
+    return source_running_call(b, "changes.void",
+                               json_pack("{s:s}", "path", b->disks[index].config->path), NULL, 0,
+                               NULL, err);
+}
+
+// ---- what has changed ----
+
+static int source_running_take_point(struct source_disk *disk, const json_t *answer,
+                                     struct error *err)
+{
+    struct uuid point;
+    if (uuid_parse(json_field_text(answer, "point"), &point) != 0)
+        return error_set(err, EPROTO, "the machine's answer has no valid point");
+    uuid_format(&point, disk->next_point);
+    return 0;
+}
+
+static int source_running_check_file(const struct source_disk *disk, const json_t *answer,
+                                     struct error *err)
+{
+    const int image = disk->files.fds[BLOCK_IN_IMAGE];
+    struct stat st;
+    if (fstat(image, &st) != 0 ||
+        st.st_dev != (dev_t)json_integer_value(json_object_get(answer, "device")) ||
+        st.st_ino != (ino_t)json_integer_value(json_object_get(answer, "inode")))
+        return error_set(
+            err, ESTALE,
+            "'%s' is no longer the file that the machine writes to: put that file back",
+            disk->config->path);
+    return lseek(image, 0, SEEK_END) == (off_t)disk->reader.size
+               ? 0
+               : source_running_interrupted(err, "a disk was resized");
+}
+
+// Returns 1, 0 if the machine's map doesn't know `since`, or -errno with a message.
+static int source_running_read_map(struct source_disk *disk, int fd, const char *since,
+                                   struct error *err)
+{
+    struct change_map *map = change_map_create(disk->reader.size);
+    auto_free char *data = NULL;
+    size_t length = 0;
+    int r = map ? bounded_read(fd, CHANGE_FILE_LIMIT, &data, &length) : -ENOMEM;
+    if (!r && !change_map_merge(map, data, length))
+        r = -EPROTO;
+    const uint32_t generation = r ? 0 : change_map_find(map, since);
+    r = r ? error_set_errno(err, -r, "reading the machine's map of changes")
+          : backup_source_set_changes(disk, map, generation, err);
+    change_map_free(map);
+    return r ? r : generation != 0;
+}
+
+// Each bit of an overlay's map is among the unsaved ones, or was in its file before those.
+static int source_running_read_overlay(struct source_disk *disk, int unsaved, struct error *err)
+{
+    struct block_layer *base = disk->reader.layers;
+    if (!base->is_base)
+        return 0;
+    int r = block_map_reload(&base->map, unsaved, disk->config->path, err);
+    return r ? r
+             : block_map_reload(&base->map, disk->files.fds[BLOCK_IN_MAP], disk->config->path, err);
+}
+
+// Begins a generation, and plans the changes before it. *loss returns why they are unknown, or
+// NULL.
+static int source_running_ask(const struct backup_reading *b, struct source_disk *disk,
+                              const char *since, const char **loss, struct error *err)
+{
+    auto_close int map = memfd_create("changes", MFD_CLOEXEC);
+    auto_close int overlay = memfd_create("overlay", MFD_CLOEXEC);
+    json_auto_t *answer = NULL;
+    if (map < 0 || overlay < 0)
+        return error_set_errno(err, errno, "creating a file in memory");
+    if (!since || uuid_parse(since, &(struct uuid){0}) != 0)
+        since = "";
+    int r =
+        source_running_call(b, "changes.since",
+                            json_pack("{s:s, s:s, s:{s:i}, s:{s:i}}", "path", disk->config->path,
+                                      "since", since, "map", "fd", 0, "overlay", "fd", 1),
+                            (const int[]){map, overlay}, 2, &answer, err);
+    if (!r)
+        r = source_running_check_file(disk, answer, err);
+    if (!r)
+        r = source_running_take_point(disk, answer, err);
+    if (!r)
+        r = source_running_read_overlay(disk, overlay, err);
+    if (!r)
+        r = source_running_read_map(disk, map, since, err);
+    block_reader_forget_holes(&disk->reader);
+    *loss = r ? NULL : change_loss_text(json_field_number(answer, "loss"));
+    return MIN(r, 0);
+}
+
+int source_running_plan(struct backup_source *source, unsigned index, const char *since,
+                        struct error *err)
+{
+    return source_running_ask(source->reading, &source->reading->disks[index], since,
+                              &source->disks[index].why_everything, err);
+}
+
+static bool source_running_follows(const struct source_disk *disk)
+{
+    return disk->is_live && disk->is_planned;
+}
+
+// Plans what has changed since the beginning of the last round.
+static int source_running_plan_round(struct backup_source *source, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    const char *loss = NULL;
+    int r = 0;
+    for (unsigned i = 0; i < b->config->disk_count && !r && !loss; i++)
+        if (source_running_follows(&b->disks[i]))
+            r = source_running_ask(b, &b->disks[i], source->disks[i].point, &loss, err);
+    return loss ? source_running_interrupted(err, loss) : r;
+}
+
+// ---- the last changes ----
+
+// The files that the machine fills. The members that name a file are indexes of `fds`; 0: none.
+struct source_buffer {
+    int fds[DESCRIPTORS_IN_MESSAGE]; // the first one is the machine's end of the gate
+    unsigned count;
+    json_t *files; // of the request
+    struct {
+        unsigned layer, map, overlay;
+        size_t entry; // in `files`
+    } disks[MACHINE_DISKS_LIMIT];
+    unsigned variables;
+};
+
+static const char *source_buffer_directory(void)
+{
+    const char *directory = getenv("TMPDIR");
+    return directory && directory[0] == '/' ? directory : "/var/tmp";
+}
+
+// Half of the free space stays, because the guest's disk may need it.
+static uint64_t source_buffer_size(const struct backup_source_options *options)
+{
+    uint64_t size = options->buffer_size ? options->buffer_size : BACKUP_BUFFER_DEFAULT;
+    struct statvfs space;
+    if (statvfs(source_buffer_directory(), &space) == 0 && space.f_blocks)
+        size = MIN(size, space.f_bavail * space.f_frsize / 2);
+    return MAX(size, 1);
+}
+
+// Makes a file, and names it as `key` of the request's last entry. A failure stays in `err`.
+static unsigned source_buffer_add(struct source_buffer *buffer, const char *key, bool is_large,
+                                  struct error *err)
+{
+    if (buffer->count == DESCRIPTORS_IN_MESSAGE)
+        error_set(err, E2BIG, "the machine has too many disks for a backup while it runs");
+    if (err->code)
+        return 0;
+    int fd = is_large ? open(source_buffer_directory(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0600)
+                      : memfd_create(key, MFD_CLOEXEC);
+    if (fd < 0) {
+        error_set_errno(err, errno, "creating the buffer for the last changes in '%s' (TMPDIR)",
+                        source_buffer_directory());
+        return 0;
+    }
+    json_object_set_new(json_array_get(buffer->files, json_array_size(buffer->files) - 1), key,
+                        json_pack("{s:i}", "fd", (int)buffer->count));
+    buffer->fds[buffer->count] = fd;
+    return buffer->count++;
+}
+
+static unsigned source_buffer_add_small(struct source_buffer *buffer, const char *path,
+                                        struct error *err)
+{
+    json_array_append_new(buffer->files, json_pack("{s:s}", "path", path));
+    return source_buffer_add(buffer, "copy", false, err);
+}
+
+static int source_buffer_create(struct source_buffer *buffer, const struct backup_source *source,
+                                struct error *err)
+{
+    const struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
+                                            .block_size = BACKUP_SOURCE_BLOB};
+    const struct backup_reading *b = source->reading;
+    char map[PATH_MAX];
+    for (unsigned i = 0; i < b->config->disk_count; i++) {
+        const char *path = b->disks[i].config->path;
+        if (!source_running_follows(&b->disks[i]))
+            continue;
+        buffer->disks[i].entry = json_array_size(buffer->files);
+        json_array_append_new(
+            buffer->files, json_pack("{s:s, s:s}", "path", path, "since", source->disks[i].point));
+        buffer->disks[i].layer = source_buffer_add(buffer, "copy", true, err);
+        buffer->disks[i].map = source_buffer_add(buffer, "map", false, err);
+        if (!err->code && block_map_write_header(buffer->fds[buffer->disks[i].map], &header))
+            error_set(err, ENOMEM, "out of memory");
+        if (b->disks[i].reader.layers->is_base && block_overlay_map_path(path, map) == 0)
+            buffer->disks[i].overlay = source_buffer_add_small(buffer, map, err);
+    }
+    if (b->config->firmware_vars)
+        buffer->variables = source_buffer_add_small(buffer, b->config->firmware_vars, err);
+    return -err->code;
+}
+
+static int source_buffer_await(int fd, struct error *err)
+{
+    return wait_ready(fd, POLLIN, clock_monotonic_ns() + BUFFER_MS * NSEC_PER_MSEC) < 0
+               ? error_set(err, ETIMEDOUT, "the machine takes too long to copy its last changes")
+               : 0;
+}
+
+// Freezes the guest's file systems when the machine asks at the gate, and waits for its answer.
+static int source_buffer_pass_gate(const struct backup_reading *b, int gate, json_t **answer,
+                                   struct error *err)
+{
+    const struct backup_source_options *options = b->options;
+    char byte = 0;
+    int r = source_buffer_await(gate, err);
+    // If the machine closes the gate, its answer has the reason.
+    const bool freezes = !r && recv(gate, &byte, 1, 0) == 1 && options->freeze;
+    if (freezes)
+        r = options->freeze(options->opaque, err);
+    if (r)
+        return r;
+    send(gate, &byte, 1, MSG_NOSIGNAL);
+    r = source_buffer_await(control_client_descriptor(b->client), err);
+    if (!r)
+        r = control_client_await(b->client, answer, err);
+    if (freezes)
+        options->thaw(options->opaque);
+    return r;
+}
+
+static int source_buffer_fill(struct source_buffer *buffer, const struct backup_reading *b,
+                              json_t **answer, struct error *err)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
+        return error_set_errno(err, errno, "creating a socket");
+    auto_close int gate = ends[1];
+    buffer->fds[0] = ends[0];
+    int r =
+        control_client_send(b->client, "snapshot",
+                            json_pack("{s:O, s:{s:i}, s:I, s:i}", "files", buffer->files, "gate",
+                                      "fd", 0, "buffer", (json_int_t)source_buffer_size(b->options),
+                                      "disk_count", (int)b->config->disk_count),
+                            buffer->fds, buffer->count, err);
+    close(ends[0]);
+    return r ? r : source_buffer_pass_gate(b, gate, answer, err);
+}
+
+// Plans the blobs that the buffer has of a disk, and lets the disk's reader take them from there.
+static int source_buffer_plan(const struct source_buffer *buffer, struct source_disk *disk,
+                              unsigned index, struct error *err)
+{
+    const uint64_t size = disk->reader.size;
+    const char *path = disk->config->path;
+    const unsigned overlay = buffer->disks[index].overlay;
+    const struct block_files files = {{[BLOCK_IN_IMAGE] = buffer->fds[buffer->disks[index].layer],
+                                       [BLOCK_IN_BASE] = disk->files.fds[BLOCK_IN_BASE],
+                                       [BLOCK_IN_MAP] = overlay ? buffer->fds[overlay] : -1}};
+    struct block_files copy;
+    struct block_map map = {0};
+    bool is_marked;
+    block_reader_close(&disk->reader);
+    int r = block_files_duplicate(&files, &copy);
+    r = r ? error_set_errno(err, -r, "reading the last changes")
+          : block_reader_open(&disk->reader, &copy, path, err);
+    if (!r && disk->reader.size != size)
+        r = source_running_interrupted(err, "a disk was resized");
+    if (!r)
+        r = backup_source_set_changes(disk, NULL, 0, err);
+    if (!r)
+        r = block_map_load(&map, buffer->fds[buffer->disks[index].map], path, size, err);
+    for (uint64_t at = 0, run; !r && at < size; at += run) {
+        run = block_map_run(&map, at, size - at, &is_marked);
+        if (is_marked)
+            block_changes_mark(&disk->changes, at, run);
+    }
+    block_map_free(&map);
+    return r;
+}
+
+// Lets the machine copy its last changes and pause for a moment. They are the next round.
+static int source_running_take_moment(struct backup_source *source, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    json_auto_t *files = json_array(), *answer = NULL;
+    struct source_buffer buffer = {.count = 1, .files = files};
+    int r = source_buffer_create(&buffer, source, err);
+    if (!r)
+        r = source_buffer_fill(&buffer, b, &answer, err);
+    for (unsigned i = 0; i < b->config->disk_count && !r; i++) {
+        if (!source_running_follows(&b->disks[i]))
+            continue;
+        r = source_running_take_point(
+            &b->disks[i], json_array_get(json_object_get(answer, "files"), buffer.disks[i].entry),
+            err);
+        if (!r)
+            r = source_buffer_plan(&buffer, &b->disks[i], i, err);
+    }
+    source->paused_ns = json_field_number(answer, "paused_ns");
+    b->has_moment = !r;
+    for (unsigned i = 1; i < buffer.count; i++)
+        if (!r && i == buffer.variables)
+            source->variables_fd = buffer.fds[i];
+        else
+            close(buffer.fds[i]);
+    return r;
+}
+
+// ---- rounds ----
+
+struct source_progress {
+    uint64_t read_ns; // spent in all rounds
+    uint64_t last;    // bytes of the last round, unless that was the first one
+    unsigned setbacks, collisions;
+};
+
+static int source_running_refuse(const struct backup_reading *b, struct error *err)
+{
+    char size[32];
+    return error_set(err, ENOBUFS,
+                     "the guest changes its disks faster than the backup stores them, and the last "
+                     "changes don't fit into the buffer of %s: allow a larger one (--buffer; it "
+                     "takes at most half of the free space in %s)%s",
+                     units_format_size(source_buffer_size(b->options), size, sizeof(size)),
+                     source_buffer_directory(),
+                     b->options->slow_guest ? "" : ", or slow the guest's writes (--slow-guest)");
+}
+
+// The rest is too large, and rounds don't make it smaller.
+static int source_running_set_back(struct backup_source *source, struct source_progress *progress,
+                                   struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    if (++progress->setbacks >= (b->options->slow_guest ? SLOWED_SETBACKS : SETBACKS))
+        return source_running_refuse(b, err);
+    if (!b->options->slow_guest)
+        return 0;
+    // The limit counts half blobs. So at a quarter of the rate, each round has at most half of the
+    // one before.
+    const uint64_t rate =
+        (uint64_t)((unsigned __int128)source->read_bytes * NSEC_PER_SEC / (progress->read_ns | 1));
+    if (!rate)
+        return 0; // the next round will show the rate
+    source->was_slowed = true;
+    return source_running_limit(b, MAX(b->limit ? b->limit / 2 : rate / 4, LEAST_LIMIT), err);
+}
+
+// Reads a round, plans the next one, and takes the backup's moment if the time has come.
+static int source_running_step(struct backup_source *source, struct source_progress *progress,
+                               struct error *err)
+{
+    const uint64_t began = clock_monotonic_ns();
+    int r = backup_source_round(source, err);
+    progress->read_ns += clock_monotonic_ns() - began;
+    if (!r)
+        r = source_running_plan_round(source, err);
+    if (r)
+        return r;
+    const uint64_t rest = backup_source_measure(source);
+    const uint64_t capacity = source_buffer_size(source->reading->options);
+    const bool shrinks = rest < progress->last / 4 * 3;
+    progress->last = rest;
+    if (shrinks && rest > MIN(SMALL_REST, capacity / 2))
+        return 0;
+    if (rest > capacity)
+        return source_running_set_back(source, progress, err);
+    r = source_running_take_moment(source, err);
+    const bool is_busy = r && error_is(err, "busy") && progress->collisions++ < COLLISIONS;
+    if (!is_busy && !(r && error_is(err, "too-large")))
+        return source_running_explain(r, err);
+    *err = (struct error){0};
+    r = is_busy ? 0 : source_running_set_back(source, progress, err);
+    return r ? r : source_running_plan_round(source, err);
+}
+
+int source_running_copy(struct backup_source *source, struct error *err)
+{
+    struct backup_reading *b = source->reading;
+    struct source_progress progress = {.last = UINT64_MAX};
+    int r = 0;
+    while (!r && !b->has_moment)
+        r = source_running_step(source, &progress, err);
+    if (b->limit) // after a failure, the limit ends by itself
+        source_running_limit(b, 0, &(struct error){0});
+    if (r)
+        return r;
+    source->buffered_bytes = backup_source_measure(source);
+    return backup_source_round(source, err);
+}

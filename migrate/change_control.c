@@ -1,0 +1,181 @@
+#include "migrate/change_control.h"
+
+#include "base/cleanup.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "vmm/disks/machine_changes.h"
+#include "vmm/machine_hotplug.h"
+#include "vmm/machine_migration.h"
+
+enum { LIMIT_MS = 10000 }; // so that a backup that hangs or was killed doesn't slow the guest
+
+int change_control_check(struct machine *machine, struct error *err)
+{
+    const enum machine_state state = machine_state(machine);
+    if (machine_is_held(machine))
+        return error_refuse(err, "busy", EBUSY,
+                            "a migration, snapshot or backup of this machine is under way");
+    if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
+        return error_set(err, EBUSY, "the machine is %s", machine_state_name(state));
+    if (machine_is_in_doubt(machine))
+        return error_set(err, EBUSY, "the machine may be running on the target of a migration");
+    // Chunks of an image that is still arriving aren't tracked.
+    return machine_disks_check_complete(machine, err);
+}
+
+struct change_request {
+    struct machine *machine;
+    unsigned disk;
+    const struct change_map *map;
+    struct stat file;
+    struct error err;
+};
+
+// Finds the disk of a request, and gives it a map if it has none.
+static int change_request_begin(struct change_request *c, const struct change_control *changes,
+                                const json_t *params)
+{
+    const char *path = json_field_text(params, "path");
+    int disk, map_fd, fd = machine_find_file(changes->machine, path, &disk, &map_fd);
+    *c = (struct change_request){.machine = changes->machine, .disk = (unsigned)disk};
+    if (change_control_check(c->machine, &c->err))
+        return -c->err.code;
+    if (disk < 0)
+        return error_set(&c->err, EINVAL, "the machine doesn't write to a disk '%s'", path);
+    if (fstat(fd, &c->file) != 0)
+        return error_set_errno(&c->err, errno, "disk '%s'", path);
+    c->map = machine_changes_get(c->machine, c->disk, &c->err);
+    return -c->err.code;
+}
+
+// Returns a new object with the identity of the disk's file, and the point of a generation.
+static json_t *change_request_result(const struct change_request *c, const char *key,
+                                     uint32_t generation)
+{
+    char point[UUID_TEXT_SIZE];
+    return json_pack("{s:s, s:I, s:I}", key, change_map_point(c->map, generation, point), "device",
+                     (json_int_t)c->file.st_dev, "inode", (json_int_t)c->file.st_ino);
+}
+
+static void change_control_mark(void *opaque, struct control_request *request, json_t *params)
+{
+    struct change_request c;
+    if (change_request_begin(&c, opaque, params)) {
+        control_request_fail_error(request, &c.err);
+        return;
+    }
+    const char *parent = json_string_value(json_object_get(params, "parent"));
+    uint32_t exact = change_map_exact_generation(c.map);
+    // The client will compare the disk, so earlier changes would only enlarge its layer.
+    if (parent && change_map_find(c.map, parent) != exact)
+        exact = machine_changes_advance(c.machine, c.disk, true);
+    control_request_reply(request, change_request_result(&c, "since", exact));
+}
+
+static int change_request_write(struct change_request *c, struct control_request *request,
+                                const json_t *params, uint32_t since)
+{
+    auto_close int map = control_request_take_fd(request, json_object_get(params, "map"), &c->err);
+    auto_close int overlay =
+        control_request_take_fd(request, json_object_get(params, "overlay"), &c->err);
+    struct byte_writer w;
+    if (c->err.code)
+        return -c->err.code;
+    byte_writer_init(&w);
+    change_map_encode(c->map, since, &w);
+    int r = w.failed ? -ENOMEM : file_range_write(map, w.data, w.length, 0);
+    byte_writer_free(&w);
+    if (!r)
+        r = machine_changes_write_overlay(c->machine, c->disk, overlay);
+    return r ? error_set_errno(&c->err, -r, "writing the map of changes") : 0;
+}
+
+static void change_control_since(void *opaque, struct control_request *request, json_t *params)
+{
+    struct change_request c;
+    int r = change_request_begin(&c, opaque, params);
+    const uint32_t since = r ? 0 : change_map_find(c.map, json_field_text(params, "since"));
+    const uint32_t now = r ? 0 : machine_changes_advance(c.machine, c.disk, false);
+    if (r || change_request_write(&c, request, params, since ? since : now)) {
+        control_request_fail_error(request, &c.err);
+        return;
+    }
+    json_t *result = change_request_result(&c, "point", now);
+    json_object_set_new(result, "loss", json_integer(machine_changes_loss(c.machine, c.disk)));
+    control_request_reply(request, result);
+}
+
+static void change_control_void(void *opaque, struct control_request *request, json_t *params)
+{
+    struct change_request c;
+    if (change_request_begin(&c, opaque, params)) {
+        control_request_fail_error(request, &c.err);
+        return;
+    }
+    machine_changes_void(c.machine, c.disk, CHANGES_WRONG);
+    control_request_reply(request, json_object());
+}
+
+static void change_control_keep(void *opaque, struct control_request *request, json_t *params)
+{
+    const struct change_control *changes = opaque;
+    struct error err = {0};
+    int fd = control_request_take_fd(request, json_object_get(params, "file"), &err);
+    if (fd < 0) {
+        control_request_fail_error(request, &err);
+        return;
+    }
+    machine_changes_keep(changes->machine, fd);
+    control_request_reply(request, json_object());
+}
+
+static void change_control_end_limit(uv_timer_t *timer)
+{
+    machine_changes_limit(timer->data, 0);
+}
+
+static void change_control_limit(void *opaque, struct control_request *request, json_t *params)
+{
+    struct change_control *changes = opaque;
+    const uint64_t limit = json_field_number(params, "bytes_per_second");
+    if (limit > TOKEN_BUCKET_LIMIT) {
+        control_request_fail(request, "invalid-params", "\"bytes_per_second\" is out of range");
+        return;
+    }
+    if (!changes->limit_timer && (changes->limit_timer = malloc(sizeof(uv_timer_t))))
+        uv_timer_init(changes->loop, changes->limit_timer);
+    if (changes->limit_timer) {
+        changes->limit_timer->data = changes->machine;
+        uv_timer_start(changes->limit_timer, change_control_end_limit, LIMIT_MS, 0);
+        machine_changes_limit(changes->machine, limit);
+    }
+    control_request_reply(request, changes->limit_timer ? json_object() : NULL);
+}
+
+static const struct control_method methods[] = {
+    {"snapshot.mark", change_control_mark},  {"changes.since", change_control_since},
+    {"changes.void", change_control_void},   {"changes.keep", change_control_keep},
+    {"changes.limit", change_control_limit}, {NULL, NULL},
+};
+static const char *const features[] = {"changes", NULL};
+
+void change_control_init(struct change_control *changes, uv_loop_t *loop, struct machine *machine,
+                         struct control *control)
+{
+    *changes = (struct change_control){
+        .machine = machine,
+        .loop = loop,
+        .service = {.methods = methods, .features = features, .opaque = changes}};
+    control_add_service(control, &changes->service);
+}
+
+static void change_control_free_timer(uv_handle_t *timer)
+{
+    free(timer);
+}
+
+void change_control_destroy(struct change_control *changes)
+{
+    if (changes->limit_timer)
+        uv_close((uv_handle_t *)changes->limit_timer, change_control_free_timer);
+}

@@ -1,0 +1,67 @@
+// The maps of changes of a running machine's disks (docs/internals/change-map.md). A disk has none
+// until a snapshot or a backup asks for one. `index` is a disk's position in the description.
+//
+// Threads: the main thread.
+#pragma once
+
+#include "vmm/disks/change_file.h"
+#include "vmm/machine.h"
+
+// A member of struct machine. Initialise with {0}.
+struct machine_changes {
+    struct machine_disk_changes {
+        struct change_map *map;
+        enum change_loss loss;
+        bool is_arriving;             // a migration hasn't sent all of the map yet
+        struct change_stamp unlocked; // the image when the machine unlocked it
+    } disks[MACHINE_DISKS_LIMIT];
+    int fd; // the file for the machine's end; 0: none
+    bool is_unlocked;
+    uint64_t limit; // machine_changes_limit()
+};
+
+// ---- the file ----
+
+// Loads the saved maps. The disks are locked, and the guest hasn't run.
+void machine_changes_load(struct machine *machine, int fd);
+// Takes over the file in which the maps will be saved, and voids its contents.
+void machine_changes_keep(struct machine *machine, int fd);
+// Saves the maps of a machine that has stopped, if the disks are still its own.
+void machine_changes_save(struct machine *machine);
+
+// ---- snapshots and backups ----
+
+// Returns the disk's map, which is new if the disk has had none of its present size. The map is
+// valid until the loop continues. Returns NULL with a message.
+const struct change_map *machine_changes_get(struct machine *machine, unsigned index,
+                                             struct error *err);
+// Like change_map_advance(), for a disk that has a map. Returns the new generation.
+uint32_t machine_changes_advance(struct machine *machine, unsigned index, bool is_exact);
+enum change_loss machine_changes_loss(const struct machine *machine, unsigned index);
+void machine_changes_void(struct machine *machine, unsigned index, enum change_loss loss);
+// Limits what change_map_mark() may return for each disk in a second; 0: no limit.
+void machine_changes_limit(struct machine *machine, uint64_t bytes_per_second);
+// Does block_overlay_write_unsaved() if the disk is an overlay. Returns 0 or -errno.
+int machine_changes_write_overlay(struct machine *machine, unsigned index, int fd);
+
+// ---- migrations ----
+
+bool machine_changes_has_map(const struct machine *machine, unsigned index);
+// Encodes what has changed in the disk's map since the generation *next, which is 1 at first, and
+// updates *next. Returns false if the disk has no map.
+bool machine_changes_send(struct machine *machine, unsigned index, uint32_t *next,
+                          struct byte_writer *w);
+// Adds such bytes to the map of a machine that hasn't run. The map counts only after the last ones.
+// `is_copy`: the disk is another file than the source's. Returns false if the bytes are invalid.
+bool machine_changes_receive(struct machine *machine, unsigned index, const void *data,
+                             size_t length, bool is_last, bool is_copy);
+
+// ---- for vmm/ ----
+
+// Call these before the disks are unlocked, and after they are locked.
+void machine_changes_unlocking(struct machine *machine);
+void machine_changes_locked(struct machine *machine);
+// Frees the map of a disk whose device is gone. The later disks move up by one.
+void machine_changes_remove(struct machine *machine, unsigned index);
+// Frees everything, after the devices.
+void machine_changes_destroy(struct machine *machine);
