@@ -281,6 +281,9 @@ static void migrate_control_start(void *opaque, struct control_request *request,
         rc = machine_config_check_no_shares(machine_config(mc->machine),
                                             "the machine can't be migrated", &err);
     if (rc == 0)
+        rc = machine_config_check_raw(machine_config(mc->machine), "the machine can't be migrated",
+                                      &err);
+    if (rc == 0)
         rc = control_check_epoch(mc->machine, object, &err);
     if (rc == 0)
         rc = read_params(object, &params, &err);
@@ -405,8 +408,9 @@ static int snapshot_check(const struct migrate_control *mc, struct error *err)
     if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
         return error_set(err, EBUSY, "can't take a snapshot: the machine is %s",
                          machine_state_name(state));
-    return machine_config_check_no_shares(machine_config(mc->machine),
-                                          "the machine can't have snapshots", err);
+    static const char what[] = "the machine can't have snapshots";
+    int r = machine_config_check_no_shares(machine_config(mc->machine), what, err);
+    return r ? r : machine_config_check_raw(machine_config(mc->machine), what, err);
 }
 
 static int snapshot_check_backup(const struct migrate_control *mc, const json_t *params,

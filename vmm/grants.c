@@ -35,6 +35,15 @@ static const char *take_id(const char *text, const char *kind, unsigned *number,
     return end + 1;
 }
 
+// An incoming disk is raw, so it would destroy the file, or the guest would see the file's format.
+static int grants_check_raw(const struct machine_config *devices, struct error *err)
+{
+    for (unsigned i = 0; i < devices->disk_count; i++)
+        if (devices->disks[i].is_qcow2)
+            return disk_config_refuse_qcow2(devices->disks[i].path, "a migration or restore", err);
+    return 0;
+}
+
 int grants_add_disk(void *to, const char *text, struct error *err)
 {
     struct grants *grants = to;
@@ -49,7 +58,7 @@ int grants_add_disk(void *to, const char *text, struct error *err)
     int r = machine_config_add_disk(devices, rest, err);
     if (r == 0)
         devices->disks[devices->disk_count - 1].number = number;
-    return r;
+    return r ? r : grants_check_raw(devices, err);
 }
 
 int grants_add_net(void *to, const char *text, struct error *err)
@@ -503,6 +512,8 @@ int grants_apply(const struct grants *grants, const struct machine_offer *offer,
 {
     struct missing missing = {0};
     int r = grants->config ? grants_apply_machine(&grants->devices, config, err) : 0;
+    if (r == 0)
+        r = grants_check_raw(&grants->devices, err);
     if (r == 0)
         r = apply_firmware_vars(grants, offer->firmware_vars, config, &missing, err);
     for (unsigned i = 0; i < config->disk_count && r == 0; i++) {

@@ -219,7 +219,7 @@ static int create_backend(struct machine *m, unsigned index, struct block_backen
                                      .reconnect_delay = disk->reconnect_delay};
     struct block_files *files = &m->files.disks[index];
     int fd = files->fds[BLOCK_IN_IMAGE];
-    int rc = block_nbd_is_address(disk->path)
+    int rc = disk_config_is_served(disk)
                  ? block_nbd_create(backend, fd, disk->path, &file, NULL, err)
              : disk->base ? block_overlay_create(backend, files, disk->path, &file, err)
              : files->fds[BLOCK_IN_BASE] >= 0

@@ -11,7 +11,6 @@
 #include "base/log.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_nbd.h"
 #include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_fs.h"
@@ -142,7 +141,7 @@ static int add_disk_device(struct machine *m, unsigned index, const struct block
             err, EINVAL,
             "disk '%s': \"base\", \"base_file\" and \"map_file\" must be used together",
             disk->path);
-    int rc = block_nbd_is_address(disk->path)
+    int rc = disk_config_is_served(disk)
                  ? 0
                  : block_image_lock(files->fds[BLOCK_IN_IMAGE], disk->path, disk->read_only, err);
     if (rc == 0)
@@ -362,6 +361,9 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     int fd = m->lock_fds[index];
     if (fstat(fd, &st) < 0)
         return error_set_errno(err, errno, "disk '%s'", disk->path);
+    if (*size && disk->is_qcow2)
+        return machine_config_check_raw(&m->config, "the running machine can't resize the disk",
+                                        err);
     if (*size) {
         char text[32];
         if (!S_ISREG(st.st_mode) || disk->read_only)

@@ -28,7 +28,7 @@
 #define READ (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR)
 #define RUN  (READ | LANDLOCK_ACCESS_FS_EXECUTE)
 
-static const struct sandbox_readable readable[] = {
+const struct sandbox_readable confined_program_readable[] = {
     {"/usr", RUN},
     {"/bin", RUN},
     {"/lib", RUN},
@@ -102,7 +102,8 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     char *environment[FIXED_VARIABLES + PROXY_VARIABLES + 1] = {
         (char *)"PATH=/usr/bin:/bin", (char *)"LC_ALL=C", (char *)"HOME=/", NULL};
     struct sandbox_access allowed = {.machine_dir = p->directory,
-                                     .readable = p->has_network ? readable_with_network : readable,
+                                     .readable = p->has_network ? readable_with_network
+                                                                : confined_program_readable,
                                      .keeps_network = p->has_network,
                                      .is_peer = p->has_network,
                                      .user = user};

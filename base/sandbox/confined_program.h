@@ -12,8 +12,12 @@
 #include <sys/types.h>
 
 #include "base/error.h"
+#include "base/sandbox/sandbox.h"
 
 enum { CONFINED_COMPLAINT_SIZE = 300 };
+
+// What a program of the system needs to start.
+extern const struct sandbox_readable confined_program_readable[];
 
 struct confined_program {
     const char *const *arguments; // the first is an absolute path; NULL at the end

@@ -20,7 +20,7 @@
 #include "base/sandbox/sandbox.h"
 
 // A helper's descriptors: the socket to its parent, and then those of the request, in their order.
-enum { HELPER_SOCKET = 3, HELPER_FIRST_FD = 4, HELPER_FDS_LIMIT = 8 };
+enum { HELPER_SOCKET = 3, HELPER_FIRST_FD = 4, HELPER_FDS_LIMIT = 12 };
 
 // Capabilities with which root's helper reaches files and sockets that belong to other users.
 #define HELPER_FILE_ACCESS      (UINT64_C(1) << CAP_DAC_OVERRIDE | UINT64_C(1) << CAP_DAC_READ_SEARCH)

@@ -1,4 +1,4 @@
-// ferry disk: ls, inspect, rm, prune, outdate and check
+// ferry disk: ls, inspect, convert, rm, prune, outdate and check
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,6 +13,7 @@
 #include "cli/text/output.h"
 #include "host/disks/inventory_templates.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/disk_convert.h"
 
 struct disk_options {
     struct common_options common;
@@ -171,6 +172,43 @@ static const struct subcommand disk_inspect = {
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_inspect_run,
+};
+
+// ---- convert ----
+
+static void disk_print_converted(const json_t *converted)
+{
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (converted, i, disk)
+        printf("%s is now '%s'; '%s' is unchanged and detached\n", output_text_of(disk, "id"),
+               output_text_of(disk, "path"), output_text_of(disk, "from"));
+}
+
+static int disk_convert_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    json_auto_t *converted = json_array();
+    if (!name_is_valid(common->arguments[0]))
+        return options_usage_error(command, "name a machine: all its qcow2 disks are converted");
+    int r = disk_convert(common->runtime_dir, common->arguments[0], converted, err);
+    if (!r)
+        output_answer(json_incref(converted), common->format, disk_print_converted);
+    return r;
+}
+
+static const struct option_spec convert_options[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, {0}};
+
+static const struct subcommand disk_convert_command = {
+    .name = "disk convert",
+    .arguments = "NAME",
+    .summary = "gives a stopped machine raw copies of its qcow2 disks",
+    .details = "Snapshots, clones, backups and migrations need raw disks. The copy of web.qcow2 is "
+               "web.img, in the same directory. The qcow2 file stays as it is.",
+    .examples = "ferry disk convert web\n",
+    .options = convert_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_convert_run,
 };
 
 // ---- rm, prune ----
@@ -344,8 +382,9 @@ static const struct subcommand disk_check = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &disk_ls,    &disk_inspect, &disk_export_command, &disk_rm,
-    &disk_prune, &disk_outdate, &disk_check,          NULL,
+    &disk_ls, &disk_inspect, &disk_export_command, &disk_convert_command,
+    &disk_rm, &disk_prune,   &disk_outdate,        &disk_check,
+    NULL,
 };
 
 const struct subcommand command_disk = {

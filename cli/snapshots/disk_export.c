@@ -33,9 +33,9 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
     if (disk->state != DISK_STATE_CURRENT)
         fprintf(stderr, "note: the state of '%s' is '%s'\n", reference,
                 disk_state_names[disk->state]);
-    if (disk->number < 0)
-        return disk_export_files(&(struct disk_config){.path = disk->path, .base = disk->base},
-                                 file, err);
+    const struct disk_config files = inventory_files_of(disk);
+    if (disk->number < 0 || files.is_qcow2)
+        return disk_export_files(&files, file, err);
     snprintf(id, sizeof(id), "disk%d", disk->number);
     return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL, id, file, err);
 }

@@ -3,7 +3,9 @@
 #include <errno.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "host/pools/pools.h"
+#include "vmm/config/machine_config.h"
 #include "vmm/cpu/cpu_model.h"
 
 static const struct {
@@ -112,6 +114,8 @@ int constraints_check(const json_t *placement, const json_t *description, struct
         check_path(description, "initrd", err) || check_path(description, "firmware_vars", err))
         return -err->code;
     json_array_foreach (json_object_get(description, "disks"), i, one) {
+        if (strcmp(json_field_text(one, "format"), "qcow2") == 0)
+            return disk_config_refuse_qcow2(json_field_text(one, "path"), "a cluster", err);
         if (check_path(one, "path", err) || check_path(one, "base", err))
             return -err->code;
     }

@@ -288,6 +288,8 @@ static int check_paths(const struct machine_config *config, struct error *err)
                                                            config->firmware_vars};
     unsigned count = IMAGES;
     for (unsigned i = 0; i < config->disk_count; i++) {
+        if (config->disks[i].is_qcow2)
+            return disk_config_refuse_qcow2(config->disks[i].path, "a cluster", err);
         paths[count++] = config->disks[i].path;
         paths[count++] = config->disks[i].base;
     }

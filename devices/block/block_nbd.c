@@ -109,7 +109,7 @@ static const char *check_export(struct block_nbd *n, bool first)
     n->only_reads = nbd_library.nbd_is_read_only(n->handle) > 0 && !n->backend.read_only;
     if (n->only_reads && !n->endpoint.fenced)
         return "the server offers the disk read-only (add ',ro')";
-    uint64_t whole = (uint64_t)size - (uint64_t)size % NBD_SECTOR;
+    uint64_t whole = (uint64_t)size - (uint64_t)size % n->backend.logical_block_size;
     if (!first && whole < n->backend.size)
         return "the server's disk has shrunk";
     n->size_there = whole;
@@ -351,14 +351,18 @@ static void read_on_thread(void *opaque)
         return;
     while (!read->ended && n->phase == NBD_READY) // a lost connection has no callback
         wait_for_answers(n, end);
-    n->backend.settled(n->backend.opaque); // requests of the guest may have ended in the meantime
+    if (n->thread) // requests of the guest may have ended in the meantime
+        n->backend.settled(n->backend.opaque);
 }
 
 int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, uint64_t offset)
 {
     struct block_nbd *n = nbd_from_backend(backend);
     struct own_read read = {.nbd = n, .buffer = buffer, .length = length, .offset = offset};
-    io_thread_call(n->thread, read_on_thread, &read);
+    if (n->thread)
+        io_thread_call(n->thread, read_on_thread, &read);
+    else
+        read_on_thread(&read);
     return read.error;
 }
 
@@ -412,6 +416,10 @@ static void free_nbd(struct block_nbd *n)
 static void nbd_destroy(struct block_backend *backend)
 {
     struct block_nbd *n = nbd_from_backend(backend);
+    nbd_disconnect(n);
+    // When the machine has ended or has removed the disk, other programs expect to get the file.
+    if (!block_nbd_is_address(n->address) && shutdown(n->control_fd, SHUT_WR) == 0)
+        poll(&(struct pollfd){.fd = n->control_fd, .events = POLLRDHUP}, 1, DRAIN_LIMIT_MS);
     close(n->control_fd);
     free_nbd(n);
 }
@@ -515,7 +523,9 @@ int block_nbd_create(struct block_backend **backend, int control_fd, const char 
         n->timer_fd = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC | TFD_NONBLOCK);
     if (n->delay.limited && n->timer_fd < 0)
         r = error_set_errno(err, errno, "disk '%s': can't create a timer", address);
-    if (r == 0)
+    if (!block_nbd_is_address(address) && config->sector_size)
+        n->backend.logical_block_size = config->sector_size;
+    if (r == 0 && block_nbd_is_address(address))
         r = block_nbd_parse(address, &n->endpoint, err);
     if (r == 0)
         r = handshake(n, &limit, err);

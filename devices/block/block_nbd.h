@@ -47,10 +47,11 @@ int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, st
 
 // Waits some seconds for the first connection and the handshake, and stops when *cancelled becomes
 // true (may be NULL). Any thread may call it. On success the control socket belongs to the backend.
-// Errors name the address.
+// Errors name the address. It may also be the path of a file that the helper serves itself. Then
+// destroying the backend waits until the helper has closed the file.
 int block_nbd_create(struct block_backend **backend, int control_fd, const char *address,
                      const struct block_file_config *config, const atomic_bool *cancelled,
                      struct error *err);
-// Reads data for ferry itself, in addition to the guest's requests, and waits for it. After attach,
-// on any thread except the disk's. 0 or -errno.
+// Reads data for ferry itself, in addition to the guest's requests, and waits for it. On any thread
+// except the disk's. 0 or -errno.
 int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, uint64_t offset);

@@ -92,7 +92,8 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                          "'%s' was started by an older version of ferry, which can't track changes "
                          "for a backup: stop and start the machine, or migrate it",
                          home->machine);
-    int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
+    int r = b->blob ? machine_config_check_raw(config, "the machine can't be backed up", err)
+                    : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         r = backup_source_open_disk(&b->disks[i], err);
         source->disks[i].size = b->disks[i].reader.size;

@@ -107,9 +107,36 @@ struct inventory_disk *inventory_add_file(struct inventory_machine *machine, con
             return NULL;
         machine->disk_count++;
     }
+    json_decref(disk->backing);
+    disk->backing = NULL;
     free(disk->base);
     disk->base = base ? strdup(base) : NULL;
     return base && !disk->base ? NULL : disk;
+}
+
+// Adds a disk of a description or of disks.json.
+static struct inventory_disk *inventory_add_object(struct inventory_machine *machine,
+                                                   const json_t *object)
+{
+    struct inventory_disk *disk =
+        inventory_add_file(machine, json_field_text(object, "path"),
+                           json_string_value(json_object_get(object, "base")));
+    if (!disk || strcmp(json_field_text(object, "format"), "qcow2") != 0)
+        return disk;
+    disk->backing = json_array();
+    json_array_extend(disk->backing, json_object_get(object, "backing"));
+    return disk->backing ? disk : NULL;
+}
+
+struct disk_config inventory_files_of(const struct inventory_disk *disk)
+{
+    struct disk_config files = {.path = disk->path,
+                                .base = disk->base,
+                                .is_qcow2 = disk->backing != NULL,
+                                .read_only = true};
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT; i++)
+        files.backing[i] = (char *)json_string_value(json_array_get(disk->backing, i));
+    return files;
 }
 
 // ---- disks.json ----
@@ -123,6 +150,7 @@ static json_t *inventory_disk_to_json(const struct inventory_disk *disk)
     json_t *object = json_from_fields((const struct json_field[]){
         {"path", json_string(disk->path)},
         {"base", disk->base ? json_string(disk->base) : json_null()},
+        {"format", json_string(disk->backing ? "qcow2" : "raw")},
         {"state", json_string(disk_state_names[state])},
         {"made_by_ferry", json_boolean(disk->made_by_ferry)},
         {"read_only", json_boolean(disk->read_only)},
@@ -132,6 +160,8 @@ static json_t *inventory_disk_to_json(const struct inventory_disk *disk)
         {0},
     });
     disk_identity_to_json(&disk->identity, object);
+    if (disk->backing)
+        json_object_set(object, "backing", disk->backing);
     disk_stamp_to_json(&disk->stamp, object);
     return object;
 }
@@ -197,9 +227,7 @@ static int inventory_read_saved(const struct inventory *inventory,
         return 0;
     }
     json_array_foreach (json_object_get(document, "disks"), i, object) {
-        struct inventory_disk *disk =
-            inventory_add_file(machine, json_field_text(object, "path"),
-                               json_string_value(json_object_get(object, "base")));
+        struct inventory_disk *disk = inventory_add_object(machine, object);
         if (!disk)
             return -ENOMEM;
         disk_identity_from_json(&disk->identity, object, NULL);
@@ -256,8 +284,7 @@ static int inventory_add_described(struct inventory_machine *machine, const json
     const char *path = json_field_text(object, "path"), *id = json_field_text(object, "id");
     struct disk_identity identity;
     size_t known = machine->disk_count;
-    struct inventory_disk *disk =
-        inventory_add_file(machine, path, json_string_value(json_object_get(object, "base")));
+    struct inventory_disk *disk = inventory_add_object(machine, object);
     if (!disk)
         return -ENOMEM;
     if (machine->disk_count > known) {
@@ -518,6 +545,7 @@ void inventory_close(struct inventory *inventory)
         for (size_t i = 0; i < machine->disk_count; i++) {
             free(machine->disks[i].path);
             free(machine->disks[i].base);
+            json_decref(machine->disks[i].backing);
         }
         free(machine->disks);
         free(machine->directory);

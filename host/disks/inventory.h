@@ -27,6 +27,8 @@ struct inventory_disk {
     struct disk_identity identity;
     char *path;
     char *base; // NULL: none
+    // The allowed backing files of a qcow2 disk, as an array. NULL: the disk is raw.
+    json_t *backing;
     int number; // the N of "diskN"; -1 if the description doesn't list the disk
     enum disk_state state;
     struct disk_stamp stamp; // taken when the machine left, or detached the disk
@@ -83,10 +85,12 @@ struct inventory_machine *inventory_find_machine(const struct inventory *invento
 struct inventory_disk *inventory_find_file(const struct inventory_machine *machine,
                                            const char *path);
 // Returns the entry for `path`, and sets its base, which may be NULL. A missing entry is added as a
-// current disk that the user has made, which invalidates pointers to other entries. Returns NULL if
-// out of memory.
+// current raw disk that the user has made, which invalidates pointers to other entries. Returns
+// NULL if out of memory.
 struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
                                           const char *base);
+// Describes a disk's files for reading. The strings stay the entry's.
+struct disk_config inventory_files_of(const struct inventory_disk *disk);
 // Writes the machine's disks.json durably. The inventory must be locked.
 int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
                    struct error *err);
@@ -123,6 +127,10 @@ int inventory_check_readable(const struct inventory *inventory,
 // Fails with -EBUSY if a machine, an overlay or a snapshot needs the file, or may do so.
 int inventory_check_unneeded(const struct inventory *inventory, const char *path,
                              const struct inventory_machine *except, struct error *err);
+// Fails with -EBUSY if an overlay or a snapshot relies on the file's present contents, or may do
+// so.
+int inventory_check_not_base(const struct inventory *inventory, const char *path,
+                             struct error *err);
 // Fails with -EBUSY if another machine is known to need a file that would be deleted with this
 // machine.
 int inventory_check_independent(const struct inventory *inventory,

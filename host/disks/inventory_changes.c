@@ -161,6 +161,7 @@ int inventory_attach(const char *root, const char *name, const struct machine_co
         struct inventory_disk *disk = inventory_add_file(machine, config->path, config->base);
         if (!disk)
             return error_set(err, ENOMEM, "out of memory");
+        disk->backing = config->is_qcow2 ? disk_config_backing_json(config) : NULL;
         disk->identity = config->identity;
         disk->state = DISK_STATE_CURRENT;
         disk->stamp = disk_stamp_read(disk->path);

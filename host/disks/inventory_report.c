@@ -9,6 +9,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/inventory.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 // ---- names ----
 
@@ -105,8 +106,14 @@ json_t *inventory_list_needs(const struct inventory *inventory,
                                    inventory_needs_base(disk) ? disk->base : NULL};
             for (size_t k = 0; k < 2 && !disk->is_forgotten; k++)
                 if (paths[k])
-                    r |= json_array_append_new(
-                        needs, json_pack("{s:s, s:s}", "path", paths[k], "user", machine->name));
+                    r |= json_array_append_new(needs, json_pack("{s:s, s:s, s:b}", "path", paths[k],
+                                                                "user", machine->name, "attached",
+                                                                k == 0));
+            bool is_gone = disk->is_forgotten || (disk->is_missing && disk->number < 0);
+            for (size_t k = 0; k < json_array_size(disk->backing) && !is_gone; k++)
+                r |= json_array_append_new(needs, json_pack("{s:O, s:s}", "path",
+                                                            json_array_get(disk->backing, k),
+                                                            "user", machine->name));
         }
         r |= json_array_extend(needs, machine->needs);
     }
@@ -163,6 +170,21 @@ int inventory_check_unneeded(const struct inventory *inventory, const char *path
 {
     int r = inventory_check_needs(inventory, except, inventory_matches_file, path, err);
     return r ? r : inventory_check_readable(inventory, except, err);
+}
+
+int inventory_check_not_base(const struct inventory *inventory, const char *path, struct error *err)
+{
+    json_auto_t *needs = inventory_list_needs(inventory, NULL);
+    const json_t *need;
+    size_t i;
+    json_array_foreach (needs, i, need) {
+        const char *user = json_field_text(need, "user");
+        if (!json_is_true(json_object_get(need, "attached")) &&
+            inventory_is_same_file(path, json_field_text(need, "path")))
+            return error_set(err, EBUSY, "'%s' needs '%s' as it is: change a copy", user, path);
+    }
+    return needs ? inventory_check_readable(inventory, NULL, err)
+                 : error_set(err, ENOMEM, "out of memory");
 }
 
 static bool inventory_matches_machine(const void *machine, const char *path)
@@ -242,6 +264,10 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
         json_array_append_new(users, json_string(machine->name));
     if (stat(disk->path, &st) != 0)
         st = (struct stat){0};
+    struct qcow2_header header;
+    char backing[PATH_MAX];
+    if (disk->backing && qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) == 0)
+        st.st_size = (off_t)header.size;
     if (block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0)
         json_array_append_new(files, json_string(map));
     json_t *object = json_from_fields((const struct json_field[]){
@@ -251,6 +277,7 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
         {"history", json_array()},
         {"state", json_string(disk_state_names[is_plugged ? DISK_STATE_CURRENT : disk->state])},
         {"path", json_string(disk->path)},
+        {"format", json_string(disk->backing ? "qcow2" : "raw")},
         {"files", files},
         {"made_by", json_string(disk->made_by_ferry ? "ferry" : "user")},
         {"read_only", json_boolean(disk->read_only)},
@@ -263,6 +290,8 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
     disk_identity_to_json(&disk->identity, object);
     if (inventory_needs_base(disk))
         json_object_set_new(object, "base", json_string(disk->base));
+    if (disk->backing)
+        json_object_set(object, "backing", disk->backing);
     if (machine->outgoing && disk->state != DISK_STATE_DETACHED)
         json_object_set_new(object, "moved_to",
                             json_string(json_field_text(machine->outgoing, "target")));
@@ -307,6 +336,10 @@ static int inventory_check_disk(const struct inventory_machine *machine,
     if (disk->state == DISK_STATE_INCOMPLETE)
         return error_set(err, ESTALE, "'%s' is incomplete: a migration hasn't finished copying it",
                          disk->path);
+    auto_chain struct qcow2_chain chain = {0};
+    const struct disk_config described = inventory_files_of(disk);
+    if (described.is_qcow2)
+        return qcow2_chain_open(&chain, &described, false, err);
     struct block_files files = {{block_image_open(disk->path, &config, err), -1, -1}};
     int r = files.fds[BLOCK_IN_IMAGE] < 0 ? files.fds[BLOCK_IN_IMAGE] : 0;
     if (!r && inventory_needs_base(disk))

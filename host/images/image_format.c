@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "vmm/qcow2/qcow2_header.h"
 
 struct magic {
     size_t offset, length;
@@ -78,15 +79,6 @@ static bool is_disk(const uint8_t *bytes, size_t length)
     return false;
 }
 
-// The header of qcow2 (docs/interop/qcow2.txt of QEMU). All numbers are big-endian.
-enum {
-    QCOW2_VERSION = 4,
-    QCOW2_BACKING = 8,     // offset of the name of the backing file
-    QCOW2_ENCRYPTION = 32, // method
-    QCOW2_FEATURES = 72,   // incompatible features, from version 3 on
-    QCOW2_EXTERNAL_DATA = 4,
-};
-
 static uint64_t big_endian(const uint8_t *bytes, size_t length)
 {
     uint64_t value = 0;
@@ -97,17 +89,16 @@ static uint64_t big_endian(const uint8_t *bytes, size_t length)
 
 static int check_qcow2(const uint8_t *bytes, size_t length, struct error *err)
 {
-    uint64_t version = length < QCOW2_FEATURES + 8 ? 0 : big_endian(bytes + QCOW2_VERSION, 4);
-    if (version != 2 && version != 3)
-        return error_set(err, EINVAL,
-                         "the qcow2 header is damaged, or its version is neither 2 nor 3");
-    if (big_endian(bytes + QCOW2_BACKING, 8))
+    struct qcow2_header header;
+    if (qcow2_header_parse(bytes, length, &header, err) != 0)
+        return -EINVAL;
+    if (*header.backing)
         return error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
-    if (version == 3 && big_endian(bytes + QCOW2_FEATURES, 8) & QCOW2_EXTERNAL_DATA)
+    if (header.has_data_file)
         return error_set(err, EINVAL,
                          "its data are in another file: merge both first (qemu-img convert -O "
                          "qcow2)");
-    if (big_endian(bytes + QCOW2_ENCRYPTION, 4))
+    if (header.is_encrypted)
         return error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
     return 0;
 }

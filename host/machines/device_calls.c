@@ -7,7 +7,6 @@
 
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
-#include "devices/block/block_nbd.h"
 #include "devices/block/rbd_address.h"
 #include "host/disks/lock_helper.h"
 #include "host/machines/image_check.h"
@@ -30,7 +29,7 @@ static int device_check_disks_open(const struct machine_config *config, struct e
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct block_files files;
-        if (block_nbd_is_address(config->disks[i].path))
+        if (disk_config_is_served(&config->disks[i]))
             continue;
         int r = machine_files_open_disk(&config->disks[i], false, &files, err);
         if (r)
@@ -101,8 +100,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     unsigned count = 0;
     int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
     // The machine locks image files itself, because it may already hold their locks. Only a Ceph
-    // image is locked here, by its helper process.
-    bool lock = !managed && rbd_address_is(disk->path);
+    // image or a qcow2 file is locked here, for its helper process.
+    bool lock = !managed && (rbd_address_is(disk->path) || disk->is_qcow2);
     if (r == 0)
         r = machine_files_open_disk(disk, lock, &files, err);
     if (r == 0 && managed && !disk->read_only) {

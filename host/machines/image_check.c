@@ -16,6 +16,7 @@
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
 #include "vmm/doctor/doctor.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 static int lives_at_cpl3(const struct machine_config *config, int fd, bool *answer,
                          struct error *err)
@@ -79,11 +80,12 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                          "it is the guest's data, add ,format=raw",
                          disk->path,
                          format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a description");
-    return error_set(err, EINVAL,
-                     "disk image '%s' is a %s image, and disks must be raw: convert it with "
-                     "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
-                     "it is the guest's data, add ,format=raw",
-                     disk->path, image_format_name(format));
+    return error_set(
+        err, EINVAL,
+        "disk image '%s' is a %s image, and disks must be raw or qcow2: convert it with "
+        "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
+        "it is the guest's data, add ,format=raw",
+        disk->path, image_format_name(format));
 }
 
 // Even a disk in an unknown format must consist of whole sectors.
@@ -105,6 +107,15 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     enum image_format format;
     int r = image_format_find_in_file(fd, &found, &format, err);
     bool is_raw = disk->base || disk->is_raw;
+    // An overlay without its base is refused later, with the right advice.
+    if (!is_raw && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
+        is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
+        if (!is_raw)
+            return error_set(err, EINVAL,
+                             "disk image '%s' begins like a qcow2 image, but a guest could have "
+                             "written that: add ,format=qcow2 or ,format=raw",
+                             disk->path);
+    }
     if (r == -EINVAL && !is_raw)
         return error_prefix(err, "disk image '%s' (if it is the guest's data, add ,format=raw)",
                             disk->path);
@@ -112,9 +123,6 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     err->code = 0;
     if (r == -ENODATA && !is_raw)
         return check_unknown(disk, fd, err);
-    // An overlay without its base is refused later, with the right advice.
-    is_raw |= !r && format == IMAGE_FORMAT_QCOW2 &&
-              block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
     if (!r && !is_raw && format != IMAGE_FORMAT_RAW && format != IMAGE_FORMAT_CDROM)
         return refuse_format(disk, format, err);
     if (!disk->sector_size && found.sector_size > BOOT_DISK_SECTOR)
@@ -136,11 +144,19 @@ static int image_check_disk(struct disk_config *disk, struct error *err)
                : 0;
 }
 
+static int image_check_qcow2(const struct disk_config *disk, struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    int r = disk_config_check_format(disk, err);
+    return r ? r : qcow2_chain_open(&chain, disk, false, err);
+}
+
 int image_check_disks(struct machine_config *config, struct error *err)
 {
     int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++)
-        r = image_check_disk(&config->disks[i], err);
+        r = config->disks[i].is_qcow2 ? image_check_qcow2(&config->disks[i], err)
+                                      : image_check_disk(&config->disks[i], err);
     return r;
 }
 
@@ -150,7 +166,7 @@ void image_check_sizes(struct machine_config *config)
         struct disk_config *disk = &config->disks[i];
         const unsigned sector = disk->sector_size ? disk->sector_size : BOOT_DISK_SECTOR;
         struct stat st;
-        if (disk->base || stat(disk->path, &st) != 0 || !S_ISREG(st.st_mode))
+        if (disk->base || disk->is_qcow2 || stat(disk->path, &st) != 0 || !S_ISREG(st.st_mode))
             continue;
         const uint64_t size = (uint64_t)st.st_size;
         const unsigned rest = (unsigned)(size % sector);

@@ -11,9 +11,9 @@
 int image_check(const struct runtime_dir *dir, const struct machine_config *config, int kvm_fd,
                 int kernel_fd, struct error *err);
 
-// Refuses files that aren't raw disks, such as qcow2 or an archive: the guest would see the file's
+// Refuses files that lack their disk's format, such as an archive: the guest would see the file's
 // own contents, and could destroy them. Sets each disk's sector size to match its partition table,
-// unless the description specifies a size. Returns 0 or -EINVAL with a message.
+// unless the description specifies a size. Returns 0 or -errno with a message.
 int image_check_disks(struct machine_config *config, struct error *err);
 // For disks that a user adds, after image_check_disks(). Guests only see whole sectors, so the size
 // of a writable disk is rounded up to a whole sector. Logs a warning for a read-only file.

@@ -25,6 +25,7 @@
 #include "vmm/helpers/helper.h"
 #include "vmm/helpers/helper_passt.h"
 #include "vmm/machine.h"
+#include "vmm/qcow2/qcow2_helper.h"
 
 static int open_kvm(struct error *err)
 {
@@ -54,7 +55,8 @@ static int machine_files_check_disk(const struct disk_config *disk, struct error
         block_incomplete_exists(disk->path) || access(disk->path, F_OK) == 0 || errno != ENOENT)
         return 0;
     return error_set(err, ENOENT, "disk image '%s' can't be opened: No such file or directory%s",
-                     disk->path, disk->read_only ? "" : " (add ',size=20G' to create it)");
+                     disk->path,
+                     disk->read_only || disk->is_qcow2 ? "" : " (add ',size=20G' to create it)");
 }
 
 static int machine_files_check_net(const struct net_config *net, struct error *err)
@@ -181,6 +183,10 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
         .cache = disk->cache, .read_only = disk->read_only, .no_links = disk->no_links};
     int *image_fd = &files->fds[BLOCK_IN_IMAGE];
     *files = (struct block_files){{-1, -1, -1}};
+    // The server caches the file's tables, so it can't open the file before it has the lock.
+    if (disk->is_qcow2)
+        return lock ? qcow2_helper_serve(disk, image_fd, err)
+                    : disk_config_refuse_qcow2(disk->path, "a cluster or a migration", err);
     if (rbd_address_is(disk->path))
         return helper_rbd_start(disk->path, disk->read_only, lock, image_fd, err);
     if (block_nbd_is_address(disk->path))

@@ -120,6 +120,8 @@ int machine_options_make_absolute(struct machine_config *config, struct error *e
             r = make_absolute(&config->disks[i].path, err);
             if (!r)
                 r = make_absolute(&config->disks[i].base, err);
+            for (unsigned k = 0; k < DISK_BACKING_LIMIT && !r; k++)
+                r = make_absolute(&config->disks[i].backing[k], err);
         }
     return r;
 }

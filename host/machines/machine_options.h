@@ -49,8 +49,11 @@ int machine_option_set_text(char **member, const char *text, struct error *err);
             "x86-64-v2 to -v4; add ,+FEATURE or ,-FEATURE to change it (host)"),                   \
         MEMBER_CALL_OPTION(                                                                        \
             "disk", "FILE[,OPTION]...", machine_option_add_disk, type, config,                     \
-            "a raw disk image, a block device, nbd://HOST[:PORT][/EXPORT] or rbd:POOL/IMAGE. "     \
+            "a raw or qcow2 disk image, a block device, nbd://HOST[:PORT][/EXPORT] or "            \
+            "rbd:POOL/IMAGE. "                                                                     \
             "Options: ro; size=SIZE: creates a missing image, and enlarges a smaller one; "        \
+            "format=raw or qcow2 (the default for NAME.qcow2); backing=FILE: allows a backing "    \
+            "file of a qcow2 image; "                                                              \
             "base=IMAGE: the raw image that a new disk is based on; cache=writeback, none "        \
             "(bypasses the host's page cache) or unsafe (flushes do nothing); sector=512 or "      \
             "4096, as the guest sees it; reconnect-delay=TIME: how long requests wait for an NBD " \

@@ -75,6 +75,8 @@ static void spawn_check_description(struct spawn_document *d, const struct machi
     for (unsigned i = 0; i < config->disk_count; i++) {
         spawn_check_text(d, config->disks[i].path);
         spawn_check_text(d, config->disks[i].base);
+        for (unsigned k = 0; k < DISK_BACKING_LIMIT; k++)
+            spawn_check_text(d, config->disks[i].backing[k]);
     }
     for (unsigned i = 0; i < config->net_count; i++)
         spawn_check_text(d, config->nets[i].interface);

@@ -277,7 +277,7 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
                              "'%s' is a kernel, and --kernel names another: use only one", what);
         return machine_option_set_text(&config->kernel, what, err);
     case BOOT_SOURCE_DISK:
-        return machine_option_add_disk_path(config, what, "", true, err);
+        return machine_option_add_disk_path(config, what, ",format=raw", true, err);
     case BOOT_SOURCE_CDROM:
         return new_machine_add_installer(machine, config, what, err);
     case BOOT_SOURCE_FORMAT:

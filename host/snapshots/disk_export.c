@@ -15,6 +15,7 @@
 #include "host/machines/machine_files.h"
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshots_internal.h"
+#include "vmm/qcow2/qcow2_helper.h"
 
 struct export_format {
     const char *name, *options; // as qemu-img calls them
@@ -50,7 +51,13 @@ static int disk_export_publish(const char *complete, const char *file, struct er
 int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
                         struct error *err)
 {
-    const struct export_format *format = disk_export_format_of(file);
+    return disk_export_as(file, write_raw, opaque, file, err);
+}
+
+int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
+                   const char *file, struct error *err)
+{
+    const struct export_format *format = disk_export_format_of(extension);
     char folder[PATH_MAX], raw[PATH_MAX + 16], converted[PATH_MAX + 16];
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
@@ -100,6 +107,8 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
         return error_set(err, ENOTSUP,
                          "'%s' is a whole disk on a server: copy it with qemu-img convert",
                          disk->path);
+    if (disk->is_qcow2)
+        return disk_config_refuse_qcow2(disk->path, "this command", err);
     if (block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_COPY)
         reading.base = NULL;
     int r = machine_files_open_disk(&reading, true, &files, err);
@@ -169,7 +178,16 @@ int disk_export(const struct snapshot_home *home, const char *snapshot, const ch
     return disk_export_open(home, snapshot, id, disk_export_to_file, (char *)file, err);
 }
 
+static int disk_export_write_qcow2(void *disk, const char *raw, struct error *err)
+{
+    auto_close int fd = open(raw, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    return fd < 0 ? error_set_errno(err, errno, "creating '%s'", raw)
+                  : qcow2_helper_convert(disk, fd, err);
+}
+
 int disk_export_files(const struct disk_config *disk, const char *file, struct error *err)
 {
+    if (disk->is_qcow2)
+        return disk_export_written(disk_export_write_qcow2, (void *)disk, file, err);
     return disk_export_open_files(disk, disk_export_to_file, (char *)file, err);
 }

@@ -30,3 +30,7 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
 typedef int disk_export_writer(void *opaque, const char *raw, struct error *err);
 int disk_export_written(disk_export_writer *write_raw, void *opaque, const char *file,
                         struct error *err);
+// The same in the format of `extension`, such as ".qcow2". With "", the file stays as it is
+// written.
+int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
+                   const char *file, struct error *err);

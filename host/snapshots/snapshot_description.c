@@ -37,6 +37,10 @@ int snapshot_describe_disk(struct machine_config *config, const struct disk_conf
     copy->slot = 0;
     copy->path = strdup(disk->path);
     copy->base = disk->base ? strdup(disk->base) : NULL;
+    memset(copy->backing, 0, sizeof(copy->backing));
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
+        if (disk_config_allow_backing(copy, disk->backing[i], err) != 0)
+            return -ENOMEM;
     return !copy->path || (disk->base && !copy->base) ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 

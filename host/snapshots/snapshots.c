@@ -241,6 +241,8 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                                    .fd = -1,
                                    .files = json_array(),
                                    .description = machine_config_to_json(config)};
+    if (machine_config_check_raw(config, "the machine can't have snapshots", err) != 0)
+        return -ENOTSUP;
     copy->snapshots = snapshots_lock(home, err);
     if (copy->snapshots < 0)
         return copy->snapshots;

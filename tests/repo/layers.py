@@ -82,6 +82,7 @@ STARTS_PROGRAMS = {
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/passt_process.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
+    "vmm/qcow2/qcow2_helper.c": "qemu-nbd qemu-img",
 }
 # These files find ferry's own program, and don't start it.
 FINDS_OWN_PROGRAM = {
@@ -113,6 +114,7 @@ FORKS = {
     "host/diagnose/self_test_guest.c": (1, "executes ferry-machine"),
     "host/machines/supervisor.c": (1, "the part of a machine that stays outside the sandbox"),
     "host/provision/boot_reader.c": (2, "the command continues in the background, and executes ferry-machine"),
+    "vmm/qcow2/qcow2_helper.c": (1, "enters a stricter filter, and executes a program"),
 }
 FORK = re.compile(r"(?<![\w>.])(?<!^pid_t )(?:v?fork|_Fork|forkpty|clone3?|daemon|process_fork|program_fork_detached)\("
                   r"|syscall\(\s*(?:SYS|__NR)_(?:v?fork|clone)", re.M)
@@ -200,7 +202,7 @@ def check_symbols():
              and not upward_calls("vmm/a.o: f T 0 1\nhost/disks/b.o: f U\n"))
     print(f"{'ok' if works else 'not ok'} - a call that points up is found")
     objects = sorted({path.relative_to(ROOT).with_suffix(".o") for layer in LAYERS for path in (ROOT / layer).rglob("*.c")
-                      if path.name != "compile_main.c"})  # a tool of the build
+                      if path.name not in ("compile_main.c", "descriptors_main.c")})  # these aren't linked with ferry
     wrong = upward_calls(subprocess.check_output(["nm", "-gPA", *objects], cwd=ROOT / "build/obj", text=True))
     print(f"{'not ok' if wrong else 'ok'} - every call points down", *wrong, sep="\n# ")
     return works and not wrong

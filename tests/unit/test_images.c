@@ -136,7 +136,7 @@ START_TEST(it_refuses_qcow2_disks_that_need_other_files)
 {
     uint8_t header[104] = "QFI\xfb\0\0\0\x03";
     enum image_format found;
-    header[15] = 1; // offset of the backing file's name
+    header[15] = header[19] = 1; // offset and length of the backing file's name
     ck_assert_int_eq(find_format(header, sizeof(header), &found), -EINVAL);
     header[15] = 0;
     header[79] = 4; // external data

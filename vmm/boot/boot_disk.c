@@ -292,7 +292,12 @@ enum firmware boot_disk_choose_firmware(int fd, enum firmware preferred)
 {
     struct boot_disk found;
     boot_disk_probe_fd(&found, fd);
-    if (found.uefi != found.bios)
-        return found.uefi ? FIRMWARE_UEFI : FIRMWARE_BIOS;
-    return preferred || !found.uefi ? preferred : FIRMWARE_UEFI;
+    return boot_disk_firmware(&found, preferred);
+}
+
+enum firmware boot_disk_firmware(const struct boot_disk *found, enum firmware preferred)
+{
+    if (found->uefi != found->bios)
+        return found->uefi ? FIRMWARE_UEFI : FIRMWARE_BIOS;
+    return preferred || !found->uefi ? preferred : FIRMWARE_UEFI;
 }

@@ -44,3 +44,5 @@ int boot_disk_read_fd(void *opaque, uint64_t offset, void *buffer, size_t length
 // Chooses the firmware for the disk in a file: the only one that can boot it, or else `preferred`.
 // Without a preference it is UEFI if the disk can boot by both, and none if it can't boot at all.
 enum firmware boot_disk_choose_firmware(int fd, enum firmware preferred);
+// The same for a disk that has been probed.
+enum firmware boot_disk_firmware(const struct boot_disk *found, enum firmware preferred);

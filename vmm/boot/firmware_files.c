@@ -10,9 +10,9 @@
 #include "base/files/confined_path.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
-#include "devices/block/block_nbd.h"
 #include "vmm/boot/boot_disk.h"
 #include "vmm/boot/uefi_variables.h"
+#include "vmm/qcow2/qcow2_helper.h"
 
 // ---- choosing by the disks ----
 
@@ -34,13 +34,18 @@ static int firmware_files_open_disk(const struct disk_config *disk)
                        : disk->base ? disk->base
                                     : block_incomplete_find_data(disk->path, data);
     // Non-blocking, so that opening a FIFO cannot block.
-    return block_nbd_is_address(path) ? -1 : path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
+    return !disk || disk_config_is_served(disk)
+               ? -1
+               : path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
 }
 
 // Whether a machine can boot from the disk, and by what.
 static enum firmware probe(const struct disk_config *disk)
 {
     enum firmware firmware = FIRMWARE_NONE;
+    struct boot_disk found;
+    if (disk && disk->is_qcow2 && qcow2_helper_probe(disk, &found, &(struct error){0}) == 0)
+        return boot_disk_firmware(&found, FIRMWARE_NONE);
     int fd = firmware_files_open_disk(disk);
     if (fd >= 0) {
         firmware = boot_disk_choose_firmware(fd, FIRMWARE_NONE);

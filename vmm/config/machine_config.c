@@ -59,6 +59,7 @@ void config_free_disk(struct disk_config *disk)
     free(disk->path);
     free(disk->base);
     disk->path = disk->base = NULL;
+    disk_config_clear_backing(disk);
 }
 
 void config_clear_disks(struct machine_config *config)
@@ -251,12 +252,12 @@ static int check_disks(const struct machine_config *config, struct error *err)
         struct block_nbd_endpoint endpoint;
         if (block_nbd_is_address(a->path) && block_nbd_parse(a->path, &endpoint, err) < 0)
             return -EINVAL;
-        if (a->reconnect_delay.limited && !block_nbd_is_address(a->path))
+        if (a->reconnect_delay.limited && !disk_config_is_served(a))
             return error_set(err, EINVAL,
                              "disk '%s': only the disk of an NBD server has a reconnect-delay",
                              a->path);
         int r = check_size_and_base(a, err);
-        if (r)
+        if (r || (r = disk_config_check_format(a, err)))
             return r;
         for (unsigned j = 0; j < i; j++) {
             const struct disk_config *b = &config->disks[j];

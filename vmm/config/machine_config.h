@@ -21,6 +21,7 @@
 enum {
     MACHINE_CPUS_LIMIT = 64,
     MACHINE_DISKS_LIMIT = 16,
+    DISK_BACKING_LIMIT = 8,
     MACHINE_NETS_LIMIT = 8,
     MACHINE_NET_QUEUES_LIMIT = 8, // queue pairs of one card
     MACHINE_OEM_STRINGS_LIMIT = 16,
@@ -39,8 +40,11 @@ struct disk_config {
                    // has only the changes (devices/block/block_overlay.h).
     uint64_t size; // at the start, an image that is missing or smaller gets this size; 0: as it is
     // It is a raw image, whatever it begins with. Guests write what they like to their disks, so
-    // this holds for all disks of a description. Never saved.
+    // this holds for all disks of a description that aren't qcow2. Never saved.
     bool is_raw;
+    // The user has said that it is a qcow2 file, which a helper serves (vmm/qcow2/qcow2_helper.h).
+    bool is_qcow2;
+    char *backing[DISK_BACKING_LIMIT]; // the files that its headers may name; the rest is NULL
     // Do not follow symbolic links in the path: whoever sent the machine may be able to make some.
     bool no_links;
     // Only this host can reach the storage, so a lock on a block device keeps all others away. The
@@ -179,6 +183,21 @@ int machine_config_add_share(void *to, const char *text, struct error *err);
 // thing that is impossible with it.
 int machine_config_check_no_shares(const struct machine_config *config, const char *what,
                                    struct error *err);
+
+// The same for a qcow2 disk. The message names the command that converts the machine's disks.
+int machine_config_check_raw(const struct machine_config *config, const char *what,
+                             struct error *err);
+// Returns -ENOTSUP with the message that `what`, such as "a cluster", can't use this qcow2 file.
+int disk_config_refuse_qcow2(const char *path, const char *what, struct error *err);
+// Whether the machine reaches the disk by NBD, and so has a socket instead of a file.
+bool disk_config_is_served(const struct disk_config *disk);
+// Refuses options that don't fit the disk's format: -EINVAL with a message.
+int disk_config_check_format(const struct disk_config *disk, struct error *err);
+// Adds a copy of `path` to disk->backing. Returns 0, or -errno with a message.
+int disk_config_allow_backing(struct disk_config *disk, const char *path, struct error *err);
+void disk_config_clear_backing(struct disk_config *disk);
+// Returns disk->backing as a new array.
+json_t *disk_config_backing_json(const struct disk_config *disk);
 
 // Parses a --vsock option: cid=N,socket=PATH.
 int machine_config_set_vsock(void *to, const char *text, struct error *err);

@@ -40,3 +40,7 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
                        struct error *err);
 // Appends what the guest may reach (vmm/net_reach.h).
 int config_add_allow(struct net_config *net, const char *entry, struct error *err);
+
+// machine_config_qcow2.c: read the keys "format" and "backing" of a disk.
+int config_read_disk_format(struct disk_config *disk, const json_t *value, struct error *err);
+int config_read_backing(struct disk_config *disk, const json_t *value, struct error *err);

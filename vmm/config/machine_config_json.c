@@ -203,6 +203,8 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
         return config_json_read_text(*key == 'p' ? &disk->path : &disk->base, false, value, err)
                    ? error_prefix(err, "%s", key)
                    : 0;
+    if (strcmp(key, "format") == 0 || strcmp(key, "backing") == 0)
+        return (*key == 'f' ? config_read_disk_format : config_read_backing)(disk, value, err);
     if (strcmp(key, "size") == 0)
         return read_size(&disk->size, value, err) ? error_prefix(err, "size") : 0;
     if (strcmp(key, "read_only") == 0 || strcmp(key, "no_links") == 0) {
@@ -290,6 +292,10 @@ json_t *machine_config_disk_json(const struct machine_config *config, unsigned i
     json_object_set_new(object, "path", json_string(disk->path));
     if (disk->base)
         json_object_set_new(object, "base", json_string(disk->base));
+    if (disk->is_qcow2) {
+        json_object_set_new(object, "format", json_string("qcow2"));
+        json_object_set_new(object, "backing", disk_config_backing_json(disk));
+    }
     if (disk->size)
         json_object_set_new(object, "size", json_integer((json_int_t)disk->size));
     json_object_set_new(object, "read_only", json_boolean(disk->read_only));

@@ -72,8 +72,9 @@ static bool set_disk_option(struct disk_config *disk, const char *option)
         disk->read_only = true;
         return true;
     }
-    if (strcmp(option, "format=raw") == 0) {
-        disk->is_raw = true;
+    if (strcmp(option, "format=raw") == 0 || strcmp(option, "format=qcow2") == 0) {
+        disk->is_raw = strcmp(value, "raw") == 0;
+        disk->is_qcow2 = !disk->is_raw;
         return true;
     }
     if (!*value)
@@ -115,20 +116,27 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
         char *option = config_take_text(&at);
         if (!option)
             return error_set(err, ENOMEM, "out of memory");
-        int r = machine_limits_set_option(&disk->limits, option, strlen(option), err);
+        bool is_backing = strncmp(option, "backing=", 8) == 0;
+        int r = is_backing ? disk_config_allow_backing(disk, option + 8, err)
+                           : machine_limits_set_option(&disk->limits, option, strlen(option), err);
         if (r < 0)
             error_prefix(err, "disk '%s'", text);
-        else if (!r && !set_disk_option(disk, option))
+        else if (!r && !is_backing && !set_disk_option(disk, option))
             r = error_set(err, EINVAL,
                           "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
                           "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
-                          "sector=4096, format=raw, reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
+                          "sector=4096, format=raw, format=qcow2, backing=FILE, "
+                          "reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
                           "; a comma in a path is written twice)",
                           text, option);
         free(option);
         if (r < 0)
             return r;
     }
+    // The name may decide, because the user has chosen it. A guest may have chosen the contents.
+    const char *dot = strrchr(disk->path, '.');
+    if (!disk->is_raw && !disk_config_is_served(disk))
+        disk->is_qcow2 = dot && strcmp(dot, ".qcow2") == 0;
     return *disk->path ? 0 : error_set(err, EINVAL, "disk '%s': no path given", text);
 }
 

@@ -19,7 +19,7 @@ enum { PAGE = 4096, SPREAD = DISK_SAMPLE_RANGES - BLOCK_TRAIL };
 
 static bool is_nbd(const struct machine *m, unsigned index)
 {
-    return block_nbd_is_address(m->config.disks[index].path);
+    return disk_config_is_served(&m->config.disks[index]);
 }
 
 void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_LIMIT])

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/control/control_server.h"
+#include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/net/net_backend.h"
@@ -200,7 +201,8 @@ static int control_devices_add_disk(struct control_devices *d, struct control_re
     int rc = take_disk_files(request, disk, &files, err), epoch_fd = -1;
     if (rc < 0)
         return rc;
-    *comes = path && block_nbd_is_address(path);
+    *comes = path &&
+             (block_nbd_is_address(path) || strcmp(json_field_text(disk, "format"), "qcow2") == 0);
     if (epoch_file)
         rc = epoch_fd = control_request_take_fd(request, epoch_file, err);
     json_object_del(disk, "epoch_file");

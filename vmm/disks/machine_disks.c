@@ -9,7 +9,6 @@
 #include "base/log.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
-#include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/firmware/flash.h"
 #include "devices/virtio/virtio_blk.h"
@@ -27,7 +26,7 @@
 // write.
 static bool machine_disks_is_file(const struct disk_config *disk)
 {
-    return !block_nbd_is_address(disk->path);
+    return !disk_config_is_served(disk);
 }
 
 static bool is_to_be_flushed(const struct disk_config *disk)

@@ -42,6 +42,7 @@ KINDS = {
     "ferry-net": Kind(2, capable=True),
     "ferry-ovf": Kind(own_user=True),
     "ferry-passt": Kind(variables=("PATH",), capable=True),
+    "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
     "ferry-relay": Kind(3, own_user=True),
     "ferry-sanlock": Kind(2, variables=("SANLOCK_RUN_DIR",), capable=True),
@@ -242,6 +243,8 @@ def use_shared_disks():
 
 
 def use_devices():
+    run("qemu-img create -f qcow2 disk.qcow2 1M")
+    run(machine("served", "--disk disk.qcow2"))
     os.mkdir("folder")
     run(machine("pc", f"--screen --net user --net socket={work}/net,listen --vsock cid=7,socket={work}/vsock --share {work}/folder"))
     command = start("ferry screen pc --listen 5900")

@@ -103,7 +103,7 @@ size() {
 size none '\0\0\0\0\0\0\0\0'
 says "a disk without a size" 1 "*qemu-img *" imports "$work/none.qcow2"
 size negative '\377\377\377\377\377\377\377\377'
-says "a disk with a negative size" 1 "*qemu-img reports: *" imports "$work/negative.qcow2"
+says "a disk with a negative size" 1 "*header is damaged*" imports "$work/negative.qcow2"
 size larger '\0\0\0\020\0\0\0\0'
 says "a disk that is larger than its tables" 1 "*qemu-img reports: *" imports "$work/larger.qcow2"
 head -c 5000001 "$work/disk.raw" >"$work/odd.raw"

@@ -32,7 +32,7 @@ READING = {
     "devices": ["device list web"],
     "pause": ["pause web", "resume web", "balloon web", "cpu web", "reset web"],
     "screen": ["screenshot web shot.png", "?screen web --socket missing/socket"],
-    "access": ["?exec web true", "?ssh web true", "?cp web:a b", "?ssh-config web", "logs web", "disk ls", "?start web",
+    "access": ["?exec web true", "?ssh web true", "?cp web:a b", "?ssh-config web", "logs web", "disk ls", "?disk convert web", "?start web",
                "?type web x"],
 }
 CHANGING = {

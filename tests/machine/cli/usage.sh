@@ -70,11 +70,11 @@ says "network that isn't known" 2 "ferry: run: --net: net 'bridge=br0': not a ne
 says "missing kernel" 1 "ferry: run: kernel '*/nowhere': No such file or directory" ferry run --kernel nowhere
 says "missing kernel, detached" 1 "ferry: run: kernel '*/nowhere': No such file*" ferry run --detach --kernel nowhere
 says "missing disk" 1 "ferry: run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
-printf 'QFI\373\0\0\0\3' >"$work/disk.qcow2"
-truncate -s 512 "$work/disk.qcow2"
-says "a disk image that isn't raw" 2 "ferry: run: disk image '*/disk.qcow2' is a qcow2 image*qemu-img convert*" \
-    ferry run --kernel nowhere --disk "$work/disk.qcow2"
-says "unless the user says so" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/disk.qcow2,format=raw"
+printf 'QFI\373\0\0\0\3' >"$work/header.img"
+truncate -s 512 "$work/header.img"
+says "a disk image that isn't raw" 2 "ferry: run: disk image '*/header.img' begins like a qcow2 image*format=qcow2*" \
+    ferry run --kernel nowhere --disk "$work/header.img"
+says "unless the user says so" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/header.img,format=raw"
 echo "# A text" >"$work/README.md"
 says "a text is nothing that runs" 2 "ferry: run: '*/README.md' is neither a disk, an installer nor a kernel*" \
     ferry run "$work/README.md"
@@ -90,7 +90,7 @@ printf 'EFI PART\0\0\1\0%012d\1%047d\2\0\0\0\0\0\0\0\200\0\0\0\200\0\0\0' 0 0 | 
 says "the guest gets the sectors of the partition table" 0 "*\"sector_size\": 4096*" \
     ferry vm create web --disk "$work/4k.img" --dry-run
 says "unless the user chooses others" 0 "*\"sector_size\": 512*" ferry vm create web --disk "$work/4k.img,sector=512" --dry-run
-echo "{\"disks\": [{\"path\": \"$work/disk.qcow2\"}]}" >"$work/known.json"
+echo "{\"disks\": [{\"path\": \"$work/header.img\"}]}" >"$work/known.json"
 says "or it is the disk of a known machine" 1 "ferry: run: kernel '*/nowhere'*" ferry run --kernel nowhere --config "$work/known.json"
 # The beginning of a Linux kernel.
 { head -c 514 /dev/zero && printf HdrS; } >"$work/linux"

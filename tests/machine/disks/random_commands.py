@@ -30,6 +30,7 @@ from disk_clones import CloneOperations
 from disk_guest import fill, read_disk, summary
 from disk_model import IMAGES, Attachment, Disk, Hosts, Machine, Snapshot, UserFile, compare, lineages, random_contents
 from model import Inapplicable, Wrong, operation
+from qcow2_operations import Qcow2Operations
 from single_hosts import ROOT, wait_until
 
 MACHINES = ("m1", "m2", "m3")
@@ -40,7 +41,7 @@ IMAGE_DISK_SIZE = 192 << 10
 OWNER = 4321
 
 
-class MachineOperations(Hosts):
+class MachineOperations(Qcow2Operations, Hosts):
     def pick_host(self, dice):
         """Prefers two of the hosts, so that machines meet each other and their old copies."""
         return dice.choices(self.hosts, (6, 3, 1))[0]

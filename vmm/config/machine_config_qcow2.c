@@ -1,0 +1,95 @@
+// The qcow2 disks of a description (docs/internals/qcow2.md).
+#include <stdlib.h>
+#include <string.h>
+
+#include "devices/block/block_nbd.h"
+#include "vmm/config/machine_config_internal.h"
+
+bool disk_config_is_served(const struct disk_config *disk)
+{
+    return disk->is_qcow2 || block_nbd_is_address(disk->path);
+}
+
+int disk_config_allow_backing(struct disk_config *disk, const char *path, struct error *err)
+{
+    if (!path || !*path)
+        return error_set(err, EINVAL, "backing: must name a file");
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT; i++) {
+        if (!disk->backing[i] && !(disk->backing[i] = strdup(path)))
+            return error_set(err, ENOMEM, "out of memory");
+        if (strcmp(disk->backing[i], path) == 0)
+            return 0;
+    }
+    return error_set(err, EINVAL,
+                     "a disk has at most %d backing files: merge some (qemu-img rebase)",
+                     DISK_BACKING_LIMIT);
+}
+
+void disk_config_clear_backing(struct disk_config *disk)
+{
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT; i++) {
+        free(disk->backing[i]);
+        disk->backing[i] = NULL;
+    }
+}
+
+json_t *disk_config_backing_json(const struct disk_config *disk)
+{
+    json_t *list = json_array();
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
+        json_array_append_new(list, json_string(disk->backing[i]));
+    return list;
+}
+
+int config_read_disk_format(struct disk_config *disk, const json_t *value, struct error *err)
+{
+    const char *text = json_is_string(value) ? json_string_value(value) : "";
+    disk->is_raw = strcmp(text, "raw") == 0;
+    disk->is_qcow2 = strcmp(text, "qcow2") == 0;
+    return disk->is_raw || disk->is_qcow2
+               ? 0
+               : error_set(err, EINVAL, "format: must be \"raw\" or \"qcow2\"");
+}
+
+int config_read_backing(struct disk_config *disk, const json_t *value, struct error *err)
+{
+    int r = json_is_array(value) ? 0 : error_set(err, EINVAL, "backing: must be an array");
+    for (size_t i = 0; i < json_array_size(value) && !r; i++)
+        r = disk_config_allow_backing(disk, json_string_value(json_array_get(value, i)), err);
+    return r;
+}
+
+int disk_config_check_format(const struct disk_config *disk, struct error *err)
+{
+    if (!disk->is_qcow2 && disk->backing[0])
+        return error_set(err, EINVAL, "disk '%s': only a disk with format=qcow2 has backing files",
+                         disk->path);
+    if (disk->is_qcow2 && block_nbd_is_address(disk->path))
+        return error_set(err, EINVAL, "disk '%s': only files can have format=qcow2", disk->path);
+    if (disk->is_qcow2 && (disk->size || disk->base))
+        return error_set(err, EINVAL,
+                         "disk '%s': size= and base= are for raw disks: choose a name such as "
+                         "NAME.img, or create and resize the qcow2 file with qemu-img",
+                         disk->path);
+    return 0;
+}
+
+int machine_config_check_raw(const struct machine_config *config, const char *what,
+                             struct error *err)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (config->disks[i].is_qcow2)
+            return error_set(err, ENOTSUP,
+                             "%s: its disk '%s' is a qcow2 file. Stop the machine, and make its "
+                             "disks raw with `ferry disk convert %s`",
+                             what, config->disks[i].path, config->name);
+    return 0;
+}
+
+int disk_config_refuse_qcow2(const char *path, const char *what, struct error *err)
+{
+    return error_set(err, ENOTSUP,
+                     "%s can't use the qcow2 disk '%s': make a raw copy with `qemu-img convert -f "
+                     "qcow2 -O raw %s NAME.img`",
+                     what, path, path);
+}

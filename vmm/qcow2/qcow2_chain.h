@@ -1,0 +1,36 @@
+// Opens and locks a qcow2 disk with its backing files (docs/internals/qcow2.md). A header only
+// chooses among the files that the disk's description allows.
+//
+// Functions return 0, or -errno with a message, unless they say otherwise.
+#pragma once
+
+#include <limits.h>
+
+#include "vmm/config/machine_config.h"
+#include "vmm/qcow2/qcow2_header.h"
+
+enum { QCOW2_CHAIN_LIMIT = 1 + DISK_BACKING_LIMIT };
+
+// Initialise with {0}.
+struct qcow2_chain {
+    unsigned count;
+    struct qcow2_layer {
+        int fd;
+        const char *path; // belongs to the disk's description
+        bool is_raw, is_device, read_only;
+    } layers[QCOW2_CHAIN_LIMIT]; // the disk's own file comes first
+    uint64_t size;               // bytes that the guest sees
+};
+#define auto_chain __attribute__((cleanup(qcow2_chain_close)))
+
+// With `lock`, fails with -EAGAIN if a machine or a program of QEMU has a conflicting lock. Close
+// the chain even after a failure.
+int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, bool lock,
+                     struct error *err);
+void qcow2_chain_close(struct qcow2_chain *chain);
+
+// Reads the header of the file at `path`. `backing` returns the path of its backing file, or "".
+int qcow2_chain_peek(const char *path, struct qcow2_header *header, char backing[PATH_MAX],
+                     struct error *err);
+// Locks a file of any format against writers, as QEMU does, or fails with -EAGAIN.
+int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err);

@@ -1,0 +1,23 @@
+// The header of a qcow2 file, which is the only part of the format that ferry reads itself. The
+// bytes may be hostile.
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/error.h"
+
+struct qcow2_header {
+    uint64_t size; // bytes that the guest sees
+    bool is_encrypted, has_data_file;
+    char backing[1024];      // as the header spells it; "" for none
+    char backing_format[16]; // "" if the header doesn't say
+};
+
+// Parses the first bytes of a file. Returns 0, or a message and -ENODATA if they lack the
+// signature, or -EINVAL if the header is damaged.
+int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header *header,
+                       struct error *err);
+// The same for an open file, with the errors of reading, too.
+int qcow2_header_read(int fd, struct qcow2_header *header, struct error *err);

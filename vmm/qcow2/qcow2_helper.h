@@ -1,0 +1,20 @@
+// Runs qemu-nbd and qemu-img on a qcow2 disk, in a sandbox that has nothing but the descriptors of
+// the disk's files (docs/internals/qcow2.md).
+//
+// Each function locks the files, and returns 0 or -errno with a message: -EAGAIN if the disk is in
+// use, -ENOENT if the program is not installed.
+#pragma once
+
+#include "vmm/boot/boot_disk.h"
+#include "vmm/config/machine_config.h"
+
+// Serves the disk, and waits until the server answers. *socket is the control socket for
+// block_nbd_create(). The server ends when that socket is closed, and else is started again.
+int qcow2_helper_serve(const struct disk_config *disk, int *socket, struct error *err);
+// Finds out how the disk boots.
+int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, struct error *err);
+// Writes what the guest sees to `target`, an empty file that is open for reading and writing. The
+// caller makes the file durable.
+int qcow2_helper_convert(const struct disk_config *disk, int target, struct error *err);
+// Changes the size that the guest sees, in bytes. A smaller size discards the rest.
+int qcow2_helper_resize(const struct disk_config *disk, uint64_t size, struct error *err);
