@@ -59,10 +59,10 @@ int command_fail(const struct subcommand *command, const struct error *err)
 
 int command_execute(const struct subcommand *command, int argc, char **argv)
 {
-    if (command->group && (!command->act || (argc > 1 && argv[1][0] != '-')))
-        return command_group_run(command, argc, argv);
     if (command->run)
         return command->run(command, argc, argv);
+    if (command->group && (!command->act || (argc > 1 && argv[1][0] != '-')))
+        return command_group_run(command, argc, argv);
     struct error err = {0};
     struct method_options made;
     command = method_options_add(&made, command);

@@ -48,6 +48,7 @@ static const struct subcommand *const commands[] = {
     &command_snapshot,
     &command_restore,
     &command_clone,
+    &command_backup,
     &command_migrate,
     &command_receive,
     &command_unforward,

@@ -3,6 +3,8 @@
 //   DIR/images/         the image store (host/images/image_store.h)
 //   DIR/identities/     which hosts of clusters this computer was (cluster/agent/identity_note.h)
 //   DIR/machines/NAME/  a machine's description, disk and seed, until `ferry rm`
+//   DIR/repositories/   the passwords for backups (host/backups/backup_target.h)
+//   DIR/backed-up/      which machines with backups were removed (host/machines/removal_proof.h)
 //   DIR/ssh/            ferry's own SSH key (host/machines/login.h)
 //
 // DIR is the first of these that applies: $FERRY_DATA_DIR, /var/lib/ferry for root,

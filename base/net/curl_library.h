@@ -39,3 +39,8 @@ extern struct curl_library curl_library;
 
 // Returns 0, or -ENOSYS with a message if this host has no libcurl. For processes with one thread.
 int curl_library_load(struct error *err);
+// For a helper's prepare(): loads the library, and enters a sandbox that keeps the network, and the
+// files that TLS and the resolver need. The helper should inherit CURL_LIBRARY_VARIABLES.
+int curl_library_enter_sandbox(struct error *err);
+#define CURL_LIBRARY_VARIABLES                                                                     \
+    "SSL_CERT_FILE http_proxy https_proxy HTTPS_PROXY all_proxy ALL_PROXY no_proxy NO_PROXY"

@@ -86,7 +86,8 @@ static int add_rules(int ruleset, const struct sandbox_access *allowed,
         allowed->readable ? allowed->readable : sandbox_readable;
     int r = (allowed->keeps_network && !allowed->is_peer) || allowed->machine_dir < 0
                 ? 0
-                : allow(ruleset, allowed->machine_dir, OWN, handled);
+                : allow(ruleset, allowed->machine_dir,
+                        OWN | (allowed->has_file_tree ? LANDLOCK_ACCESS_FS_MAKE_DIR : 0), handled);
     for (unsigned i = 0; i < allowed->cgroups && r == 0; i++) {
         r = allow(ruleset, allowed->cgroup_dirs[i],
                   READ | LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_REMOVE_DIR, handled);

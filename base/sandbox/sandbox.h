@@ -28,6 +28,8 @@ struct sandbox_access {
     // The machine's own directory, in which the process creates, replaces and removes files.
     // sandbox_enter_namespaces() opens this descriptor anew. -1: the process has none.
     int machine_dir;
+    // It also makes directories there, and root's `capabilities` apply to files of other users.
+    bool has_file_tree;
     // The paths that stay readable, and a last entry without a path. NULL: sandbox_readable.
     const struct sandbox_readable *readable;
     // Without own namespaces, and without an own directory: for a process that only downloads.

@@ -295,7 +295,7 @@ int sandbox_enter_namespaces(const struct sandbox_access *allowed, struct error 
     if (!staging)
         return error_set_errno(err, ENOMEM, "preparing");
     staging->readable = allowed->readable ? allowed->readable : sandbox_readable;
-    int r = sandbox_namespaces_enter(allowed->user != 0, err);
+    int r = sandbox_namespaces_enter(allowed->user != 0 || allowed->has_file_tree, err);
     if (r == 0) {
         r = clone_trees(staging, allowed);
         if (r == 0)

@@ -13,15 +13,15 @@ char *hex_format(const void *bytes, size_t length, char *text)
     return text;
 }
 
+// A table, because branches on random digits are mispredicted, and backups parse millions of them.
 static int digit_value(char c)
 {
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    if (c >= 'a' && c <= 'f')
-        return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F')
-        return c - 'A' + 10;
-    return -1;
+    // clang-format off
+    static const uint8_t values_plus_one[256] = {['0'] = 1, 2, 3, 4, 5, 6, 7, 8, 9, 10,
+                                                 ['A'] = 11, 12, 13, 14, 15, 16,
+                                                 ['a'] = 11, 12, 13, 14, 15, 16};
+    // clang-format on
+    return values_plus_one[(uint8_t)c] - 1;
 }
 
 bool hex_parse(const char *text, void *bytes, size_t length)

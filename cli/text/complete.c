@@ -36,7 +36,8 @@ static void offer_names(const char *word, const char *command)
         complete_cluster_machines(word);
     else if (strncmp(command, "net ", 4) == 0)
         complete_networks(word);
-    else if (!strchr(command, ' ') || strncmp(command, "device ", 7) == 0)
+    else if (!strchr(command, ' ') || strncmp(command, "device ", 7) == 0 ||
+             strncmp(command, "backup ", 7) == 0)
         complete_machines(word);
 }
 
@@ -220,6 +221,7 @@ int complete(const struct subcommand *const *commands, int count, char **words)
         return STATUS_OK;
     }
     for (int i = 1; commands; i++) {
+        const struct subcommand *group = command;
         command = NULL;
         for (; *commands; commands++) {
             const char *space = strrchr((*commands)->name, ' ');
@@ -229,6 +231,8 @@ int complete(const struct subcommand *const *commands, int count, char **words)
             else if (strcmp(name, words[i]) == 0)
                 command = *commands;
         }
+        if (!command && group && group->run) // it also takes arguments of its own
+            complete_command(group, count - i, words + i);
         if (!command)
             return STATUS_OK;
         commands = command->group;

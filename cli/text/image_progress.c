@@ -11,8 +11,14 @@ static const char *const step_names[] = {
     [IMAGE_STEP_LOOK_UP] = "looking up",   [IMAGE_STEP_WAIT] = "waiting for another process with",
     [IMAGE_STEP_DOWNLOAD] = "downloading", [IMAGE_STEP_VERIFY] = "verifying",
     [IMAGE_STEP_UNPACK] = "unpacking",     [IMAGE_STEP_CONVERT] = "converting",
-    [IMAGE_STEP_RECEIVE] = "receiving",
+    [IMAGE_STEP_RECEIVE] = "receiving",    [IMAGE_STEP_BACK_UP] = "backing up",
+    [IMAGE_STEP_RESTORE] = "restoring",    [IMAGE_STEP_COMPARE] = "verifying",
 };
+
+static bool step_is_transfer(enum image_step step)
+{
+    return step == IMAGE_STEP_DOWNLOAD || step >= IMAGE_STEP_BACK_UP;
+}
 
 void image_progress_begin(struct image_progress_display *display)
 {
@@ -24,7 +30,7 @@ static void describe_rate(const struct image_progress *p, uint64_t begin, char *
 {
     char rate[32];
     uint64_t elapsed = clock_monotonic_ns() - begin, received = p->done - p->resumed;
-    if (p->step != IMAGE_STEP_DOWNLOAD || elapsed < NSEC_PER_SEC || p->done <= p->resumed)
+    if (!step_is_transfer(p->step) || elapsed < NSEC_PER_SEC || p->done <= p->resumed)
         return;
     uint64_t per_second = (uint64_t)((double)received * 1e9 / (double)elapsed);
     int n = snprintf(out, size, ", %s/s", units_format_size(per_second, rate, sizeof(rate)));
@@ -74,7 +80,7 @@ static void show_as_lines(struct image_progress_display *d, const struct image_p
     image_progress_describe(p, d->begin, text, sizeof(text));
     if (!d->begun)
         fprintf(stderr, "%s %s\n", step_names[p->step], p->what);
-    else if (p->step == IMAGE_STEP_DOWNLOAD && p->total && tenth >= d->next_tenth &&
+    else if (step_is_transfer(p->step) && p->total && tenth >= d->next_tenth &&
              p->done > p->resumed)
         fprintf(stderr, "%s %s%s\n", step_names[p->step], p->what, text);
     else

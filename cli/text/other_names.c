@@ -228,6 +228,7 @@ static const struct other_name names[] = {
     {"", "vol-resize", "use `ferry device resize NAME disk0 SIZE`", ADVICE},
     {"", "volume", "device", SIMILAR},
     {"", "warning", "doctor", SIMILAR},
+    {"backup", "list", "ls", SAME},
     {"cluster", "add", "join", SIMILAR},
     {"cluster", "create", "init", SIMILAR},
     {"cluster", "evacuate", "drain", SIMILAR},

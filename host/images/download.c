@@ -1,6 +1,5 @@
 #include "host/images/download.h"
 
-#include <linux/landlock.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -38,23 +37,7 @@ struct download_transfer {
 // file.
 static int download_prepare(void *arguments, struct error *err)
 {
-    const uint64_t file = LANDLOCK_ACCESS_FS_READ_FILE, read = file | LANDLOCK_ACCESS_FS_READ_DIR;
-    const struct sandbox_readable readable[] = {
-        {"/etc", read},
-        {"/usr", read},
-        {"/lib", read},
-        {"/lib64", read},
-        {"/etc/resolv.conf", file}, // may be a link to any path
-        {"/run/systemd/resolve", read},
-        {"/run/resolvconf", read},
-        {"/run/NetworkManager", read},
-        {"/proc/sys/crypto", read},
-        {"/dev/urandom", file},
-        {getenv("SSL_CERT_FILE"), file},
-        {0}};
-    const struct sandbox_access allowed = {.readable = readable, .keeps_network = true};
-    int r = curl_library_load(err);
-    return r ? r : helper_enter_sandbox(&allowed, err);
+    return curl_library_enter_sandbox(err);
 }
 
 static size_t download_write_bytes(char *bytes, size_t one, size_t length, void *opaque)
@@ -214,9 +197,7 @@ static int download_transfer(void *arguments, struct error *err)
 // Unix sockets lead to the host's name services, but also to ferryd and to the user's machines. So
 // the helper may use Unix sockets only if it has a user ID of its own, and otherwise asks DNS
 // servers itself.
-HELPER_KIND(download_helper, .name = "ferry-download",
-            .variables = "SSL_CERT_FILE http_proxy https_proxy HTTPS_PROXY all_proxy ALL_PROXY "
-                         "no_proxy NO_PROXY",
+HELPER_KIND(download_helper, .name = "ferry-download", .variables = CURL_LIBRARY_VARIABLES,
             .calls = CALLS_READ_FILES | CALLS_INTERNET, .calls_of_own_user = CALLS_SOCKETS,
             .prepare = download_prepare, .run = download_transfer);
 

@@ -100,6 +100,10 @@ enum image_step {
     IMAGE_STEP_UNPACK,   // bytes
     IMAGE_STEP_CONVERT,  // bytes
     IMAGE_STEP_RECEIVE,  // bytes, from other hosts of a cluster
+    // Backups show their progress in the same way, in bytes.
+    IMAGE_STEP_BACK_UP,
+    IMAGE_STEP_RESTORE,
+    IMAGE_STEP_COMPARE,
 };
 struct image_progress {
     enum image_step step;

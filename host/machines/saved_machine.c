@@ -17,6 +17,7 @@
 #include "base/files/whole_file.h"
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
+#include "host/machines/removal_proof.h"
 #include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -53,6 +54,18 @@ int saved_machine_root(const char *runtime_dir, char *out, struct error *err)
 {
     int r = find_dir(runtime_dir, out, err);
     return r ? r : data_dir_check_owner(out, err);
+}
+
+int saved_machine_sibling(const char *runtime_dir, const char *name, char *out, struct error *err)
+{
+    char dir[PATH_MAX];
+    int r = find_dir(runtime_dir, dir, err);
+    if (r)
+        return r;
+    if (snprintf(out, PATH_MAX, "%.*s%s", (int)(strlen(dir) - strlen("machines")), dir, name) >=
+        PATH_MAX - NAME_MAX)
+        return error_set(err, ENAMETOOLONG, "'%s' is too long", dir);
+    return data_dir_check_owner(out, err);
 }
 
 int saved_machine_path(const char *runtime_dir, const char *name, const char *file, char *out,
@@ -320,7 +333,14 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
             : runtime_machine_claim(dir, name, &machine, err);
     if (r)
         return r;
+    auto_config struct machine_config config;
+    const bool is_known = machine_config_init(&config) == 0 &&
+                          saved_machine_read(runtime_dir, name, &config, &(struct error){0}) == 0;
+    const bool was_here =
+        is_known && migration_record_is_here(saved_migration_read(runtime_dir, name));
     r = saved_machine_remove(runtime_dir, name, err);
+    if (!r && is_known)
+        removal_proof_record(runtime_dir, &config.uuid, was_here);
     runtime_machine_release(dir, &machine, true);
     return r;
 }

@@ -34,6 +34,8 @@ int saved_machine_path(const char *runtime_dir, const char *name, const char *fi
                        struct error *err);
 // The same for DIR itself, which is the root of the inventory.
 int saved_machine_root(const char *runtime_dir, char *out, struct error *err);
+// The same for a directory beside DIR.
+int saved_machine_sibling(const char *runtime_dir, const char *name, char *out, struct error *err);
 // Whether the machine is saved. Needs no claim.
 bool saved_machine_exists(const char *runtime_dir, const char *name);
 // Whether the machine has a data directory. An interrupted `ferry run` or `ferry rm` can leave one

@@ -122,10 +122,10 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
 
 // ---- the description ----
 
-// Adds the host-specific settings to e->omitted. An importer never takes those from an archive.
-static void export_list_host_settings(const struct snapshot_archive *e, const json_t *description)
+void snapshot_export_list_host_settings(const struct machine_config *then,
+                                        char omitted[SNAPSHOT_OMITTED_SIZE])
 {
-    const struct machine_config *then = &e->source.then;
+    json_auto_t *description = machine_config_to_json(then);
     bool networks = false, ports = false, limits = false, caches = false;
     for (unsigned i = 0; i < then->net_count; i++) {
         const struct net_config *net = &then->nets[i];
@@ -148,7 +148,7 @@ static void export_list_host_settings(const struct snapshot_archive *e, const js
                                     then->restart != RESTART_NO ? "the restart policy" : NULL};
     for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)
         if (settings[i])
-            text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ", "%s", settings[i]);
+            text_list_add(omitted, SNAPSHOT_OMITTED_SIZE, ", ", "%s", settings[i]);
 }
 
 static int export_add_hardware(struct snapshot_archive *e, struct error *err)
@@ -176,7 +176,7 @@ static int export_add_hardware(struct snapshot_archive *e, struct error *err)
     json_object_set_new(hardware.settings, "disks", disks);
     json_object_set_new(hardware.settings, "nets", nets);
     json_object_set(e->settings, "hardware", hardware.settings);
-    export_list_host_settings(e, description);
+    snapshot_export_list_host_settings(then, e->omitted);
     return 0;
 }
 

@@ -78,11 +78,16 @@ bool snapshot_source_has_variables(const struct snapshot_source *source)
 // volume, and the machine's UUID.
 bool snapshot_source_is_seed(const struct snapshot_source *source, const struct disk_config *disk)
 {
+    return snapshot_disk_is_seed(disk, &source->present.uuid);
+}
+
+bool snapshot_disk_is_seed(const struct disk_config *disk, const struct uuid *machine)
+{
     enum { LABEL_AT = 16 * 2048 + 40, HEAD = 64 << 10 };
     char uuid[UUID_TEXT_SIZE];
     auto_free char *head = calloc(1, HEAD);
     auto_close int fd = open(disk->path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
-    uuid_format(&source->present.uuid, uuid);
+    uuid_format(machine, uuid);
     return head && file_range_read(fd, head, HEAD, 0) > 0 &&
            memcmp(head + LABEL_AT, "CIDATA", 6) == 0 && memmem(head, HEAD, uuid, strlen(uuid));
 }

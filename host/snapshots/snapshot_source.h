@@ -34,6 +34,7 @@ bool snapshot_is_same_disk(const struct snapshot_home *home, const struct disk_c
 const struct disk_config *snapshot_source_find_disk(const struct snapshot_source *source,
                                                     const struct disk_config *then);
 // Whether ferry has made this disk of source->present as the machine's seed.
+bool snapshot_disk_is_seed(const struct disk_config *disk, const struct uuid *machine);
 bool snapshot_source_is_seed(const struct snapshot_source *source, const struct disk_config *disk);
 // Opens a writable disk of source->then as its guest saw it, with its base. `check`: first compares
 // all of its data with the checksums.

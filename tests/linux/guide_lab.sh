@@ -8,6 +8,7 @@
 # test[images]: soak lab -- docs/guide/images.md
 # test[migration]: soak lab -- docs/guide/migration.md
 # test[networks]: soak lab -- docs/guide/networks.md
+# test[snapshots]: soak lab -- docs/guide/snapshots.md
 # test[troubleshooting]: soak lab -- docs/guide/troubleshooting.md
 # test[web]: soak lab -- docs/guide/web.md
 # test[scheduling]: soak lab -- docs/internals/scheduling.md
@@ -16,6 +17,7 @@ set -- "$1" --file "$1"
 for program in cp curl passt dnsmasq; do
     set -- "$@" --file "$(command -v $program)"
 done
+case $1 in */backup*) set -- "$@" --file "$(command -v restic)" ;; esac
 page=$1
 shift
 exec scripts/lab --cpus 1 --memory 4G "$@" -- tests/linux/guide.sh "$page"

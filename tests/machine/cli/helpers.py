@@ -45,6 +45,8 @@ KINDS = {
     "ferry-qcow2": Kind(files=(".qcow2", "descriptors.so (deleted)"), own_user=True),
     "ferry-rbd": Kind(variables=("HOME", "CEPH_CONF"), capable=True),
     "ferry-relay": Kind(3, own_user=True),
+    "ferry-repo": Kind(files=("/memfd:blocks (deleted)", "/machine", "/repository"), capable=True),
+    "ferry-repo-rest": Kind(files=("/memfd:blocks (deleted)",), own_user=True),
     "ferry-sanlock": Kind(2, variables=("SANLOCK_RUN_DIR",), capable=True),
     "ferry-share": Kind(files=("/folder",), capable=True),
     "ferry-snap-recv": Kind(variables=PLACES, capable=True),
@@ -208,6 +210,13 @@ def import_archive():
     run("ferry image import a.ova --name archive")
 
 
+def list_backups():
+    os.mkdir("repository")
+    for location in "repository", "rest:http://127.0.0.1:1":
+        start(f"ferry backup ls --from {location}")
+    await_kinds("repo", "repo-rest")
+
+
 def migrate():
     run(machine("mover", f"--disk {work}/overlay,base={work}/base"))
     start(f"ferry receive --listen tls://127.0.0.1:7200 --allow-dir {work} {TLS}", host="b")
@@ -262,7 +271,7 @@ def main():
     for program in "ferry", "ferry-machine", "ferryd", "ferry-heartbeat":
         shutil.copy(ROOT / "build/defects" / program, "bin")
     run("ip address add 10.9.0.1/24 dev lo")
-    for step in download_in_cluster, import_archive, migrate, use_shared_disks, use_devices:
+    for step in download_in_cluster, import_archive, list_backups, migrate, use_shared_disks, use_devices:
         step()
     defined = {name for folder in ROOT.iterdir() if folder.name not in ("build", "tests", "page") for path in folder.glob("**/*.c")
                for name in re.findall(r'^HELPER_KIND\([^;]*?\.name = "([^"]+)"', path.read_text(), re.M)}

@@ -20,6 +20,7 @@ import threading
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
 # pylint: disable=wrong-import-position
 import lies
+import restic_repository
 from model import Wrong
 
 # A command with "?" fails also without a lie: the test guest has no agent and no SSH server, for example. One with "&" runs
@@ -39,6 +40,7 @@ CHANGING = {
     "snapshot": ["snapshot web one", "snapshot web two --disks-only", "disk export web/disk0 export.raw --snapshot two",
                  "restore web one --yes", "restore web two --name copy"],
     "clone": ["clone web --name copy", "template ls"],
+    "backup": ["backup web --to ../repository", "backup web --to ../repository", "backup restore web --name copy"],
     "file": ["snapshot web ./state", "kill web", "restore ./state --detach --disk disk0=disk --allow-net user"],
     "set": ["set web --memory 24M --cpu-weight 50 --disk second,size=64K"],
     "plug": ["device add web --disk second,size=64K", "device set web disk1 iops=70", "device resize web disk1 128K",
@@ -141,6 +143,9 @@ def scenario(name, has_record=True):
             hosts.clear()
             impostor.close()
             impostor = None
+        if name == "backup" and not (hosts.work / "repository").exists():
+            os.environ["RESTIC_PASSWORD"] = "password"
+            restic_repository.create(hosts.work / "repository", "password")
         impostor = impostor or Impostor(hosts, has_record, "--screen" if name == "screen" else "")
         impostor.teller = teller
         try:

@@ -1,0 +1,98 @@
+"""Backups of a disk of 100 GiB to a directory: unchanged, with changes that lie together, and with scattered ones."""
+
+import contextlib
+import json
+import os
+import pathlib
+import random
+import subprocess
+import sys
+import time
+
+from cases.snapshot import machine_with_disk
+from harness import BUILD, FERRY, LIMIT, ROOT, Case, Metric
+from link import wait_for
+
+sys.path.append(os.path.join(ROOT, "tests/lib"))
+from disk_guest import SECTOR, Guest  # pylint: disable=wrong-import-position
+
+BLOCK = 512 << 10
+GIB_BLOCKS = (1 << 30) // BLOCK
+
+
+def timed(*command):
+    """Returns the command's output, and its milliseconds."""
+    start = time.monotonic_ns()
+    done = subprocess.run(command, env=os.environ | {"RESTIC_PASSWORD": "bench"}, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise RuntimeError(done.stderr)
+    return done.stdout, (time.monotonic_ns() - start) / 1e6
+
+
+def fill(path, blocks, length):
+    """Writes `length` random bytes to the beginning of each block."""
+    with open(os.open(path, os.O_RDWR | os.O_CREAT), "r+b") as file:
+        for block in range(blocks):
+            os.pwrite(file.fileno(), os.urandom(length), block * BLOCK)
+        os.fsync(file.fileno())
+
+
+class Backups:
+    """A running machine that has its first backup, for all rounds of a case."""
+
+    def __init__(self, blocks, length):
+        self.data, self.stack, self.machine = (blocks, length), contextlib.ExitStack(), None
+
+    def begin(self):
+        self.machine = self.stack.enter_context(machine_with_disk(0))
+        fill(self.machine.disk, *self.data)
+        # The guest's speed doesn't count, so a host without KVM uses the stand-in, and not the lab.
+        if not os.access("/dev/kvm", os.R_OK | os.W_OK):
+            os.environ["LD_PRELOAD"] = os.path.join(BUILD, "tests/kvm/stand_in.so")
+        self.machine.start("disks", "64M")
+        os.environ.pop("LD_PRELOAD", None)
+        wait_for(self.machine.file("console.log"), "disks ready", LIMIT)
+        self.back_up()
+
+    def path(self, name):
+        return pathlib.Path(self.machine.folder, name)
+
+    def back_up(self):
+        output, ms = timed(FERRY, "backup", "bench", "--to", self.path("repository"), "--runtime-dir", self.path("run"), "--format", "json")
+        summary = json.loads(output)
+        return {"backup_ms": ms, "read_mib": summary["read_bytes"] / 2**20, "added_mib": summary["added_bytes"] / 2**20}
+
+    def write(self, offsets):
+        guest = Guest(self.path("run/bench"))
+        for offset in offsets:
+            guest.ask(f"do=write disk=disk0 at={offset // SECTOR} count=8 value={random.getrandbits(48) | 1}")
+
+    def together(self):
+        """The test guest only writes patterns, which compress. So it marks the blocks, and the host fills them."""
+        self.write(range(0, 1 << 30, BLOCK))
+        fill(self.machine.disk, GIB_BLOCKS, BLOCK)
+        return self.back_up()
+
+    def restic(self):
+        fill(self.path("file"), GIB_BLOCKS, BLOCK)
+        return {"backup_ms": timed("restic", "backup", "-r", self.path("repository"), "--cache-dir", self.path("cache"), self.path("file"))[1]}
+
+    def scattered(self, count):
+        self.write(random.sample(range(0, 1 << 30, 4096), count))
+        return self.back_up()
+
+    def case(self, name, title, metrics, subjects):
+        return Case(name, title, metrics, subjects, needs_kvm=False, rounds=3, begin=self.begin, end=self.stack.close)
+
+
+FULL, EMPTY, DENSE = Backups(100 * GIB_BLOCKS, 16), Backups(0, 0), Backups(GIB_BLOCKS, BLOCK)
+SIZES = [Metric("read_mib", "MiB"), Metric("added_mib", "MiB")]
+CASES = [
+    FULL.case("backup-unchanged", "An unchanged disk of 100 GiB, of whose 204,800 blocks no two are the same",
+              [Metric("backup_ms", "ms", goal=1000), *SIZES], {"ferry": FULL.back_up}),
+    EMPTY.case("backup-changes", "1 GiB of random changes that lie together, beside a new file of that size",
+               [Metric("backup_ms", "ms", goal=(1, "restic"))], {"ferry": EMPTY.together, "restic": EMPTY.restic}),
+    DENSE.case("backup-scattered", "Writes of 4 KiB at random positions in 1 GiB of data that doesn't compress",
+               [Metric("backup_ms", "ms"), *SIZES],
+               {f"ferry, {count} writes": lambda count=count: DENSE.scattered(count) for count in (100, 1000)}),
+]

@@ -1,0 +1,156 @@
+#include "cli/backups/backups.h"
+
+#include <string.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "base/json_fields.h"
+#include "base/process/terminal.h"
+#include "cli/text/output.h"
+#include "host/machines/saved_machine.h"
+
+enum { FIRST_PROGRESS_MS = 1000, PROGRESS_MS = 200 };
+
+int backups_option_at(void *options, const char *text, struct error *err)
+{
+    ((struct backup_options *)options)->at = text;
+    return backup_check_at(text, err);
+}
+
+int backups_option_keep(void *options, const char *text, struct error *err)
+{
+    ((struct backup_options *)options)->keep = text;
+    return backup_check_keep(text, err);
+}
+
+// ---- output ----
+
+static void backup_display_progress(void *opaque, const char *what, uint64_t done, uint64_t total)
+{
+    struct backup_display *display = opaque;
+    const uint64_t now = clock_monotonic_ns();
+    if (strcmp(display->what, what) != 0) {
+        snprintf(display->what, sizeof(display->what), "%s", what);
+        image_progress_end(&display->progress);
+        image_progress_begin(&display->progress);
+        display->progress.step = display->step;
+        display->progress.begin = now;
+        display->next_ns = now + FIRST_PROGRESS_MS * NSEC_PER_MSEC;
+    }
+    if (now < display->next_ns && (done < total || !display->progress.width))
+        return;
+    display->next_ns = now + PROGRESS_MS * NSEC_PER_MSEC;
+    image_progress_show(&(struct image_progress){display->step, what, .done = done, .total = total},
+                        &display->progress);
+}
+
+static void backup_display_note(void *display, const char *text)
+{
+    image_progress_note(text, &((struct backup_display *)display)->progress);
+}
+
+static bool backup_display_is_cancelled(void *opaque)
+{
+    const struct backup_display *display = opaque;
+    sigset_t pending;
+    sigpending(&pending);
+    sigandset(&pending, &pending, &display->deferred);
+    return !sigisemptyset(&pending);
+}
+
+void backup_display_begin(struct backup_display *display, enum image_step step)
+{
+    static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
+    *display = (struct backup_display){.observer = {backup_display_progress, backup_display_note,
+                                                    backup_display_is_cancelled, display},
+                                       .step = step};
+    sigemptyset(&display->deferred);
+    for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]); i++) {
+        struct sigaction action;
+        if (sigaction(signals[i], NULL, &action) == 0 && action.sa_handler != SIG_IGN) // nohup
+            sigaddset(&display->deferred, signals[i]);
+    }
+    sigprocmask(SIG_BLOCK, &display->deferred, &display->mask);
+}
+
+void backup_display_end(struct backup_display *display)
+{
+    image_progress_end(&display->progress);
+    fflush(stdout);
+    sigprocmask(SIG_SETMASK, &display->mask, NULL);
+}
+
+void backups_print(const json_t *summary, const char *outcome, int format)
+{
+    const time_t seconds = (time_t)(output_number_of(summary, "time_ns") / NSEC_PER_SEC);
+    char date[32];
+    struct tm parts;
+    strftime(date, sizeof(date), "%F %T", localtime_r(&seconds, &parts));
+    if (format == OUTPUT_JSON)
+        output_json_line(summary);
+    else
+        printf("%s: backup %.8s of %s %s\n", output_text_of(summary, "machine"),
+               output_text_of(summary, "id"), date, outcome);
+    fflush(stdout);
+}
+
+// ---- repositories ----
+
+int backups_find_target(const struct backup_options *o, const char *location,
+                        struct backup_target *target, struct error *err)
+{
+    int r = backup_target_parse(target, location, err);
+    if (!r)
+        r = backup_target_find_secrets(target, o->common.runtime_dir, o->password_file, err);
+    if (r || *target->password || !terminal_is_ours(STDIN_FILENO) ||
+        backup_target_try(target, &(struct error){0}) != -ENOKEY)
+        return r;
+    const char *typed = getpass("The repository's password: ");
+    return backup_target_set_password(target, typed ? typed : "", err);
+}
+
+int backups_prepare_target(const struct backup_options *o, struct backup_target *target,
+                           struct error *err)
+{
+    char created[PATH_MAX];
+    int r = backups_find_target(o, o->location, target, err);
+    if (r || (r = backup_target_prepare(target, o->common.runtime_dir, created, err)))
+        return r;
+    if (*created)
+        fprintf(stderr,
+                "Created the encrypted repository %s. Its password is in\n  %s\n"
+                "Keep a copy of that file on another computer: without it, no backup can be "
+                "restored.\n",
+                target->location, created);
+    return 0;
+}
+
+const char *backups_find_uuid(const char *runtime_dir, const char *name, char text[UUID_TEXT_SIZE])
+{
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) ||
+        saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
+        return NULL;
+    return uuid_format(&config.uuid, text);
+}
+
+int backups_open(const struct backup_options *o, const struct backup_target *target,
+                 const struct backup_display *display, struct backup *backup, struct error *err)
+{
+    const char *name = o->common.arguments[0];
+    char text[UUID_TEXT_SIZE];
+    const struct backup_choice choice = {
+        name, o->at, backups_find_uuid(o->common.runtime_dir, name, text), display->observer};
+    int r = backup_open_choice(backup, target, &choice, err);
+    const char *chosen = json_field_text(backup->summary, "uuid");
+    bool is_ambiguous = choice.uuid && strcmp(choice.uuid, chosen) != 0;
+    for (size_t i = 0; !choice.uuid && i < json_array_size(backup->list); i++)
+        is_ambiguous |=
+            strcmp(json_field_text(json_array_get(backup->list, i), "uuid"), chosen) != 0;
+    if (!r && is_ambiguous)
+        backup_observer_note(&display->observer,
+                             "several machines have had the name '%s', and this backup is of %s "
+                             "(see `ferry backup ls --wide`)",
+                             name, chosen);
+    return r;
+}

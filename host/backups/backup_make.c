@@ -1,0 +1,357 @@
+// Makes a backup: passes what backup_source.h reads to repository.h.
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/confined_path.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "host/backups/backup.h"
+#include "host/backups/backup_source.h"
+#include "host/backups/repository.h"
+#include "host/machines/login.h"
+#include "host/machines/removal_proof.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshot_export.h"
+#include "host/snapshots/snapshot_source.h"
+
+_Static_assert((int)BACKUP_SOURCE_BLOB == (int)RESTIC_BLOCK, "the source passes whole blocks");
+
+enum { SPOT_CHECKS = 32 }; // blocks of each disk, in each incremental backup
+
+struct making_disk {
+    char file[BACKUP_FILE_SIZE];
+    const char *why_everything; // NULL: only its changes are read
+    // The offsets of checked blocks that differ from the last backup, and haven't come as changes.
+    uint64_t suspects[SPOT_CHECKS];
+    unsigned suspect_count;
+};
+
+struct making {
+    const struct backup_request *request;
+    struct backup last;         // has the repository, also if there is no earlier backup
+    const char *why_everything; // for all disks
+    struct backup_source source;
+    struct making_disk disks[MACHINE_DISKS_LIMIT];
+    uint64_t time_ns, bytes, checked_bytes;
+};
+
+// The repository is locked, so the backup that this finds can't be pruned meanwhile.
+static int making_find_last(struct making *m, struct error *err)
+{
+    char uuid[UUID_TEXT_SIZE];
+    struct error why = {0};
+    int r = repository_list(m->last.repository, uuid_format(&m->request->config->uuid, uuid),
+                            &m->last.list, &why);
+    json_t *newest = backup_choose(m->last.list, NULL, NULL);
+    if (newest)
+        r = backup_select(&m->last, newest, &why);
+    if (r && r != -EBADMSG)
+        return -(*err = why).code;
+    if (why.code)
+        backup_observer_note(&m->request->observer, "%s", why.message);
+    m->why_everything = !newest           ? "the repository has no earlier backup of this machine"
+                        : !m->last.record ? "the last backup can't be used"
+                        : m->request->reads_all ? "a full comparison was requested"
+                                                : NULL;
+    return 0;
+}
+
+// ---- disks ----
+
+// Compares a random block of each part of the disk with the last backup.
+static int making_check_spots(struct making *m, unsigned index, struct error *err)
+{
+    struct making_disk *disk = &m->disks[index];
+    const uint64_t size = m->source.disks[index].size, blocks = restic_block_count(size);
+    uint32_t random[SPOT_CHECKS];
+    if (random_bytes(random, sizeof(random)))
+        return error_set(err, EIO, "getrandom() failed");
+    for (unsigned i = 0; i < SPOT_CHECKS; i++) {
+        const uint64_t first = blocks * i / SPOT_CHECKS, end = blocks * (i + 1) / SPOT_CHECKS;
+        if (first == end)
+            continue;
+        const uint64_t block = first + random[i] % (end - first), offset = block * RESTIC_BLOCK;
+        const size_t length = restic_block_length(size, block);
+        const uint8_t *data;
+        int r = backup_source_read(&m->source, index, offset, &data, err);
+        if (!r)
+            r = repository_compare(m->last.repository, disk->file, offset, data, length, err);
+        if (r < 0)
+            return r;
+        if (r)
+            disk->suspects[disk->suspect_count++] = offset;
+        m->checked_bytes += length;
+    }
+    return 0;
+}
+
+// Returns NULL if the last backup's blocks of this file can be inherited.
+static const char *making_why_everything(const struct making *m, const char *file, uint64_t size)
+{
+    if (m->why_everything)
+        return m->why_everything;
+    if (!json_object_get(m->last.files, file))
+        return "the last backup doesn't have this disk";
+    if (json_field_number(m->last.files, file) != size)
+        return "its size has changed";
+    return json_object_get(m->last.complete, file)
+               ? NULL
+               : "the repository has lost blocks of the last backup";
+}
+
+static int making_plan_disk(struct making *m, unsigned index, struct error *err)
+{
+    const struct backup_source_disk *source = &m->source.disks[index];
+    const unsigned number = m->request->config->disks[index].number;
+    struct making_disk *disk = &m->disks[index];
+    const char *why = making_why_everything(m, backup_disk_file(number, disk->file), source->size);
+    const char *since = json_field_text(json_object_get(m->last.record, "points"), disk->file);
+    int r = backup_source_plan(&m->source, index, why ? NULL : since, err);
+    disk->why_everything = why ? why : source->why_everything;
+    disk->suspect_count = 0;
+    if (r || (r = repository_create(m->last.repository, disk->file, source->size,
+                                    !disk->why_everything, err)))
+        return r;
+    if (!disk->why_everything)
+        return making_check_spots(m, index, err);
+    backup_observer_note(&m->request->observer, "reading all of disk%u, because %s", number,
+                         disk->why_everything);
+    return 0;
+}
+
+static int making_put(void *opaque, unsigned index, uint64_t offset, const uint8_t *data,
+                      uint64_t length, struct error *err)
+{
+    struct making *m = opaque;
+    struct making_disk *disk = &m->disks[index];
+    const struct backup_observer *observer = &m->request->observer;
+    for (unsigned i = disk->suspect_count; i--;)
+        if (disk->suspects[i] >= offset && disk->suspects[i] < offset + length)
+            disk->suspects[i] = disk->suspects[--disk->suspect_count];
+    if (observer->progress)
+        observer->progress(observer->opaque, m->request->name, m->source.read_bytes,
+                           m->source.planned_bytes);
+    return repository_write(m->last.repository, disk->file, offset, data, length, err);
+}
+
+static int making_freeze(void *opaque, struct error *err)
+{
+    const struct backup_request *request = ((struct making *)opaque)->request;
+    return request->freeze ? request->freeze(request->observer.opaque, err) : 0;
+}
+
+static void making_thaw(void *opaque)
+{
+    struct making *m = opaque;
+    m->time_ns = clock_realtime_ns();
+    if (m->request->thaw)
+        m->request->thaw(m->request->observer.opaque);
+}
+
+// Returns 1 if a map of changes has proved wrong.
+static int making_copy_disks(struct making *m, struct error *err)
+{
+    const struct backup_request *request = m->request;
+    const struct backup_source_options options = {.buffer_size = request->buffer_size,
+                                                  .slow_guest = request->slows_guest,
+                                                  .freeze = making_freeze,
+                                                  .thaw = making_thaw,
+                                                  .put = making_put,
+                                                  .opaque = m};
+    bool is_wrong = false;
+    m->time_ns = clock_realtime_ns();
+    int r = backup_source_open(&m->source, request->home, request->config, request->client, err);
+    for (unsigned i = 0; i < request->config->disk_count && !r; i++)
+        r = making_plan_disk(m, i, err);
+    if (!r)
+        r = backup_source_copy(&m->source, &options, err);
+    for (unsigned i = 0; i < request->config->disk_count && !r; i++) {
+        if (!m->disks[i].suspect_count)
+            continue;
+        is_wrong = true;
+        backup_observer_note(
+            &request->observer,
+            "disk%u has changes that the machine hasn't made, and earlier backups may lack them: "
+            "check the storage, and whether another program writes to the disk",
+            request->config->disks[i].number);
+        r = backup_source_distrust(&m->source, i, err);
+    }
+    return r ? r : is_wrong;
+}
+
+// ---- the other files ----
+
+static int making_store_file(struct making *m, const char *name, int fd, struct error *err)
+{
+    auto_free uint8_t *block = malloc(RESTIC_BLOCK);
+    struct stat st;
+    if (!block || fstat(fd, &st) != 0)
+        return error_set_errno(err, errno, "reading the %s", name);
+    if (!S_ISREG(st.st_mode))
+        return error_set(err, EINVAL, "the %s is not a regular file", name);
+    const uint64_t size = (uint64_t)st.st_size;
+    int r = repository_create(m->last.repository, name, size, false, err);
+    for (uint64_t offset = 0; offset < size && !r; offset += RESTIC_BLOCK) {
+        const size_t length = restic_block_length(size, offset / RESTIC_BLOCK);
+        r = file_range_read_all(fd, block, length, offset);
+        r = r ? error_set_errno(err, -r, "reading the %s", name)
+              : repository_write(m->last.repository, name, offset, block, length, err);
+    }
+    m->bytes += size;
+    return r;
+}
+
+static int making_store_boot_file(struct making *m, const char *name, const char *path,
+                                  struct error *err)
+{
+    if (!path)
+        return 0;
+    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    return fd < 0
+               ? error_set_errno(err, -fd, "a restored machine would need the %s '%s'", name, path)
+               : making_store_file(m, name, fd, err);
+}
+
+// Returns the description with all MAC addresses, which might otherwise depend on the name.
+static json_t *making_describe(const struct machine_config *config)
+{
+    struct machine_config copy = *config; // shares the strings
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind != NET_NONE)
+            machine_config_net_mac(config, i, copy.nets[i].mac);
+    return machine_config_to_json(&copy);
+}
+
+static int making_store_record(struct making *m, struct error *err)
+{
+    const struct machine_config *config = m->request->config;
+    const struct snapshot_home *home = m->request->home;
+    char directory[PATH_MAX], settings[SNAPSHOT_OMITTED_SIZE] = "";
+    snapshot_export_list_host_settings(config, settings);
+    json_auto_t *record = json_pack("{s:i, s:o, s:s, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION,
+                                    "description", making_describe(config), "host_settings",
+                                    settings, "points", "extra", m->request->extra);
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        json_object_set_new(json_object_get(record, "points"), m->disks[i].file,
+                            json_string(m->source.disks[i].point));
+        if (config->disks[i].read_only && snapshot_disk_is_seed(&config->disks[i], &config->uuid))
+            json_object_set_new(record, "seed", json_integer(config->disks[i].number));
+        m->bytes += m->source.disks[i].size;
+    }
+    if (!home->config &&
+        saved_machine_path(home->runtime_dir, home->machine, NULL, directory, NULL) == 0)
+        json_object_set_new(record, "login", login_export(directory));
+    auto_free char *text = json_dumps(record, JSON_INDENT(2));
+    if (!text || strlen(text) > BACKUP_RECORD_LIMIT)
+        return error_set(err, E2BIG, "the machine's description is too long");
+    int r = repository_create(m->last.repository, BACKUP_RECORD_FILE, strlen(text), false, err);
+    return r ? r
+             : repository_write(m->last.repository, BACKUP_RECORD_FILE, 0, (uint8_t *)text,
+                                strlen(text), err);
+}
+
+// ---- the whole backup ----
+
+static int making_commit(struct making *m, const char *kind, const char *name,
+                         const struct uuid *uuid, json_t **out, struct error *err)
+{
+    char text[UUID_TEXT_SIZE];
+    // Otherwise a restore would take an older backup for the newest, and retention might remove
+    // this one at once.
+    const uint64_t last_ns = json_field_number(m->last.summary, "time_ns");
+    if (m->time_ns <= last_ns) {
+        m->time_ns = last_ns + 1;
+        backup_observer_note(&m->last.observer,
+                             "the last backup is dated %.19s UTC, which is in the future, so this "
+                             "one gets that date, too: check the hosts' clocks",
+                             json_field_text(m->last.summary, "time"));
+    }
+    json_auto_t *summary =
+        json_pack("{s:s, s:s, s:s, s:I, s:I}", "machine", name, "uuid", uuid_format(uuid, text),
+                  "kind", kind, "time_ns", (json_int_t)m->time_ns, "bytes", (json_int_t)m->bytes);
+    int r = repository_commit(m->last.repository, summary, err);
+    *out = r ? NULL : json_incref(summary);
+    return r;
+}
+
+static void making_report(const struct making *m, json_t *summary)
+{
+    const struct machine_config *config = m->request->config;
+    json_t *disks = json_array();
+    bool is_incremental = !m->why_everything;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        json_array_append_new(disks, json_pack("{s:o, s:I, s:s?}", "id",
+                                               json_sprintf("disk%u", config->disks[i].number),
+                                               "bytes", (json_int_t)m->source.disks[i].size,
+                                               "why_everything", m->disks[i].why_everything));
+        is_incremental &= config->disks[i].read_only || !m->disks[i].why_everything;
+    }
+    const struct json_field fields[] = {
+        {"incremental", json_boolean(is_incremental)},
+        {"read_bytes", json_integer((json_int_t)m->source.read_bytes)},
+        {"checked_bytes", json_integer((json_int_t)m->checked_bytes)},
+        {"buffered_bytes", json_integer((json_int_t)m->source.buffered_bytes)},
+        {"rounds", json_integer(m->source.rounds)},
+        {"paused_ns", json_integer((json_int_t)m->source.paused_ns)},
+        {"slowed", json_boolean(m->source.was_slowed)},
+        {"disks", disks},
+        {0},
+    };
+    json_object_update_new(summary, json_from_fields(fields));
+}
+
+static int making_store_machine(struct making *m, json_t **summary, struct error *err)
+{
+    const struct backup_request *request = m->request;
+    int r = making_copy_disks(m, err);
+    if (r > 0) {
+        backup_source_close(&m->source);
+        m->why_everything = "a spot check has found a change that the map of changes lacks";
+        r = making_copy_disks(m, err);
+    }
+    if (!r && m->source.variables_fd >= 0)
+        r = making_store_file(m, "uefi-variables", m->source.variables_fd, err);
+    if (!r)
+        r = making_store_record(m, err);
+    if (!r)
+        r = making_commit(m, "machine", request->name, &request->config->uuid, summary, err);
+    if (!r)
+        making_report(m, *summary);
+    backup_source_close(&m->source);
+    return r;
+}
+
+int backup_make(const struct backup_request *request, json_t **summary, struct error *err)
+{
+    const struct machine_config *config = request->config;
+    struct making m = {.request = request, .last.observer = request->observer};
+    int r = repository_open(&m.last.repository, request->target, REPOSITORY_WRITE,
+                            &request->observer, err);
+    if (!r)
+        r = making_find_last(&m, err);
+    if (!r)
+        r = making_store_boot_file(&m, "kernel", config->kernel, err);
+    if (!r)
+        r = making_store_boot_file(&m, "initrd", config->initrd, err);
+    if (!r && !request->home->config)
+        removal_proof_watch(request->home->runtime_dir, &config->uuid);
+    if (!r)
+        r = making_store_machine(&m, summary, err);
+    backup_close(&m.last);
+    return r;
+}
+
+int backup_make_of_cluster(const struct backup_target *target, const char *name,
+                           const struct uuid *uuid, int fd, json_t **summary, struct error *err)
+{
+    struct making m = {.time_ns = clock_realtime_ns()};
+    int r = repository_open(&m.last.repository, target, REPOSITORY_WRITE, NULL, err);
+    if (!r)
+        r = making_store_file(&m, "cluster.backup", fd, err);
+    if (!r)
+        r = making_commit(&m, "cluster", name, uuid, summary, err);
+    backup_close(&m.last);
+    return r;
+}

@@ -1,0 +1,476 @@
+#include "host/backups/backup_restore.h"
+
+#include <fcntl.h>
+#include <string.h>
+
+#include "base/bytes.h"
+#include "base/cleanup.h"
+#include "base/files/sync_directory.h"
+#include "base/json_fields.h"
+#include "host/machines/login.h"
+#include "host/machines/machine_options.h"
+#include "host/machines/removal_proof.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/disk_export.h"
+#include "vmm/config/guest_hardware.h"
+
+struct restoring {
+    struct backup *backup;
+    struct backup_restore *restore;
+    struct guest_hardware hardware;
+    struct machine_config config;
+};
+
+// ---- checks ----
+
+static int restoring_read_hardware(const struct backup *backup, struct guest_hardware *hardware,
+                                   struct error *err)
+{
+    if (!backup->record)
+        return error_set(err, EINVAL,
+                         "this backup has a cluster's records: write them to a file (--output) for "
+                         "`ferry cluster restore`");
+    return guest_hardware_read(hardware, json_object_get(backup->record, "description"), err)
+               ? error_prefix(err, "the description in the backup")
+               : 0;
+}
+
+static int restoring_check_files(const struct backup *backup, const struct guest_hardware *hardware,
+                                 struct error *err)
+{
+    char file[BACKUP_FILE_SIZE];
+    int r = hardware->has_kernel ? backup_check_file(backup, "kernel", err) : 0;
+    if (!r && hardware->has_initrd)
+        r = backup_check_file(backup, "initrd", err);
+    for (unsigned i = 0; i < hardware->disk_count && !r; i++)
+        r = backup_check_file(backup, backup_disk_file(hardware->disks[i].number, file), err);
+    return r;
+}
+
+int backup_verify(struct backup *backup, struct error *err)
+{
+    auto_hardware struct guest_hardware hardware = {0};
+    const char *file;
+    const json_t *size;
+    int r = backup->record ? restoring_read_hardware(backup, &hardware, err)
+                           : backup_check_file(backup, "cluster.backup", err);
+    if (!r)
+        r = restoring_check_files(backup, &hardware, err);
+    json_object_foreach (backup->files, file, size)
+        r = r ? r : backup_extract(backup, file, -1, err);
+    return r;
+}
+
+// ---- files ----
+
+struct restoring_file {
+    struct backup *backup;
+    const char *name;
+};
+
+static int restoring_write(void *opaque, const char *path, struct error *err)
+{
+    const struct restoring_file *file = opaque;
+    auto_close int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int r = fd < 0 ? -errno : sync_directory_of(path);
+    return r ? error_set_errno(err, -r, "creating '%s'", path)
+             : backup_extract(file->backup, file->name, fd, err);
+}
+
+int backup_restore_to_file(struct backup *backup, const char *file, const char *path,
+                           struct error *err)
+{
+    return disk_export_written(restoring_write, &(struct restoring_file){backup, file}, path, err);
+}
+
+enum restoring_step { RESTORING_BEGUN, RESTORING_COMPLETE, RESTORING_FAILED };
+
+// The inventory knows the file before it exists. So no machine starts from what a killed restore
+// has left, and `ferry disk prune` deletes it.
+static int restoring_record_step(const char *runtime_dir, const char *name,
+                                 const struct disk_config *config, enum restoring_step step,
+                                 struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = saved_machine_inventory(
+        runtime_dir, name, INVENTORY_LOCK | (step == RESTORING_FAILED ? INVENTORY_EVERYTHING : 0),
+        &inventory, err);
+    if (r)
+        return r;
+    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    struct inventory_disk *disk = machine ? inventory_add_file(machine, config->path, NULL) : NULL;
+    if (!disk || (step == RESTORING_COMPLETE && access(config->path, F_OK) != 0))
+        return error_set(err, ENOENT, "another command has removed '%s'", config->path);
+    disk->identity = config->identity;
+    disk->made_by_ferry = true;
+    disk->read_only = config->read_only;
+    disk->is_missing = disk->is_forgotten = false;
+    disk->state = step == RESTORING_COMPLETE ? DISK_STATE_CURRENT : DISK_STATE_INCOMPLETE;
+    return step == RESTORING_FAILED ? inventory_delete(&inventory, machine, disk, true, err)
+                                    : inventory_save(&inventory, machine, err);
+}
+
+static int restoring_write_disk(struct backup *backup, const char *runtime_dir, const char *name,
+                                const struct disk_config *disk, struct error *err)
+{
+    char file[BACKUP_FILE_SIZE];
+    int r = restoring_record_step(runtime_dir, name, disk, RESTORING_BEGUN, err);
+    if (!r)
+        r = restoring_write(&(struct restoring_file){backup, backup_disk_file(disk->number, file)},
+                            disk->path, err);
+    return r ? r : restoring_record_step(runtime_dir, name, disk, RESTORING_COMPLETE, err);
+}
+
+// A restored disk is always a new one. With the identity of the original, it could replace a newer
+// copy of that disk on another host.
+static int restoring_add_disk(struct machine_config *config, const struct guest_disk *disk,
+                              const char *path, struct error *err)
+{
+    json_auto_t *object = guest_disk_to_json(disk);
+    json_object_set_new(object, "path", json_string(path));
+    int r = machine_config_add_disk_json(config, object, err);
+    return r ? r : disk_identity_create(&config->disks[config->disk_count - 1].identity, err);
+}
+
+// ---- identity ----
+
+struct restoring_search {
+    const char *runtime_dir;
+    const struct uuid *uuid;
+    char name[NAME_LIMIT + 1];
+};
+
+static int restoring_find_original(const char *name, void *opaque)
+{
+    struct restoring_search *search = opaque;
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) == 0 &&
+        saved_machine_read(search->runtime_dir, name, &config, &(struct error){0}) == 0 &&
+        uuid_equal(&config.uuid, search->uuid))
+        snprintf(search->name, sizeof(search->name), "%s", name);
+    return 0;
+}
+
+// Returns -EEXIST if this host has a machine with the UUID.
+static int restoring_check_unique(const struct restoring *s, struct error *err)
+{
+    struct restoring_search search = {.runtime_dir = s->restore->runtime_dir,
+                                      .uuid = &s->config.uuid};
+    int r = saved_machine_list(search.runtime_dir, restoring_find_original, &search, err);
+    if (r || !*search.name)
+        return r;
+    return error_set(err, EEXIST,
+                     "this host still has the original machine, as '%s': remove it (ferry rm %s), "
+                     "or restore a copy without --declare-dead",
+                     search.name, search.name);
+}
+
+static int restoring_choose_identity(struct restoring *s, struct error *err)
+{
+    struct backup_restore *restore = s->restore;
+    const char *uuid = json_field_text(s->backup->summary, "uuid");
+    const uint64_t last_seen_ns =
+        json_field_number(backup_choose(s->backup->list, NULL, uuid), "time_ns");
+    struct error why = {0};
+    uuid_parse(uuid, &s->config.uuid);
+    int r = restoring_check_unique(s, &why);
+    if (r && restore->is_original_dead)
+        return -(*err = why).code;
+    restore->keeps_identity =
+        !r && !restore->is_trial &&
+        (restore->is_original_dead ||
+         removal_proof_exists(restore->runtime_dir, &s->config.uuid, last_seen_ns));
+    if (restore->keeps_identity)
+        return 0;
+    if (!restore->is_trial)
+        backup_observer_note(&s->backup->observer,
+                             "'%s' is a copy with a new UUID and new MAC addresses, because %s",
+                             restore->name,
+                             r ? "the original still exists"
+                               : "the original may still run elsewhere. If it is gone for good, "
+                                 "restore with --declare-dead");
+    return uuid_generate_random(&s->config.uuid) ? error_set(err, EIO, "getrandom() failed") : 0;
+}
+
+// ---- the description ----
+
+static int restoring_describe_cards(struct restoring *s, struct error *err)
+{
+    const struct backup_restore *restore = s->restore;
+    struct machine_config *config = &s->config;
+    if (restore->is_trial ||
+        (restore->net_count ? restore->net_count == 1 && strcmp(restore->nets[0], "none") == 0
+                            : s->hardware.has_net_none))
+        return machine_config_add_net(config, "none", err);
+    for (unsigned i = 0; i < s->hardware.card_count || i < restore->net_count; i++) {
+        int r =
+            machine_config_add_net(config, i < restore->net_count ? restore->nets[i] : "user", err);
+        if (r)
+            return r;
+        if (i >= s->hardware.card_count)
+            continue;
+        struct net_config *net = &config->nets[i];
+        net->number = s->hardware.cards[i].number;
+        net->slot = s->hardware.cards[i].slot;
+        if (restore->keeps_identity && bytes_are_zero(net->mac, sizeof(net->mac)))
+            memcpy(net->mac, s->hardware.cards[i].mac, sizeof(net->mac));
+    }
+    // Addresses that depend on the name could be those of the original.
+    return machine_config_add_macs(config, err);
+}
+
+static bool restoring_is_seed(const struct restoring *s, const struct guest_disk *disk)
+{
+    const json_t *seed = json_object_get(s->backup->record, "seed");
+    return disk->read_only && json_is_integer(seed) && json_integer_value(seed) == disk->number;
+}
+
+static int restoring_name_file(const struct restoring *s, const char *file, char **member,
+                               struct error *err)
+{
+    char path[PATH_MAX];
+    int r = saved_machine_path(s->restore->runtime_dir, s->restore->name, file, path, err);
+    return r ? r : machine_option_set_text(member, path, err);
+}
+
+static int restoring_describe(struct restoring *s, struct error *err)
+{
+    const struct guest_hardware *hardware = &s->hardware;
+    struct machine_config *config = &s->config;
+    snprintf(config->name, sizeof(config->name), "%s", s->restore->name);
+    int r = machine_config_from_json(config, hardware->settings, err);
+    if (!r && hardware->has_kernel)
+        r = restoring_name_file(s, "kernel", &config->kernel, err);
+    if (!r && hardware->has_initrd)
+        r = restoring_name_file(s, "initrd", &config->initrd, err);
+    if (!r && hardware->firmware == FIRMWARE_UEFI)
+        r = restoring_name_file(s, "uefi-variables", &config->firmware_vars, err);
+    for (unsigned i = 0; i < hardware->disk_count && !r; i++) {
+        const struct guest_disk *disk = &hardware->disks[i];
+        auto_free char *path = NULL;
+        char file[BACKUP_FILE_SIZE];
+        snprintf(file, sizeof(file), "disk%.0u", disk->number);
+        r = restoring_name_file(s, restoring_is_seed(s, disk) ? "seed.iso" : file, &path, err);
+        if (!r)
+            r = restoring_add_disk(config, disk, path, err);
+    }
+    if (!r)
+        r = restoring_describe_cards(s, err);
+    if (!r)
+        r = machine_options_make_absolute(config, err);
+    return r ? r : machine_config_check(config, err);
+}
+
+// A copy gets new SSH keys, in a new seed at the place of the original's.
+static int restoring_renew_seed(struct restoring *s, const char *directory, struct error *err)
+{
+    const char *user = json_field_text(json_object_get(s->backup->record, "login"), "user");
+    struct login_options options = {.user = seed_user_is_valid(user) ? user : NULL};
+    struct machine_config *config = &s->config;
+    // login_create() adds the seed as a further disk, so it gets a description without disks.
+    const unsigned count = config->disk_count;
+    const struct disk_config first = config->disks[0];
+    config->disk_count = 0;
+    machine_config_clear_oem_strings(config); // they contain the original's keys
+    int r = login_create(config, directory, &options, err);
+    if (config->disk_count)
+        free(config->disks[0].path);
+    config->disks[0] = first;
+    config->disk_count = count;
+    login_keys_free(&options.keys);
+    return r;
+}
+
+static int restoring_write_files(struct restoring *s, struct error *err)
+{
+    const struct backup_restore *restore = s->restore;
+    const json_t *login = json_object_get(s->backup->record, "login");
+    const char *const paths[] = {s->config.kernel, s->config.initrd, s->config.firmware_vars};
+    char directory[PATH_MAX];
+    int r = saved_machine_path(restore->runtime_dir, restore->name, NULL, directory, err);
+    for (size_t i = 0; i < sizeof(paths) / sizeof(paths[0]) && !r; i++)
+        if (paths[i] && json_object_get(s->backup->files, basename(paths[i])))
+            r = restoring_write(&(struct restoring_file){s->backup, basename(paths[i])}, paths[i],
+                                err);
+    for (unsigned i = 0; i < s->hardware.disk_count && !r; i++) {
+        if (restore->keeps_identity || !restoring_is_seed(s, &s->hardware.disks[i])) {
+            r = restoring_write_disk(s->backup, restore->runtime_dir, restore->name,
+                                     &s->config.disks[i], err);
+        } else {
+            r = restoring_renew_seed(s, directory, err);
+            login = NULL;
+        }
+    }
+    return r || !login ? r : login_import(&s->config, directory, login, 0, err);
+}
+
+// Two restores of one machine may run at once. Only the first to finish gets the identity.
+static int restoring_save(struct restoring *s, struct error *err)
+{
+    const struct backup_restore *restore = s->restore;
+    auto_inventory struct inventory inventory = {0};
+    int r = saved_machine_inventory(restore->runtime_dir, restore->name, INVENTORY_LOCK, &inventory,
+                                    err);
+    if (!r)
+        r = restoring_check_unique(s, err);
+    if (!r && restore->keeps_identity &&
+        (r = removal_proof_watch(restore->runtime_dir, &s->config.uuid)))
+        error_set_errno(err, -r, "recording that the machine exists again");
+    return r ? r : saved_machine_write(restore->runtime_dir, &s->config, err);
+}
+
+// Returns the locked migration record of a new data directory.
+static int restoring_claim_name(const struct backup_restore *restore, struct error *err)
+{
+    const char *runtime_dir = restore->runtime_dir, *name = restore->name;
+    struct runtime_dir dir;
+    if (!name_is_free(name))
+        return error_set(err, EINVAL, "'%s' is not a name for a machine: choose one with --name",
+                         name);
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    const bool is_running = runtime_dir_is_alive(&dir, name) == 1;
+    runtime_dir_close(&dir);
+    if (!is_running && !saved_machine_has_directory(runtime_dir, name)) {
+        const int record = saved_migration_open(runtime_dir, name, true, err);
+        if (record < 0 || !saved_machine_exists(runtime_dir, name))
+            return record;
+        close(record);
+    }
+    return error_set(err, EEXIST,
+                     "there is already a machine named '%s': choose another --name, restore one of "
+                     "its disks (--disk disk0), or remove it first (ferry rm %s)",
+                     name, name);
+}
+
+static int restoring_create(struct restoring *s, struct error *err)
+{
+    const int record = restoring_claim_name(s->restore, err);
+    if (record < 0)
+        return record;
+    int r = restoring_choose_identity(s, err);
+    if (!r)
+        r = restoring_describe(s, err);
+    if (!r)
+        r = restoring_write_files(s, err);
+    if (!r)
+        r = restoring_save(s, err);
+    close(record);
+    if (r)
+        saved_machine_remove(s->restore->runtime_dir, s->restore->name, &(struct error){0});
+    return r;
+}
+
+int backup_restore_machine(struct backup *backup, struct backup_restore *restore, struct error *err)
+{
+    const char *settings = json_field_text(backup->record, "host_settings");
+    struct restoring s = {.backup = backup, .restore = restore};
+    int r = machine_config_init(&s.config) ? error_set(err, ENOMEM, "out of memory")
+                                           : restoring_read_hardware(backup, &s.hardware, err);
+    if (!r)
+        r = restoring_check_files(backup, &s.hardware, err);
+    if (!r)
+        r = restoring_create(&s, err);
+    if (!r && *settings && !restore->is_trial)
+        backup_observer_note(
+            &backup->observer,
+            "settings of the host aren't taken from a backup (see `ferry set`): %.300s", settings);
+    guest_hardware_free(&s.hardware);
+    machine_config_free(&s.config);
+    return r;
+}
+
+// ---- one disk ----
+
+// The disk keeps its position and its limits. `opaque` is a description with only the new disk.
+static int restoring_exchange_disk(struct machine_config *config, void *opaque, struct error *err)
+{
+    const struct machine_config *added = opaque;
+    const struct disk_config *found = machine_config_find_disk(config, added->disks[0].number);
+    const unsigned index = found ? (unsigned)(found - config->disks) : config->disk_count;
+    const struct machine_config before = *config; // for its numbers only
+    json_auto_t *object = machine_config_disk_json(added, 0);
+    json_object_del(object, "slot");
+    if (found)
+        machine_config_remove_disk(config, index);
+    int r = machine_config_add_disk_json(config, object, err);
+    if (r || !found)
+        return r;
+    struct disk_config disk = config->disks[config->disk_count - 1];
+    disk.slot = before.disks[index].slot;
+    disk.limits = before.disks[index].limits;
+    memmove(&config->disks[index + 1], &config->disks[index],
+            (config->disk_count - 1 - index) * sizeof(disk));
+    config->disks[index] = disk;
+    memcpy(config->boot, before.boot, sizeof(config->boot));
+    config->boot_count = before.boot_count;
+    return 0;
+}
+
+// Describes the backup's disk in `added`, with an unused path in the machine's directory.
+static int restoring_describe_one(const struct backup *backup, unsigned number,
+                                  const char *runtime_dir, const char *name,
+                                  struct machine_config *added, struct error *err)
+{
+    auto_hardware struct guest_hardware hardware = {0};
+    auto_inventory struct inventory inventory = {0};
+    char file[BACKUP_FILE_SIZE], path[PATH_MAX];
+    int r = restoring_read_hardware(backup, &hardware, err);
+    if (!r)
+        r = saved_machine_inventory(runtime_dir, name, 0, &inventory, err);
+    for (unsigned attempt = 2; !r; attempt++) {
+        snprintf(file, sizeof(file), "disk%u.%u", number, attempt);
+        r = saved_machine_path(runtime_dir, name, file, path, err);
+        if (!r && faccessat(AT_FDCWD, path, F_OK, AT_SYMLINK_NOFOLLOW) != 0 &&
+            !inventory_find_file(inventory_find_machine(&inventory, name), path))
+            break;
+    }
+    for (unsigned i = 0; i < hardware.disk_count && !r; i++)
+        if (hardware.disks[i].number == number)
+            return restoring_add_disk(added, &hardware.disks[i], path, err);
+    return r ? r : error_set(err, ENOENT, "the backup has no disk%u", number);
+}
+
+// Returns the machine's migration record, whose lock keeps the machine stopped.
+static int restoring_hold_machine(const char *runtime_dir, const char *name, struct error *err)
+{
+    if (!saved_machine_exists(runtime_dir, name))
+        return error_set(err, ENOENT,
+                         "there is no machine named '%s' for the disk: restore the whole machine, "
+                         "or write the disk to a file (--output)",
+                         name);
+    const int record = saved_migration_open(runtime_dir, name, false, err);
+    return record == -EBUSY ? error_set(err, EBUSY,
+                                        "'%s' is running or in use: stop it first (ferry stop %s), "
+                                        "or write the disk to a file (--output)",
+                                        name, name)
+                            : record;
+}
+
+int backup_restore_disk(struct backup *backup, unsigned number, const char *runtime_dir,
+                        const char *name, struct error *err)
+{
+    auto_config struct machine_config added = {0}, config = {0};
+    if (machine_config_init(&added) || machine_config_init(&config))
+        return error_set(err, ENOMEM, "out of memory");
+    auto_close int record = restoring_hold_machine(runtime_dir, name, err);
+    int r = record < 0 ? record : saved_migration_check(runtime_dir, name, err);
+    if (!r)
+        r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err);
+    if (r || (r = restoring_describe_one(backup, number, runtime_dir, name, &added, err)))
+        return r;
+    r = restoring_write_disk(backup, runtime_dir, name, &added.disks[0], err);
+    if (r)
+        restoring_record_step(runtime_dir, name, &added.disks[0], RESTORING_FAILED,
+                              &(struct error){0});
+    else if (saved_machine_edit(runtime_dir, name, &config, restoring_exchange_disk, &added, err))
+        r = error_prefix(err, "the disk is restored to '%s', but can't be attached",
+                         added.disks[0].path);
+    else
+        backup_observer_note(&backup->observer,
+                             "disk%u is now '%s'. A disk that it replaces is detached, and keeps "
+                             "its data (see `ferry disk ls`)",
+                             number, added.disks[0].path);
+    return r;
+}

@@ -1,0 +1,80 @@
+// Removes old backups, by `restic forget` and `restic prune`.
+#include <stdlib.h>
+
+#include "host/backups/backup.h"
+#include "host/backups/backup_programs.h"
+
+static const char keep_units[] = "hdwmy"; // the terminating zero stands for a plain number
+static const char *const keep_options[] = {"hourly",  "daily",  "weekly",
+                                           "monthly", "yearly", "last"};
+enum { KEEP_UNITS = sizeof(keep_units), KEEP_LIMIT = 100000 };
+
+static int retention_parse(const char *keep, unsigned counts[KEEP_UNITS], struct error *err)
+{
+    for (const char *at = keep; *at >= '1' && *at <= '9';) {
+        char *end;
+        const unsigned long count = strtoul(at, &end, 10);
+        const char *unit = strchrnul(keep_units, *end);
+        end += *unit != 0;
+        if (count > KEEP_LIMIT || counts[unit - keep_units] || (*end && *end != ','))
+            break;
+        counts[unit - keep_units] = (unsigned)count;
+        if (!*end)
+            return 0;
+        at = end + 1;
+    }
+    return error_set(err, EINVAL,
+                     "'%s' doesn't say which backups to keep: use numbers with h, d, w, m or y, "
+                     "such as 7d,4w,12m, or a plain number for the newest ones",
+                     keep);
+}
+
+int backup_check_keep(const char *keep, struct error *err)
+{
+    return retention_parse(keep, (unsigned[KEEP_UNITS]){0}, err);
+}
+
+// A killed backup leaves its lock behind. `restic unlock` removes only stale locks.
+static int retention_run(const struct backup_route *route, const char *const *arguments,
+                         struct error *err)
+{
+    static const char *const unlock[] = {"restic", "unlock", "--no-cache", NULL};
+    int r = backup_route_run_restic(route, arguments, err);
+    if (r != -EBUSY)
+        return r;
+    *err = (struct error){0};
+    r = backup_route_run_restic(route, unlock, err);
+    return r ? r : backup_route_run_restic(route, arguments, err);
+}
+
+int backup_forget(const struct backup_target *target, const struct uuid *uuid, const char *keep,
+                  bool prune, struct error *err)
+{
+    enum { FIXED = 6 };
+    char text[UUID_TEXT_SIZE], tags[2][64], rules[KEEP_UNITS][32];
+    const char *arguments[FIXED + KEEP_UNITS + 2] = {"restic",           "forget", "--no-cache",
+                                                     "--group-by=paths", tags[0],  tags[1]};
+    unsigned counts[KEEP_UNITS] = {0}, used = FIXED;
+    int r = retention_parse(keep, counts, err);
+    if (r)
+        return r;
+    snprintf(tags[0], sizeof(tags[0]), "--tag=ferry-machine=%s", uuid_format(uuid, text));
+    snprintf(tags[1], sizeof(tags[1]), "--tag=ferry-cluster=%s", text);
+    for (unsigned i = 0; i < KEEP_UNITS; i++) {
+        snprintf(rules[i], sizeof(rules[i]), "--keep-%s=%u", keep_options[i], counts[i]);
+        arguments[used++] = rules[i];
+    }
+    arguments[used] = prune ? "--prune" : NULL;
+    auto_route struct backup_route route;
+    r = backup_route_open(&route, target, err);
+    return r ? r : retention_run(&route, arguments, err);
+}
+
+int backup_prune(const struct backup_target *target, struct error *err)
+{
+    auto_route struct backup_route route;
+    int r = backup_route_open(&route, target, err);
+    return r ? r
+             : retention_run(&route, (const char *const[]){"restic", "prune", "--no-cache", NULL},
+                             err);
+}

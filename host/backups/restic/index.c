@@ -1,0 +1,152 @@
+#include "host/backups/restic/index.h"
+
+#include "base/array.h"
+#include "base/cleanup.h"
+#include "host/backups/restic/scan.h"
+
+enum { INDEX_FILE_LIMIT = 256 << 20, BLOBS_LIMIT = 1 << 28, FIRST_TABLE_SIZE = 1024 };
+
+// Returns the blob's entry, or the empty one where it belongs.
+static uint32_t *index_probe(const struct restic_index *index, const struct restic_id *id,
+                             bool is_tree)
+{
+    for (size_t at = bytes_get_u64(id->bytes);; at++) {
+        uint32_t *entry = &index->table[at & (index->table_size - 1)];
+        const struct restic_blob *blob = *entry ? &index->blobs[*entry - 1] : NULL;
+        if (!blob || (blob->is_tree == is_tree && restic_id_compare(&blob->id, id) == 0))
+            return entry;
+    }
+}
+
+const struct restic_blob *restic_index_find(const struct restic_index *index,
+                                            const struct restic_id *id, bool is_tree)
+{
+    const uint32_t entry = index->count ? *index_probe(index, id, is_tree) : 0;
+    return entry ? &index->blobs[entry - 1] : NULL;
+}
+
+static int index_grow_table(struct restic_index *index)
+{
+    const size_t size = index->table_size ? 4 * index->table_size : FIRST_TABLE_SIZE;
+    uint32_t *table = calloc(size, sizeof(*table));
+    if (!table)
+        return -ENOMEM;
+    free(index->table);
+    index->table = table;
+    index->table_size = size;
+    for (uint32_t i = 0; i < index->count; i++)
+        *index_probe(index, &index->blobs[i].id, index->blobs[i].is_tree) = i + 1;
+    return 0;
+}
+
+int restic_index_add(struct restic_index *index, const struct restic_blob *blob)
+{
+    if (index->count == BLOBS_LIMIT || array_reserve(index->blobs, index->count, index->capacity) ||
+        (index->count >= index->table_size / 2 && index_grow_table(index)))
+        return -ENOMEM;
+    uint32_t *entry = index_probe(index, &blob->id, blob->is_tree);
+    if (*entry)
+        return -EEXIST;
+    index->blobs[index->count++] = *blob;
+    *entry = (uint32_t)index->count;
+    return 0;
+}
+
+void restic_index_free(struct restic_index *index)
+{
+    free(index->packs.ids);
+    free(index->blobs);
+    free(index->table);
+}
+
+// ---- index files ----
+
+static struct restic_blob index_parse_blob(struct byte_reader *in)
+{
+    struct restic_blob blob = {0};
+    for (scan_expect(in, '{'); scan_next(in, '}');) {
+        if (scan_key(in, "id"))
+            blob.id = scan_id(in);
+        else if (scan_key(in, "type"))
+            blob.is_tree = !scan_word(in, "data") && scan_word(in, "tree");
+        else if (scan_key(in, "offset"))
+            blob.offset = (uint32_t)scan_number(in, UINT32_MAX);
+        else if (scan_key(in, "length"))
+            blob.length = (uint32_t)scan_number(in, UINT32_MAX);
+        else if (scan_key(in, "uncompressed_length"))
+            blob.plain_length = (uint32_t)scan_number(in, UINT32_MAX);
+        else
+            scan_skip_member(in);
+    }
+    in->failed |= blob.length < RESTIC_OVERHEAD;
+    return blob;
+}
+
+// Reads ahead in a copy of the cursor, because the ID may follow the blobs.
+static const struct restic_id *index_find_pack(struct restic_index *index, struct byte_reader in)
+{
+    char name[RESTIC_ID_TEXT_SIZE];
+    for (scan_expect(&in, '{'); scan_next(&in, '}') && !scan_key(&in, "id");)
+        scan_skip_member(&in);
+    const struct restic_id id = scan_id(&in), *pack = NULL;
+    if (index->packs.count)
+        pack = bsearch(&id, index->packs.ids, index->packs.count, sizeof(id), restic_id_compare);
+    if (!pack)
+        error_set(&index->damage, EBADMSG, "data/%s is missing", restic_id_format(&id, name));
+    return pack;
+}
+
+static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
+{
+    const struct restic_id *pack = index_find_pack(index, *in);
+    for (scan_expect(in, '{'); scan_next(in, '}');) {
+        if (!pack || !scan_key(in, "blobs")) {
+            scan_skip_member(in);
+            continue;
+        }
+        for (scan_expect(in, '['); scan_next(in, ']');) {
+            struct restic_blob blob = index_parse_blob(in);
+            blob.pack = (uint32_t)(pack - index->packs.ids);
+            if (!in->failed && restic_index_add(index, &blob) == -ENOMEM)
+                return -ENOMEM;
+        }
+    }
+    return 0;
+}
+
+int restic_index_parse(struct restic_index *index, struct byte_reader *in)
+{
+    int r = 0;
+    for (scan_expect(in, '{'); !r && scan_next(in, '}');) {
+        if (!scan_key(in, "packs"))
+            scan_skip_member(in);
+        else if (!scan_null(in))
+            for (scan_expect(in, '['); !r && scan_next(in, ']');)
+                r = index_parse_pack(index, in);
+    }
+    return in->failed ? -EBADMSG : r;
+}
+
+static int index_visit_file(void *index, const struct restic_id *id, struct byte_reader *text)
+{
+    return restic_index_parse(index, text);
+}
+
+int restic_index_load(struct restic_index *index, struct restic_session *session, struct error *err)
+{
+    const struct restic_visit visit = {"index", INDEX_FILE_LIMIT, index_visit_file, index,
+                                       .damage = &index->damage};
+    struct restic_storage *storage = &session->storage;
+    struct restic_ids files = {0};
+    // Other backups write a pack before its index. In this order, none of their packs seems
+    // missing.
+    int r = storage->ops->list(storage, "index", &files, err);
+    if (!r)
+        r = storage->ops->list(storage, "data", &index->packs, err);
+    if (!r && index->packs.count)
+        qsort(index->packs.ids, index->packs.count, sizeof(struct restic_id), restic_id_compare);
+    if (!r)
+        r = restic_session_visit(session, &files, &visit, err);
+    free(files.ids);
+    return r;
+}
