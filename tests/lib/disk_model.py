@@ -85,7 +85,8 @@ class Machine:
         """A disk that drops out of the machine meanwhile is detached, and has to stay."""
         before = self.attached() | set(self.detached)
         yield
-        self.detached = [disk for disk in before - self.attached() if not isinstance(disk, UserFile)]
+        # An imported read-only disk is a file of the image store, which decides about it.
+        self.detached = [disk for disk in before - self.attached() if not isinstance(disk, UserFile) and "/images/" not in (disk.path or "")]
 
     def end(self):
         with self.changing_disks():
