@@ -3,8 +3,7 @@
 
 #include "base/control/local_socket.h"
 #include "cli/access/machine_access.h"
+#include "host/machines/machine_kill.h"
 
-// Kills the machine and waits until its process has ended. Returns 0, or -errno with a message.
-int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err);
-// The same for a machine of the cluster, which stays stopped.
+// Kills a machine of the cluster, which stays stopped.
 int kill_cluster_machine(const struct common_options *common, const char *name, struct error *err);

@@ -12,7 +12,6 @@
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/access/machine_access.h"
-#include "cli/access/migration_request.h"
 #include "cli/access/ssh_target.h"
 #include "cli/cluster/vm.h"
 #include "cli/commands.h"
@@ -22,10 +21,10 @@
 #include "cluster/records/records.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
+#include "host/outgoing/migration_request.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/channel.h"
 #include "migrate/source.h"
-#include "vmm/control/migration_sockets.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
 #define NOT_GIVEN UINT64_MAX
@@ -252,8 +251,6 @@ static int migrate_send_start(struct control_client *client, const char *name,
                               const struct migrate_way *way, const struct migrate_options *o,
                               struct error *err)
 {
-    int fds[MIGRATION_FDS_LIMIT];
-    unsigned fd_count = 0;
     json_t *params = json_pack(
         "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
         migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout, "streams",
@@ -261,26 +258,13 @@ static int migrate_send_start(struct control_client *client, const char *name,
     json_object_update_new(params, migrate_limits(o));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
-    int r = way->tls ? migration_tls_add(params, &way->files, tls_signer_start_process, fds,
-                                         &fd_count, err)
-                     : 0;
-    if (r == 0 && way->tls && o->tls_name)
-        json_object_set_new(json_object_get(params, "tls"), "name", json_string(o->tls_name));
-    if (r == 0)
-        r = migration_sockets_add(client, params, way->through, migration_connector_start_process,
-                                  fds, &fd_count, err);
-    int helper = -1;
-    if (r == 0 && !o->no_snapshots && saved_machine_exists(o->vm.common.runtime_dir, name))
-        r = snapshot_send_start(o->vm.common.runtime_dir, name, &helper, err);
-    if (helper >= 0)
-        migration_snapshots_add(client, params, helper, fds, &fd_count);
-    if (r == 0)
-        r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
-                                ACCESS_TIMEOUT_MS, NULL, err);
-    json_decref(params);
-    for (unsigned i = 0; i < fd_count; i++)
-        close(fds[i]);
-    return r;
+    const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
+                                          .name = name,
+                                          .through = way->through,
+                                          .tls = way->tls ? &way->files : NULL,
+                                          .tls_name = o->tls_name,
+                                          .no_snapshots = o->no_snapshots};
+    return migration_start_call(client, &start, params, err);
 }
 
 // After a migration: waits until the process on this host has ended, because only then is the name
@@ -362,7 +346,11 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
         r = ssh_target_open(target, &login, request.details, err);
     if (r)
         return r;
-    json_auto_t *plan = migration_request_plan(&request, target);
+    const struct migration_answer answer = {.host = o->to,
+                                            .new_name = o->new_name,
+                                            .through_ssh = *target->socket,
+                                            .answer = target->answer};
+    json_auto_t *plan = migration_request_plan(&request, &answer);
     if (!plan)
         return error_set(err, ENOMEM, "out of memory");
     *err = (struct error){0}; // the report has the obstacles
@@ -391,7 +379,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     way->through = target->socket[0] ? target->socket : way->to;
     way->host = o->to;
     way->tls = true;
-    way->files = ssh_target_files(target);
+    way->files = migration_keys_files(&target->keys);
     if (target->socket[0])
         fprintf(stderr,
                 "note: this host doesn't reach %s directly, so the data goes "

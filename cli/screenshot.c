@@ -8,39 +8,7 @@
 #include "cli/access/screen_link.h"
 #include "cli/command.h"
 #include "cli/commands.h"
-#include "vmm/screen/screen_stream.h"
-
-enum { RGB_SIZE = 3 };
-
-static int screenshot_receive(struct machine_link *link, struct screen_copy *copy,
-                              struct error *err)
-{
-    struct screen_message message = {0};
-    auto_close int fd = screen_link_picture(link, err);
-    int r = fd < 0 ? fd : 0;
-    while (r == 0 && message.kind != SCREEN_END)
-        r = screen_stream_receive(fd, copy, &message, err);
-    return r;
-}
-
-// Turns the pixels into bytes of red, green and blue, in the same memory.
-static void screenshot_pack(struct screen_copy *copy)
-{
-    uint8_t *out = (uint8_t *)copy->pixels;
-    for (size_t i = 0; i < (size_t)copy->size.width * copy->size.height; i++) {
-        uint32_t pixel = copy->pixels[i];
-        *out++ = (uint8_t)(pixel >> 16);
-        *out++ = (uint8_t)(pixel >> 8);
-        *out++ = (uint8_t)pixel;
-    }
-}
-
-static bool screenshot_write_ppm(const struct screen_copy *copy, FILE *file)
-{
-    return fprintf(file, "P6\n%u %u\n255\n", copy->size.width, copy->size.height) > 0 &&
-           fwrite(copy->pixels, (size_t)copy->size.width * RGB_SIZE, copy->size.height, file) ==
-               copy->size.height;
-}
+#include "host/machines/screen_client.h"
 
 // libpng is loaded only here, so that other commands start without it.
 static int screenshot_write(const struct screen_copy *copy, const char *path, struct error *err)
@@ -64,7 +32,7 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
                        .width = copy->size.width,
                        .height = copy->size.height,
                        .format = PNG_FORMAT_RGB};
-    bool written = is_ppm ? screenshot_write_ppm(copy, file)
+    bool written = is_ppm ? screen_client_write_ppm(copy, file)
                           : write_png(&image, file, 0, copy->pixels, 0, NULL);
     if ((file == stdout ? fflush(file) : fclose(file)) != 0 || !written)
         return error_set_errno(err, errno, "writing '%s'", path);
@@ -75,11 +43,10 @@ static int screenshot_one(struct machine_link *link, void *opaque, struct error 
 {
     const struct common_options *o = opaque;
     struct screen_copy copy = {0};
-    int r = screenshot_receive(link, &copy, err);
-    if (r == 0) {
-        screenshot_pack(&copy);
+    auto_close int fd = screen_link_picture(link, err);
+    int r = fd < 0 ? fd : screen_client_receive(fd, &copy, err);
+    if (r == 0)
         r = screenshot_write(&copy, o->arguments[1], err);
-    }
     free(copy.pixels);
     return r;
 }

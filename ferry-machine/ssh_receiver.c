@@ -118,11 +118,12 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
                                json_t *request, struct error *err)
 {
     static const char *const names[] = {"certificate", "key", "ca"};
-    o->direct = ssh_receiver_find_address(o->endpoint, sizeof(o->endpoint));
+    o->direct = receiver->listen || ssh_receiver_find_address(o->endpoint, sizeof(o->endpoint));
     int r = ssh_receiver_apply_request(receiver, o, request, err);
     for (unsigned i = 0; i < 3 && !r; i++)
         r = ssh_receiver_take_file(o, i, request, names[i], err);
-    receiver->listen = o->endpoint;
+    if (!receiver->listen)
+        receiver->listen = o->endpoint;
     receiver->tls_certificate = o->paths[0];
     receiver->tls_key = o->paths[1];
     receiver->tls_ca = o->paths[2];

@@ -22,9 +22,8 @@
 #include "base/process/run_program.h"
 #include "base/sandbox/helper_process.h"
 #include "migrate/channel.h"
-#include "store/net/certificates.h"
 
-enum { CERTIFICATE_DAYS = 7, ANSWER_LIMIT = 1 << 20, ERRORS_LIMIT = 64 << 10 };
+enum { ANSWER_LIMIT = 1 << 20, ERRORS_LIMIT = 64 << 10 };
 // The time for a login is that of sshd, and includes typing a password.
 enum { LOGIN_SECONDS = 120, PROBE_SECONDS = 3, CANCEL_POLL_MS = 250, END_MS = 30000 };
 enum { STATUS_NO_LOGIN = 255, STATUS_NO_PROGRAM = 127 }; // of ssh, and of the shell there
@@ -32,67 +31,6 @@ enum { STATUS_NO_LOGIN = 255, STATUS_NO_PROGRAM = 127 }; // of ssh, and of the s
 bool ssh_target_is_meant(const char *to)
 {
     return !strstr(to, "://") || strncmp(to, "ssh://", 6) == 0;
-}
-
-// ---- certificates ----
-
-static int ssh_target_make_certificate(const struct certificate_pair *ca, const char *name,
-                                       struct certificate_pair *out, struct error *err)
-{
-    const struct certificate_subject subject = {
-        .name = name, .id = name, .seconds = CERTIFICATE_DAYS * 24 * 3600};
-    int r = certificate_make_request(name, out, err);
-    if (r)
-        return r;
-    char *request = out->certificate;
-    out->certificate = NULL;
-    r = certificate_sign(ca, request, &subject, &out->certificate, err);
-    free(request);
-    return r;
-}
-
-static int ssh_target_keep(struct ssh_target *t, unsigned index, const char *text,
-                           struct error *err)
-{
-    t->fds[index] = memfd_create("tls", MFD_CLOEXEC);
-    if (t->fds[index] < 0 || write(t->fds[index], text, strlen(text)) != (ssize_t)strlen(text))
-        return error_set_errno(err, errno, "preparing TLS");
-    snprintf(t->paths[index], sizeof(t->paths[index]), "/proc/self/fd/%d", t->fds[index]);
-    return 0;
-}
-
-// A CA for this one migration signs a certificate for each side. Nobody keeps its key.
-static json_t *ssh_target_make_request(struct ssh_target *t, struct error *err)
-{
-    struct certificate_pair ca, source = {0}, target = {0};
-    json_t *request = NULL;
-    int r = certificate_make_ca("migration", &ca, err);
-    if (r)
-        return NULL;
-    r = ssh_target_make_certificate(&ca, "source", &source, err);
-    if (!r)
-        r = ssh_target_make_certificate(&ca, "target", &target, err);
-    if (!r)
-        r = ssh_target_keep(t, 0, source.certificate, err);
-    if (!r)
-        r = ssh_target_keep(t, 1, source.key, err);
-    if (!r)
-        r = ssh_target_keep(t, 2, ca.certificate, err);
-    if (!r)
-        request = json_pack("{s:s, s:s, s:s}", "ca", ca.certificate, "certificate",
-                            target.certificate, "key", target.key);
-    if (!r && !request)
-        error_set(err, ENOMEM, "out of memory");
-    certificate_pair_free(&ca);
-    certificate_pair_free(&source);
-    certificate_pair_free(&target);
-    return request;
-}
-
-struct tls_files ssh_target_files(const struct ssh_target *t)
-{
-    return (struct tls_files){tls_source(t->paths[0]), tls_source(t->paths[1]),
-                              tls_source(t->paths[2])};
 }
 
 // ---- ssh ----
@@ -296,8 +234,7 @@ static int ssh_target_find_way(struct ssh_target *t, struct error *err)
 int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t *details,
                     struct error *err)
 {
-    *t = (struct ssh_target){
-        .login = *login, .stream = -1, .errors = -1, .tunnel = -1, .fds = {-1, -1, -1}};
+    *t = (struct ssh_target){.login = *login, .stream = -1, .errors = -1, .tunnel = -1};
     if (!login->program)
         t->login.program = "ferry";
     if (!login->timeout_ns || login->timeout_ns > LOGIN_SECONDS * NSEC_PER_SEC)
@@ -305,7 +242,7 @@ int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t 
     if (login->host[0] == '-' || !login->host[0])
         return error_set(err, EINVAL, "'%s' is not a valid host for ssh", login->host);
     int r = program_check_installed("ssh", "openssh-client", err);
-    json_auto_t *request = r ? NULL : ssh_target_make_request(t, err);
+    json_auto_t *request = r ? NULL : migration_keys_create(&t->keys, err);
     if (!request)
         return -err->code;
     r = json_object_update(request, details) ? error_set(err, ENOMEM, "out of memory")
@@ -322,12 +259,13 @@ void ssh_target_await_end(struct ssh_target *t)
 
 void ssh_target_close(struct ssh_target *t)
 {
-    int *const fds[] = {&t->stream, &t->tunnel, &t->errors, &t->fds[0], &t->fds[1], &t->fds[2]};
+    int *const fds[] = {&t->stream, &t->tunnel, &t->errors};
     if (!t->login.host)
         return;
     for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++)
         ssh_target_close_fd(fds[i]);
     if (t->ssh > 0 && !t->answer) // ssh may still be asking for a password
         kill(t->ssh, SIGTERM);
+    migration_keys_close(&t->keys);
     json_decref(t->answer);
 }

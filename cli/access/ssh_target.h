@@ -12,7 +12,7 @@
 #include <sys/types.h>
 
 #include "base/error.h"
-#include "base/tls/tls_signer.h"
+#include "host/outgoing/migration_start.h"
 
 // Arguments of ssh that override what users configure for interactive logins.
 #define SSH_COMMAND_OPTIONS                                                                        \
@@ -36,10 +36,9 @@ struct ssh_target {
     int stream, errors; // ssh's standard input and output, and its standard error
     int tunnel;         // keeps the tunnel open while it has no connections
     json_t *answer;
-    char address[96];  // of the target, numeric
-    char socket[64];   // "@NAME": the abstract Unix socket of the tunnel; "": there is no tunnel
-    int fds[3];        // this side's certificate, its key, and the CA
-    char paths[3][32]; // of these descriptors
+    char address[96]; // of the target, numeric
+    char socket[64];  // "@NAME": the abstract Unix socket of the tunnel; "": there is no tunnel
+    struct migration_keys keys;
 };
 
 // Whether `to` is a host for ssh, and not an address of `ferry receive`.
@@ -49,7 +48,6 @@ bool ssh_target_is_meant(const char *to);
 // in either case.
 int ssh_target_open(struct ssh_target *target, const struct ssh_login *login, json_t *details,
                     struct error *err);
-struct tls_files ssh_target_files(const struct ssh_target *target);
 // After an offline migration: waits until the machine has ended on the target, so that it can
 // start.
 void ssh_target_await_end(struct ssh_target *target);

@@ -9,15 +9,14 @@
 #include "base/cleanup.h"
 #include "base/process/run_program.h"
 #include "base/process/terminal.h"
+#include "cli/access/machine_access.h"
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
-#include "cli/kill.h"
 #include "cli/start.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
-#include "host/machines/machine_spawn.h"
-#include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
+#include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshot_clone.h"
 #include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_export.h"
@@ -30,67 +29,9 @@ static int snapshots_freeze(void *freeze, struct error *err)
     return guest_freeze_begin(freeze, err);
 }
 
-// `client` is NULL if the machine doesn't run.
-static int copy_machine(struct guest_freeze *freeze, struct control_client *client,
-                        const char *name, bool disks_only, struct error *err)
+static void snapshots_thaw(void *freeze)
 {
-    const struct common_options *common = freeze->common;
-    struct machine_config config;
-    struct snapshot_copy copy;
-    struct unknown_devices unknown = {0};
-    if (!client && machine_config_init(&config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = client ? running_machine_describe(client, common->runtime_dir, freeze->machine, &config,
-                                              &unknown, err)
-                   : saved_machine_read(common->runtime_dir, freeze->machine, &config, err);
-    if (!r && unknown.disk.code)
-        r = error_set(err, unknown.disk.code, "%s", unknown.disk.message);
-    if (!r) {
-        r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(common->runtime_dir, freeze->machine), &config,
-                                name, err);
-        if (!r)
-            r = client ? snapshot_copy_running(&copy, client, !disks_only, snapshots_freeze, freeze,
-                                               err)
-                       : snapshot_copy_stopped(&copy, err);
-        guest_freeze_end(freeze);
-        r = snapshot_copy_end(&copy, r, err);
-    }
-    machine_config_free(&config);
-    return r;
-}
-
-static int cli_snapshots_take(struct guest_freeze *freeze, const struct runtime_dir *dir,
-                              const char *name, bool disks_only, struct error *err)
-{
-    const struct common_options *common = freeze->common;
-    const char *machine = freeze->machine;
-    struct control_client *client = NULL;
-    auto_close int record = -1;
-    bool is_saved = saved_machine_exists(common->runtime_dir, machine);
-    if (!is_saved && runtime_dir_is_alive(dir, machine) != 1)
-        return error_set(err, ENOENT,
-                         "there is no machine named '%s' (see `ferry ps -a`, and `ferry snapshot "
-                         "--help`)",
-                         machine);
-    if (!is_saved)
-        return error_set(err, ENOENT,
-                         "'%s' has no data directory for snapshots, because it was started without "
-                         "a name, or is named by its UUID: name a file (ferry snapshot %s ./%s)",
-                         machine, machine, name);
-    int r = machine_client_connect(dir, machine, ACCESS_TIMEOUT_MS, &client, err);
-    // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
-    // proves that it is stopped, and keeps it stopped.
-    if (r == -ESRCH || r == -ENOENT) {
-        *err = (struct error){0};
-        record = saved_migration_open(common->runtime_dir, machine, false, err);
-        r = record < 0 ? record : saved_migration_check(common->runtime_dir, machine, err);
-        if (!r)
-            r = snapshot_restore_finish(SNAPSHOTS_OF(common->runtime_dir, machine), err);
-    }
-    if (!r)
-        r = copy_machine(freeze, client, name, disks_only, err);
-    control_client_close(client);
-    return r;
+    guest_freeze_end(freeze);
 }
 
 int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze, const char *name,
@@ -106,7 +47,15 @@ int snapshots_take(const struct subcommand *command, struct guest_freeze *freeze
                                       &err)
                 : runtime_dir_open(&dir, common->runtime_dir, &err);
     if (!r && !common->in_cluster) {
-        r = cli_snapshots_take(freeze, &dir, name, disks_only, &err);
+        const struct machine_snapshot request = {.dir = &dir,
+                                                 .runtime_dir = common->runtime_dir,
+                                                 .machine = freeze->machine,
+                                                 .name = name,
+                                                 .disks_only = disks_only,
+                                                 .freeze = snapshots_freeze,
+                                                 .thaw = snapshots_thaw,
+                                                 .opaque = freeze};
+        r = machine_snapshot_take(&request, &err);
         runtime_dir_close(&dir);
     }
     if (r)
@@ -133,34 +82,6 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
     return 0;
 }
 
-struct snapshots_launch {
-    const struct common_options *common;
-    const char *machine, *snapshot;
-    int record; // keeps other processes from starting the machine
-};
-
-// Starts the machine from the snapshot's memory. The guest is paused, as it was for the snapshot.
-static int snapshots_launch(void *opaque, struct error *err)
-{
-    const struct snapshots_launch *launch = opaque;
-    char state[PATH_MAX];
-    struct start_request request = {.runtime_dir = launch->common->runtime_dir,
-                                    .started = output_running,
-                                    .opaque = (void *)&launch->common->format,
-                                    .name = launch->machine,
-                                    .save = true,
-                                    .again = true,
-                                    .record = launch->record};
-    bool was_stopped = migration_record_read(launch->record, NULL) == SAVED_STOPPED;
-    int r = snapshot_file_path(SNAPSHOTS_OF(request.runtime_dir, launch->machine), launch->snapshot,
-                               "state", state, err);
-    if (r || machine_spawn_snapshot(state, &request, err) == STATUS_OK)
-        return r;
-    if (was_stopped)
-        migration_record_write(launch->record, SAVED_STOPPED, NULL, NULL);
-    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
-}
-
 static void snapshots_report_stopped(const struct common_options *common, const char *machine)
 {
     output_name(machine, "stopped", common->format);
@@ -169,56 +90,29 @@ static void snapshots_report_stopped(const struct common_options *common, const 
                 machine);
 }
 
-static int snapshots_check_at_home(const struct snapshot_home *home, struct error *err)
-{
-    int r = saved_migration_check(home->runtime_dir, home->machine, err);
-    return r == -EBUSY && home->is_running
-               ? error_set(err, EBUSY,
-                           "'%s' is migrating: wait for the migration to finish, or cancel it",
-                           home->machine)
-               : r;
-}
-
 static int cli_snapshots_restore(const struct common_options *common, const struct runtime_dir *dir,
                                  const char *machine, const char *name, bool yes, bool disks_only,
                                  struct error *err)
 {
-    struct snapshot_home home = {
-        .runtime_dir = common->runtime_dir, .machine = machine, .without_memory = disks_only};
-    struct snapshot_restore restore;
+    const struct machine_snapshot request = {.dir = dir,
+                                             .runtime_dir = common->runtime_dir,
+                                             .machine = machine,
+                                             .name = name,
+                                             .disks_only = disks_only};
+    json_auto_t *notes = json_array();
     if (!snapshot_is_saved(SNAPSHOTS_OF(common->runtime_dir, machine), name))
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
                          name, machine);
     int r = snapshots_make_sure(machine, name, yes, err);
-    home.is_running = runtime_dir_is_alive(dir, machine) == 1;
     if (!r)
-        r = snapshots_check_at_home(&home, err);
-    if (r)
-        return r;
-    auto_close int record = -1;
-    r = snapshot_restore_begin(&restore, &home, name, err);
-    if (!r) // the copying may have taken a long time
-        r = snapshots_check_at_home(&home, err);
-    if (!r && runtime_dir_is_alive(dir, machine) == 1)
-        r = kill_machine(dir, machine, err);
-    if (!r)
-        r = record = saved_migration_open(common->runtime_dir, machine, false, err);
-    if (record >= 0)
-        r = saved_migration_check(common->runtime_dir, machine, err);
-    struct snapshots_launch launch = {
-        .common = common, .machine = machine, .snapshot = name, .record = record};
-    if (!r)
-        r = restore.has_memory
-                ? snapshot_restore_commit_and_launch(&restore, snapshots_launch, &launch, err)
-                : snapshot_restore_commit(&restore, err);
-    for (size_t i = 0; !r && i < json_array_size(restore.notes); i++)
-        fprintf(stderr, "note: %s\n", json_string_value(json_array_get(restore.notes, i)));
-    snapshot_restore_end(&restore);
-    if (!r && !restore.has_memory)
+        r = machine_snapshot_restore(&request, notes, err);
+    for (size_t i = 0; i < json_array_size(notes); i++)
+        fprintf(stderr, "note: %s\n", json_string_value(json_array_get(notes, i)));
+    if (r == 0)
         snapshots_report_stopped(common, machine);
-    else if (!r && restore.was_running)
-        r = machine_client_call(dir, machine, "resume", NULL, err);
-    return r;
+    else if (r > 0)
+        output_running((void *)&common->format, machine);
+    return r < 0 ? r : 0;
 }
 
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,

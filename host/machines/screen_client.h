@@ -2,6 +2,7 @@
 #pragma once
 
 #include "base/control/control_client.h"
+#include "vmm/screen/screen_stream.h"
 
 // Returns -ENOTSUP with a message if the machine's process is too old to have a screen.
 int screen_client_check(const struct control_client *machine, struct error *err);
@@ -10,3 +11,9 @@ int screen_client_check(const struct control_client *machine, struct error *err)
 // screen_client_vnc() starts a VNC server for one viewer, so no other thread may run.
 int screen_client_picture(struct control_client *machine, struct error *err);
 int screen_client_vnc(struct control_client *machine, const char *name, struct error *err);
+
+// Receives one picture, whose pixels become three bytes each: red, green and blue. Returns 0 or
+// -errno with a message. The caller frees the pixels in either case.
+int screen_client_receive(int fd, struct screen_copy *copy, struct error *err);
+// Writes such a picture. Returns false with errno.
+bool screen_client_write_ppm(const struct screen_copy *copy, FILE *file);

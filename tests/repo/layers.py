@@ -29,6 +29,9 @@ LAYERS = {
     "host/backups": ["host/provision"],
     "host/diagnose": ["host/backups"],
     "host": ["host/diagnose"],
+    "host/outgoing": ["host/snapshots", "store/net"],
+    "libvirt/rpc": ["vmm"],
+    "libvirt": ["libvirt/rpc", "host", "host/outgoing"],
     "store": ["base"],
     "store/raft": ["base"],
     "store/wal": ["store/raft"],
@@ -48,7 +51,7 @@ LAYERS = {
     "cluster": ["cluster/agent", "cluster/images", "cluster/manager", "cluster/member"],
     "api": ["cluster"],
     "ferryd": ["api"],
-    "cli": ["ferryd"],
+    "cli": ["ferryd", "libvirt"],
 }
 
 # Each file that starts programs, and what it starts. ferry's own are named by their entries, such as MACHINE_PROGRAM. The

@@ -2,7 +2,6 @@
 // host's records and from the user's options (docs/internals/migration-by-ssh.md).
 #pragma once
 
-#include "cli/access/ssh_target.h"
 #include "host/machines/running_machine.h"
 
 // The caller sets the first group of members, and zeroes the rest.
@@ -18,7 +17,7 @@ struct migration_request {
     struct unknown_devices unknown;
     json_t *running, *saved; // `config` and the saved description; each may be NULL
     char pending[200];       // the names of the settings that change with the next start
-    json_t *details;         // for ssh_target_open()
+    json_t *details;         // the request, without the certificates
     json_t *obstacles, *notes;
     int marked[MACHINE_DISKS_LIMIT]; // open files that the target can recognise
     unsigned marked_count;
@@ -31,6 +30,13 @@ void migration_request_free(struct migration_request *request);
 int migration_request_describe(struct migration_request *request, struct error *err);
 // Sets all members. An obstacle is no error. Returns 0 or -errno with a message.
 int migration_request_build(struct migration_request *request, struct error *err);
+
+struct migration_answer {
+    const char *host;
+    const char *new_name; // NULL: the machine keeps its name
+    bool through_ssh;
+    const json_t *answer; // as the target has sent it
+};
 // Joins the findings of both hosts. Returns a new object for cli/text/migration_plan.h, or NULL.
 json_t *migration_request_plan(const struct migration_request *request,
-                               const struct ssh_target *target);
+                               const struct migration_answer *target);

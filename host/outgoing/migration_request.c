@@ -1,4 +1,4 @@
-#include "cli/access/migration_request.h"
+#include "host/outgoing/migration_request.h"
 
 #include <fcntl.h>
 #include <stdio.h>
@@ -316,7 +316,8 @@ static void request_check_answer(const struct migration_request *q, const json_t
         request_report(q->obstacles, "the machine has just been changed or stopped: try again");
 }
 
-json_t *migration_request_plan(const struct migration_request *q, const struct ssh_target *target)
+json_t *migration_request_plan(const struct migration_request *q,
+                               const struct migration_answer *target)
 {
     static const char *const devices[] = {"disks", "nets", "vsock", NULL};
     const json_t *theirs = json_object_get(target->answer, "plan");
@@ -330,9 +331,9 @@ json_t *migration_request_plan(const struct migration_request *q, const struct s
     json_array_extend(obstacles, json_object_get(theirs, "obstacles"));
     json_t *plan = json_from_fields((struct json_field[]){
         {"name", json_string(q->name)},
-        {"target", json_string(target->login.host)},
-        {"new_name", json_string(target->login.name ? target->login.name : q->name)},
-        {"through_ssh", json_boolean(*target->socket)},
+        {"target", json_string(target->host)},
+        {"new_name", json_string(target->new_name ? target->new_name : q->name)},
+        {"through_ssh", json_boolean(target->through_ssh)},
         {"memory", json_integer(q->client ? (json_int_t)q->config.memory : 0)},
         {"snapshots", json_integer((json_int_t)json_array_size(snapshots))},
         {"next_start", json_string(q->pending)},

@@ -1,0 +1,145 @@
+#include "host/snapshots/machine_snapshot.h"
+
+#include <errno.h>
+
+#include "base/cleanup.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/machine_kill.h"
+#include "host/machines/machine_spawn.h"
+#include "host/machines/running_machine.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/snapshots.h"
+
+// `client` is NULL if the machine doesn't run.
+static int machine_snapshot_copy(const struct machine_snapshot *request,
+                                 struct control_client *client, struct error *err)
+{
+    struct machine_config config;
+    struct snapshot_copy copy;
+    struct unknown_devices unknown = {0};
+    if (!client && machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = client ? running_machine_describe(client, request->runtime_dir, request->machine,
+                                              &config, &unknown, err)
+                   : saved_machine_read(request->runtime_dir, request->machine, &config, err);
+    if (!r && unknown.disk.code)
+        r = error_set(err, unknown.disk.code, "%s", unknown.disk.message);
+    if (!r) {
+        r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(request->runtime_dir, request->machine),
+                                &config, request->name, err);
+        if (!r)
+            r = client ? snapshot_copy_running(&copy, client, !request->disks_only, request->freeze,
+                                               request->opaque, err)
+                       : snapshot_copy_stopped(&copy, err);
+        request->thaw(request->opaque);
+        r = snapshot_copy_end(&copy, r, err);
+    }
+    machine_config_free(&config);
+    return r;
+}
+
+int machine_snapshot_take(const struct machine_snapshot *request, struct error *err)
+{
+    const char *machine = request->machine;
+    struct control_client *client = NULL;
+    auto_close int record = -1;
+    bool is_saved = saved_machine_exists(request->runtime_dir, machine);
+    if (!is_saved && runtime_dir_is_alive(request->dir, machine) != 1)
+        return error_set(err, ENOENT,
+                         "there is no machine named '%s' (see `ferry ps -a`, and `ferry snapshot "
+                         "--help`)",
+                         machine);
+    if (!is_saved)
+        return error_set(err, ENOENT,
+                         "'%s' has no data directory for snapshots, because it was started without "
+                         "a name, or is named by its UUID: name a file (ferry snapshot %s ./%s)",
+                         machine, machine, request->name);
+    int r = machine_client_connect(request->dir, machine, ACCESS_TIMEOUT_MS, &client, err);
+    // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
+    // proves that it is stopped, and keeps it stopped.
+    if (r == -ESRCH || r == -ENOENT) {
+        *err = (struct error){0};
+        record = saved_migration_open(request->runtime_dir, machine, false, err);
+        r = record < 0 ? record : saved_migration_check(request->runtime_dir, machine, err);
+        if (!r)
+            r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, machine), err);
+    }
+    if (!r)
+        r = machine_snapshot_copy(request, client, err);
+    control_client_close(client);
+    return r;
+}
+
+struct machine_snapshot_launch {
+    const char *runtime_dir, *machine, *snapshot;
+    int record; // keeps other processes from starting the machine
+};
+
+// Starts the machine from the snapshot's memory. The guest is paused, as it was for the snapshot.
+static int machine_snapshot_launch(void *opaque, struct error *err)
+{
+    const struct machine_snapshot_launch *launch = opaque;
+    char state[PATH_MAX];
+    struct start_request request = {.runtime_dir = launch->runtime_dir,
+                                    .name = launch->machine,
+                                    .save = true,
+                                    .again = true,
+                                    .record = launch->record};
+    bool was_stopped = migration_record_read(launch->record, NULL) == SAVED_STOPPED;
+    int r = snapshot_file_path(SNAPSHOTS_OF(request.runtime_dir, launch->machine), launch->snapshot,
+                               "state", state, err);
+    if (r || machine_spawn_snapshot(state, &request, err) == STATUS_OK)
+        return r;
+    if (was_stopped)
+        migration_record_write(launch->record, SAVED_STOPPED, NULL, NULL);
+    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
+}
+
+static int machine_snapshot_check_at_home(const struct snapshot_home *home, struct error *err)
+{
+    int r = saved_migration_check(home->runtime_dir, home->machine, err);
+    return r == -EBUSY && home->is_running
+               ? error_set(err, EBUSY,
+                           "'%s' is migrating: wait for the migration to finish, or cancel it",
+                           home->machine)
+               : r;
+}
+
+int machine_snapshot_restore(const struct machine_snapshot *request, json_t *notes,
+                             struct error *err)
+{
+    const struct runtime_dir *dir = request->dir;
+    const char *machine = request->machine, *name = request->name;
+    const struct snapshot_home home = {.runtime_dir = request->runtime_dir,
+                                       .machine = machine,
+                                       .is_running = runtime_dir_is_alive(dir, machine) == 1,
+                                       .without_memory = request->disks_only};
+    struct snapshot_restore restore;
+    int r = machine_snapshot_check_at_home(&home, err);
+    if (r)
+        return r;
+    auto_close int record = -1;
+    r = snapshot_restore_begin(&restore, &home, name, err);
+    if (!r) // the copying may have taken a long time
+        r = machine_snapshot_check_at_home(&home, err);
+    if (!r && runtime_dir_is_alive(dir, machine) == 1)
+        r = kill_machine(dir, machine, err);
+    if (!r)
+        r = record = saved_migration_open(request->runtime_dir, machine, false, err);
+    if (record >= 0)
+        r = saved_migration_check(request->runtime_dir, machine, err);
+    struct machine_snapshot_launch launch = {.runtime_dir = request->runtime_dir,
+                                             .machine = machine,
+                                             .snapshot = name,
+                                             .record = record};
+    if (!r)
+        r = restore.has_memory ? snapshot_restore_commit_and_launch(
+                                     &restore, machine_snapshot_launch, &launch, err)
+                               : snapshot_restore_commit(&restore, err);
+    if (!r)
+        json_array_extend(notes, restore.notes);
+    snapshot_restore_end(&restore);
+    if (!r && restore.has_memory && restore.was_running && !request->stays_paused)
+        r = machine_client_call(dir, machine, "resume", NULL, err);
+    return r ? r : restore.has_memory;
+}

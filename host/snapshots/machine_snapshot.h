@@ -1,0 +1,26 @@
+// Takes and restores a named snapshot of a running or stopped machine of this host, with all steps.
+#pragma once
+
+#include <jansson.h>
+
+#include "vmm/runtime_dir.h"
+
+struct machine_snapshot {
+    const struct runtime_dir *dir;
+    const char *runtime_dir; // the command's option; may be NULL
+    const char *machine, *name;
+    bool disks_only;
+    bool stays_paused; // after a restore, even if the guest ran when the snapshot was taken
+    // For a new snapshot. freeze() is the `prepare` of snapshot_copy_running(). thaw() is called
+    // after the copying, even if freeze() wasn't.
+    int (*freeze)(void *opaque, struct error *err);
+    void (*thaw)(void *opaque);
+    void *opaque;
+};
+
+// Returns 0 or -errno with a message.
+int machine_snapshot_take(const struct machine_snapshot *request, struct error *err);
+// Ends the machine if it runs. Appends messages for the user to the array `notes`. Returns 1 if the
+// machine continues from the snapshot's memory, 0 if it is stopped, or -errno with a message.
+int machine_snapshot_restore(const struct machine_snapshot *request, json_t *notes,
+                             struct error *err);
