@@ -111,7 +111,7 @@ static const struct option_spec run_options[] = {
                        config,
                        "share a folder of this host with the guest, which mounts it at PATH "
                        "(/mnt/share0); ro: the guest can't write; can be repeated"),
-    CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped", run_set_restart,
+    CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,
                 "restart the machine when it ends, except after `ferry stop`; with N: at most N "
                 "times in a row (no)",
                 .choices = machine_restart_names),

@@ -104,7 +104,7 @@ static const struct option_spec options[] = {
                 "remove the screen, the keyboard and the pointer; at the next start"),
     CALL_OPTION("remove", "ID", add_removal,
                 "remove a disk or a network, such as disk1 (see `ferry inspect`); can be repeated"),
-    CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped", cli_set_restart,
+    CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", cli_set_restart,
                 "the restart policy, as for `ferry run`; from the next start on. In a cluster: "
                 "always, on-failure or never, at once",
                 .choices = machine_restart_names),

@@ -79,7 +79,8 @@ static int act_at_boot(const struct boot *boot, const char *name,
         return 0;
     if (config->temporary && (stopped || migration == SAVED_AT_HOME))
         return saved_machine_remove_whole(&boot->dir, runtime_dir, name, err);
-    if (config->restart != RESTART_ALWAYS && (config->restart != RESTART_UNLESS_STOPPED || stopped))
+    if (!restart_policy_follows_boot(config->restart) ||
+        (config->restart == RESTART_UNLESS_STOPPED && stopped))
         return 0;
     return start_one(boot->options, name, &command_start) == STATUS_OK ? 0 : -EIO;
 }
@@ -118,7 +119,7 @@ static int start_all_at_boot(const struct start_options *o, struct error *err)
 void start_note_boot(enum restart_policy policy)
 {
     static const char unit[] = "/etc/systemd/system/multi-user.target.wants/ferry-machines.service";
-    if (policy != RESTART_ALWAYS && policy != RESTART_UNLESS_STOPPED)
+    if (!restart_policy_follows_boot(policy))
         return;
     if (geteuid() != 0)
         fprintf(stderr, "note: after a reboot of this host, `ferry start --at-boot` starts your "

@@ -120,6 +120,7 @@ static int reset_halted(struct machine *m, struct error *err)
 // Resets the machine for the guest or for a user.
 static int vmm_machine_reset(struct machine *m, const char *why, struct error *err)
 {
+    m->reboots = false;
     bool was_running = m->state == MACHINE_RUNNING, last;
     if (was_running)
         machine_halt(m);
@@ -206,6 +207,8 @@ static void serve_panic(struct machine *m, unsigned events)
 static void machine_serve_request(struct machine *m, enum machine_request request, int value)
 {
     struct error err = {0};
+    if (request == MACHINE_REQUEST_POWER_OFF && m->reboots)
+        request = MACHINE_REQUEST_RESET;
     switch (request) {
     case MACHINE_REQUEST_POWER_OFF:
         machine_end(m, MACHINE_STOP_POWER_OFF);
@@ -750,9 +753,18 @@ int machine_power_button(struct machine *m, struct error *err)
     serve_requests(m);
     if (m->state != MACHINE_RUNNING)
         return machine_refuse(m, "press the power button", err);
+    m->reboots = false;
     acpi_pm_power_button(m->acpi_pm);
     machine_emit(m, MACHINE_EVENT_POWER_BUTTON);
     return 0;
+}
+
+int machine_reboot(struct machine *m, struct error *err)
+{
+    int r = machine_power_button(m, err);
+    if (!r)
+        m->reboots = true;
+    return r;
 }
 
 void machine_kill(struct machine *m)

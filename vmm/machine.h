@@ -113,6 +113,8 @@ int machine_resume(struct machine *machine, bool force, struct error *err);
 int machine_reset(struct machine *machine, struct error *err);
 // Presses the ACPI power button.
 int machine_power_button(struct machine *machine, struct error *err);
+// Presses it, too, and treats the power-off that follows as a reboot.
+int machine_reboot(struct machine *machine, struct error *err);
 // Stops the machine now. The listener is called before this returns.
 void machine_kill(struct machine *machine);
 // The same for a machine that cannot continue. The caller logs the reason before.

@@ -129,6 +129,7 @@ struct machine {
     uint64_t halted_since;       // CLOCK_BOOTTIME of the last halt; 0 for none
     bool clock_is_wrong;         // restored from a snapshot: the guest's clock was set by dates
     struct machine_space *space; // while the machine waits for space on its host; else NULL
+    bool reboots;                // the next power-off counts as a reboot
     bool in_doubt; // after a migration whose outcome is unknown: it may run on the target
 
     struct lease lease;            // without a deadline unless a cluster manages the machine

@@ -74,6 +74,7 @@ static json_t *latency_stats(const struct device *device, enum virtio_blk_latenc
     for (unsigned i = 0; i < used; i++)
         json_array_append_new(buckets, json_integer((json_int_t)s.buckets[i]));
     machine_stats_set_integer(object, "count", s.count);
+    machine_stats_set_integer(object, "bytes", s.bytes);
     machine_stats_set_integer(object, "total_ns", s.total_ns);
     json_object_set_new(object, "log2_us", buckets);
     return object;

@@ -7,15 +7,24 @@ unsigned latency_bucket(uint64_t ns)
     return bucket < LATENCY_BUCKETS ? bucket : LATENCY_BUCKETS - 1;
 }
 
-void latency_record(struct latency *l, uint64_t ns)
+// Only one thread writes, so the addition needs no locked instruction.
+static void latency_add(_Atomic uint64_t *counter, uint64_t amount)
 {
-    atomic_fetch_add_explicit(&l->total_ns, ns, memory_order_relaxed);
-    atomic_fetch_add_explicit(&l->buckets[latency_bucket(ns)], 1, memory_order_relaxed);
+    atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + amount,
+                          memory_order_relaxed);
+}
+
+void latency_record(struct latency *l, uint64_t ns, uint64_t bytes)
+{
+    latency_add(&l->total_ns, ns);
+    latency_add(&l->bytes, bytes);
+    latency_add(&l->buckets[latency_bucket(ns)], 1);
 }
 
 void latency_read(const struct latency *l, struct latency_snapshot *s)
 {
     s->count = 0;
+    s->bytes = atomic_load_explicit(&l->bytes, memory_order_relaxed);
     s->total_ns = atomic_load_explicit(&l->total_ns, memory_order_relaxed);
     for (unsigned i = 0; i < LATENCY_BUCKETS; i++) {
         s->buckets[i] = atomic_load_explicit(&l->buckets[i], memory_order_relaxed);

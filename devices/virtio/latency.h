@@ -12,15 +12,15 @@
 enum { LATENCY_BUCKETS = 24 };
 
 struct latency {
-    _Atomic uint64_t total_ns;
+    _Atomic uint64_t total_ns, bytes;
     _Atomic uint64_t buckets[LATENCY_BUCKETS];
 };
 
 struct latency_snapshot {
-    uint64_t count, total_ns;
+    uint64_t count, total_ns, bytes;
     uint64_t buckets[LATENCY_BUCKETS];
 };
 
 unsigned latency_bucket(uint64_t ns);
-void latency_record(struct latency *latency, uint64_t ns);
+void latency_record(struct latency *latency, uint64_t ns, uint64_t bytes);
 void latency_read(const struct latency *latency, struct latency_snapshot *snapshot);

@@ -209,7 +209,8 @@ static void blk_completed(void *opaque, struct block_request *block)
         return;
     }
     blk->bytes_in_flight -= r->weight;
-    latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started);
+    latency_record(&blk->latencies[latency_kind(r->type)], clock_monotonic_ns() - r->started,
+                   r->weight);
     if (block->result < 0 && block->result != -EOPNOTSUPP && block->result != -ECANCELED)
         note_error(blk, block);
     blk_finish(blk, r,

@@ -94,7 +94,7 @@ static bool wants_restart(const struct supervisor_task *task, enum supervisor_re
 {
     if (!task->restarts || end == SUPERVISOR_STOPPED || end == SUPERVISOR_ELSEWHERE)
         return false;
-    return task->config->restart != RESTART_NO &&
+    return restart_policy_follows_end(task->config->restart) &&
            (task->config->restart != RESTART_ON_FAILURE || end != SUPERVISOR_POWERED_OFF);
 }
 
@@ -295,7 +295,7 @@ static void supervisor_run(int socket, const void *opaque)
         return;
     }
     bool temporary = task.config->temporary;
-    if (!temporary && !(task.restarts && task.config->restart != RESTART_NO))
+    if (!temporary && !(task.restarts && restart_policy_follows_end(task.config->restart)))
         return;
     leave_directory(&task);
     task.runtime_dir = NULL; // now in the environment
@@ -324,7 +324,7 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     *supervisor = -1;
     const bool may_undo = task->new_disks || (task->new_description && task->new_files);
     if (!may_undo && !task->is_next && !config->temporary &&
-        (!task->restarts || config->restart == RESTART_NO))
+        (!task->restarts || !restart_policy_follows_end(config->restart)))
         return 0;
     auto_close int self = (int)syscall(SYS_pidfd_open, getpid(), 0);
     if (self < 0)

@@ -548,8 +548,8 @@ START_TEST(latency_buckets)
     for (unsigned i = 0; i < sizeof(cases) / sizeof(cases[0]); i++)
         ck_assert_uint_eq(latency_bucket(cases[i].ns), cases[i].bucket);
     for (unsigned i = 0; i < 99; i++)
-        latency_record(&latency, 3000);
-    latency_record(&latency, 500000);
+        latency_record(&latency, 3000, 512);
+    latency_record(&latency, 500000, 512);
     latency_read(&latency, &s);
     ck_assert_uint_eq(s.count, 100);
     ck_assert_uint_eq(s.buckets[2], 99);

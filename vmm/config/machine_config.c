@@ -201,7 +201,7 @@ int machine_config_parse_restart(const char *text, enum restart_policy *restart,
                                 units_parse_number(colon + 1, LIMIT, &number) || !number)))
         return error_set(err, EINVAL,
                          "'%.40s' is not a restart policy: use no, on-failure, on-failure:N (at "
-                         "most N times in a row), always or unless-stopped",
+                         "most N times in a row), always, unless-stopped or on-boot",
                          text);
     *restart = (enum restart_policy)found;
     *limit = (unsigned)number;

@@ -95,7 +95,25 @@ enum on_reboot { ON_REBOOT_RESTART, ON_REBOOT_EXIT };
 enum on_panic { ON_PANIC_CRASH, ON_PANIC_RESET, ON_PANIC_PAUSE, ON_PANIC_IGNORE };
 enum on_triple_fault { ON_TRIPLE_FAULT_CRASH, ON_TRIPLE_FAULT_RESET };
 // When ferry starts the machine again after its end. The values mean what they mean for docker.
-enum restart_policy { RESTART_NO, RESTART_ON_FAILURE, RESTART_ALWAYS, RESTART_UNLESS_STOPPED };
+// RESTART_ON_BOOT only starts the machine with its host, like libvirt's autostart.
+enum restart_policy {
+    RESTART_NO,
+    RESTART_ON_FAILURE,
+    RESTART_ALWAYS,
+    RESTART_UNLESS_STOPPED,
+    RESTART_ON_BOOT
+};
+
+static inline bool restart_policy_follows_end(enum restart_policy policy)
+{
+    return policy != RESTART_NO && policy != RESTART_ON_BOOT;
+}
+
+static inline bool restart_policy_follows_boot(enum restart_policy policy)
+{
+    return policy != RESTART_NO && policy != RESTART_ON_FAILURE;
+}
+
 // The names by value. Each list ends with NULL.
 extern const char *const machine_on_reboot_names[];
 extern const char *const machine_on_panic_names[];
@@ -153,7 +171,7 @@ struct machine_config {
 int machine_config_init(struct machine_config *config);
 void machine_config_free(struct machine_config *config);
 #define auto_config __attribute__((cleanup(machine_config_free)))
-// Parses no, on-failure[:N], always or unless-stopped.
+// Parses no, on-failure[:N], always, unless-stopped or on-boot.
 int machine_config_parse_restart(const char *text, enum restart_policy *restart, unsigned *limit,
                                  struct error *err);
 const char *machine_config_network_name(const struct machine_config *config);

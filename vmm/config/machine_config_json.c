@@ -15,11 +15,9 @@
 const char *const machine_on_reboot_names[] = {
     [ON_REBOOT_RESTART] = "restart", [ON_REBOOT_EXIT] = "exit", NULL};
 const char *const machine_restart_names[] = {
-    [RESTART_NO] = "no",
-    [RESTART_ON_FAILURE] = "on-failure",
-    [RESTART_ALWAYS] = "always",
-    [RESTART_UNLESS_STOPPED] = "unless-stopped",
-    NULL,
+    [RESTART_NO] = "no",           [RESTART_ON_FAILURE] = "on-failure",
+    [RESTART_ALWAYS] = "always",   [RESTART_UNLESS_STOPPED] = "unless-stopped",
+    [RESTART_ON_BOOT] = "on-boot", NULL,
 };
 const char *const machine_on_triple_fault_names[] = {
     [ON_TRIPLE_FAULT_CRASH] = "crash", [ON_TRIPLE_FAULT_RESET] = "reset", NULL};

@@ -304,6 +304,13 @@ static void power_button(void *opaque, struct control_request *request, json_t *
     answer_state(control, request, r, &err);
 }
 
+static void control_reboot(void *opaque, struct control_request *request, json_t *params)
+{
+    struct control *control = opaque;
+    struct error err = {0};
+    answer_state(control, request, machine_reboot(control->machine, &err), &err);
+}
+
 static void control_kill_machine(void *opaque, struct control_request *request, json_t *params)
 {
     struct control *control = opaque;
@@ -383,6 +390,7 @@ static const struct control_method machine_methods[] = {
     {"resume", resume_machine},
     {"reset", reset_machine},
     {"power-button", power_button},
+    {"reboot", control_reboot},
     {"kill", control_kill_machine},
     {"console.connect", control_connect_console},
     {"cpu", cpu},
