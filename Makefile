@@ -57,7 +57,7 @@ CPPFLAGS = $(STD) $(INCLUDES) $(PKG_CFLAGS)
 CFLAGS = $(WARN) $(CFLAGS_$(FLAVOUR)) $(EXTRA_CFLAGS)
 LDLIBS = $(PKG_LIBS) -lwslay -lpthread -ldl
 
-LIBRARY := base devices vmm migrate host store cluster api ferryd ferry-machine
+LIBRARY := base devices vmm migrate host libvirt store cluster api ferryd ferry-machine
 LIB_SRCS := $(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c'))
 CLI_SRCS := $(sort $(shell find cli -name '*.c'))
 LIB_OBJS := $(LIB_SRCS:%.c=$(B)/obj/%.o)
@@ -150,7 +150,7 @@ BASH_DIR ?= $(PREFIX)/share/bash-completion/completions
 ZSH_DIR ?= $(PREFIX)/share/zsh/site-functions
 FISH_DIR ?= $(PREFIX)/share/fish/vendor_completions.d
 PAGE ?= $(BUILD_ROOT)/page
-UNITS := $(wildcard packaging/systemd/*.service)
+UNITS := $(wildcard packaging/systemd/*.service packaging/systemd/*.socket)
 
 install: all
 	install -d $(addprefix $(DESTDIR),$(PREFIX)/bin $(PREFIX)/share/man/man1 $(UNIT_DIR) $(SYSCONF_DIR)/ferry \

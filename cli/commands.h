@@ -13,3 +13,4 @@ extern const struct subcommand command_run, command_start, command_ps, command_i
     command_exec, command_net, command_usage, command_api, command_serve_disks, command_screen,
     command_screenshot, command_type;
 extern const struct subcommand command_clone, command_template;
+extern const struct subcommand command_libvirt;

@@ -56,6 +56,7 @@ static const struct subcommand *const commands[] = {
     &command_net,
     &command_disk,
     &command_template,
+    &command_libvirt,
     &command_ssh_config,
     &command_doctor,
     &command_cpu_model,

@@ -1,5 +1,6 @@
 #include "base/process/service_manager.h"
 
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -47,4 +48,18 @@ void service_manager_notify(const struct service_manager *manager, const char *l
         return;
     (void)!sendto(fd, lines, strlen(lines), MSG_NOSIGNAL,
                   (const struct sockaddr *)&manager->address, manager->length);
+}
+
+int service_manager_take_socket(void)
+{
+    enum { FIRST_FD = 3 };
+    const char *process = getenv("LISTEN_PID");
+    uint64_t pid;
+    const bool is_ours = process && getenv("LISTEN_FDS") &&
+                         units_parse_number(process, INT32_MAX, &pid) == 0 &&
+                         pid == (uint64_t)getpid();
+    unsetenv("LISTEN_PID");
+    unsetenv("LISTEN_FDS");
+    unsetenv("LISTEN_FDNAMES");
+    return is_ours ? FIRST_FD : -1;
 }

@@ -178,11 +178,11 @@ def check_promises():
 
 
 def check_methods():
-    program = ROOT / "build/tests/repo/methods_page"
-    printed = subprocess.run([program], capture_output=True, text=True, check=True).stdout
-    if printed != (ROOT / "docs/reference/methods.md").read_text():
-        faults.append("docs/reference/methods.md is outdated: `make methods-page` writes it")
-    return report("the page of methods is that of ferryd's table")
+    for page in "methods", "libvirt":
+        printed = subprocess.run([ROOT / f"build/tests/repo/{page}_page"], capture_output=True, text=True, check=True).stdout
+        if printed != (ROOT / f"docs/reference/{page}.md").read_text():
+            faults.append(f"docs/reference/{page}.md is outdated: `make {page}-page` writes it")
+    return report("the pages of methods and procedures are those of their tables")
 
 
 def check_figures():

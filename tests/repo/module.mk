@@ -1,12 +1,13 @@
 # Pages that follow from the code.
-$(B)/tests/repo/methods_page: $(B)/obj/tests/repo/methods_page.o $(B)/libferry.a
+PAGES := methods libvirt
+$(PAGES:%=$(B)/tests/repo/%_page): $(B)/tests/repo/%: $(B)/obj/tests/repo/%.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
--include $(B)/obj/tests/repo/methods_page.d
+-include $(PAGES:%=$(B)/obj/tests/repo/%_page.d)
 
-methods-page: $(B)/tests/repo/methods_page
-	$(B)/tests/repo/methods_page > docs/reference/methods.md
+$(PAGES:%=%-page): %-page: $(B)/tests/repo/%_page
+	$< > docs/reference/$*.md
 
-cli-tests: $(B)/tests/repo/methods_page
-.PHONY: methods-page
+cli-tests: $(PAGES:%=$(B)/tests/repo/%_page)
+.PHONY: $(PAGES:%=%-page)

@@ -57,12 +57,26 @@ static void appliance_quote(const struct xml_node *node, char out[LINE_SIZE])
 static const struct appliance_rule *appliance_find_rule(const struct appliance_rule *rule,
                                                         const struct xml_node *node)
 {
-    static const struct appliance_rule unknown = {.class = RULE_REPORTED};
-    for (; rule->path; rule++)
+    for (; rule && rule->path; rule++)
         if (xml_is_at(node, rule->path) &&
             (!rule->when[0] || xml_is(node, rule->when[0], rule->when[1])))
             return rule;
-    return &unknown;
+    return NULL;
+}
+
+static struct appliance_rule appliance_choose_rule(const struct appliance_rule *overrides,
+                                                   const struct appliance_rule *rules,
+                                                   const struct xml_node *node)
+{
+    const struct appliance_rule *found =
+        appliance_find_rule(overrides, node) ?: appliance_find_rule(rules, node);
+    struct appliance_rule rule = found ? *found : (struct appliance_rule){.class = RULE_REPORTED};
+    if (overrides && rule.class == RULE_REPORTED) {
+        rule.class = *node->name == '@' ? RULE_DROPPED : RULE_REFUSED;
+        rule.text =
+            "ferry has no counterpart of this element: remove it if the guest can do without";
+    }
+    return rule;
 }
 
 static int appliance_leave_out(struct appliance *a, const struct appliance_rule *rule,
@@ -81,15 +95,16 @@ static int appliance_leave_out(struct appliance *a, const struct appliance_rule 
     return 0;
 }
 
-int appliance_apply_rules(struct appliance *a, const struct appliance_rule *rules,
-                          const struct xml_node *node, struct error *err)
+int appliance_apply_rules(struct appliance *a, const struct appliance_rule *overrides,
+                          const struct appliance_rule *rules, const struct xml_node *node,
+                          struct error *err)
 {
-    const struct appliance_rule *rule = appliance_find_rule(rules, node);
-    if (rule->class != RULE_MAPPED)
-        return appliance_leave_out(a, rule, node, err);
-    int r = rule->take ? rule->take(a, node, err) : 0;
+    const struct appliance_rule rule = appliance_choose_rule(overrides, rules, node);
+    if (rule.class != RULE_MAPPED)
+        return appliance_leave_out(a, &rule, node, err);
+    int r = rule.take ? rule.take(a, node, err) : 0;
     for (const struct xml_node *child = node->children; child && !r; child = child->next)
-        r = appliance_apply_rules(a, rules, child, err);
+        r = appliance_apply_rules(a, overrides, rules, child, err);
     return r < 0 ? r : 0;
 }
 

@@ -80,12 +80,13 @@ static const char *libvirt_bus_of(const struct xml_node *disk)
 
 // libvirt keeps the buses in the order of the text, and sorts the disks of a bus by their names:
 // vda, ..., vdz, vdaa.
-static uint64_t libvirt_address_of(const struct xml_node *disk)
+uint64_t libvirt_address_of(const struct xml_node *disk)
 {
     uint64_t bus = 0;
     uint32_t index = 0;
     for (const struct xml_node *other = disk->parent->children;
-         !xml_is_at(other, "disk") || strcmp(libvirt_bus_of(other), libvirt_bus_of(disk)) != 0;
+         !xml_is_at(other, "disk") || strcmp(libvirt_bus_of(other), libvirt_bus_of(disk)) != 0 ||
+         *xml_text(other, "target/@dev") != *xml_text(disk, "target/@dev");
          other = other->next)
         bus++;
     const char *letter = strchr(xml_text(disk, "target/@dev"), 'd');
@@ -258,8 +259,9 @@ static const struct appliance_rule libvirt_rules[] = {
     {0},
 };
 
-int libvirt_domain_read(struct appliance *a, const struct xml_node *root, struct error *err)
+int libvirt_domain_read(struct appliance *a, const struct appliance_rule *overrides,
+                        const struct xml_node *root, struct error *err)
 {
     a->firmware = FIRMWARE_BIOS;
-    return appliance_apply_rules(a, libvirt_rules, root, err);
+    return appliance_apply_rules(a, overrides, libvirt_rules, root, err);
 }

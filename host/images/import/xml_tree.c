@@ -16,6 +16,8 @@ enum { DEPTH_LIMIT = 64, NODES_LIMIT = 500000, BYTES_LIMIT = 64 << 20 };
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 #define EXPAT_FUNCTIONS(X)                                                                         \
     X(XML_ErrorString)                                                                             \
+    X(XML_GetCurrentByteCount)                                                                     \
+    X(XML_GetCurrentByteIndex)                                                                     \
     X(XML_GetCurrentLineNumber)                                                                    \
     X(XML_GetErrorCode)                                                                            \
     X(XML_Parse)                                                                                   \
@@ -55,6 +57,8 @@ int xml_tree_load_library(struct error *err)
 // ---- building the tree ----
 
 struct xml_builder {
+    const struct expat *expat;
+    XML_Parser parser;
     struct xml_node *root, *open;
     size_t depth, nodes, bytes;
     bool is_full; // a limit is reached, or memory is exhausted
@@ -91,6 +95,7 @@ static void xml_open_node(struct xml_builder *builder, const char *prefix, const
     if (!node)
         return;
     snprintf(node->name, size, "%s%s", prefix, name);
+    node->begin = (size_t)builder->expat->XML_GetCurrentByteIndex(builder->parser);
     node->parent = parent;
     if (parent) {
         *(parent->last_child ? &parent->last_child->next : &parent->children) = node;
@@ -112,6 +117,8 @@ static void xml_close_node(void *opaque, const char *name)
     while (node->length && isspace((unsigned char)node->text[node->length - 1]))
         node->length--;
     node->text[node->length] = 0;
+    node->end = (size_t)(builder->expat->XML_GetCurrentByteIndex(builder->parser) +
+                         builder->expat->XML_GetCurrentByteCount(builder->parser));
     builder->open = node->parent;
     builder->depth--;
 }
@@ -130,7 +137,6 @@ static void xml_open_element(void *builder, const char *name, const char **attri
 
 int xml_tree_parse(const char *text, size_t length, struct xml_node **root, struct error *err)
 {
-    struct xml_builder builder = {0};
     struct expat expat = {0};
     *root = NULL;
     int r = xml_load_expat(&expat, err);
@@ -139,6 +145,7 @@ int xml_tree_parse(const char *text, size_t length, struct xml_node **root, stru
     XML_Parser parser = length > BYTES_LIMIT ? NULL : expat.XML_ParserCreate(NULL);
     if (!parser)
         return error_set(err, ENOMEM, "out of memory");
+    struct xml_builder builder = {.expat = &expat, .parser = parser};
     expat.XML_SetUserData(parser, &builder);
     expat.XML_SetElementHandler(parser, xml_open_element, xml_close_node);
     expat.XML_SetCharacterDataHandler(parser, xml_add_text);

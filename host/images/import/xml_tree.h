@@ -12,6 +12,7 @@ struct xml_node {
     struct xml_node *parent, *children, *last_child, *next;
     char *text; // without white space around it; never NULL
     size_t length;
+    size_t begin, end; // of an element with its tags: offsets into a document without a DTD
     char name[];
 };
 

@@ -51,6 +51,7 @@ CHANGING = {
 }
 # These commands call no machine of this host, or only through ferryd.
 OTHERS = set("run image receive net doctor cpu-model version cluster vm usage api store serve-disks".split())
+OTHERS.add("libvirt")  # a server, which only calls machines for its clients
 
 
 class Impostor:

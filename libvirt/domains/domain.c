@@ -1,0 +1,409 @@
+#include "libvirt/domains/domain.h"
+
+#include <ctype.h>
+#include <errno.h>
+#include <fcntl.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/crc32c.h"
+#include "base/files/replace_file.h"
+#include "devices/net/net_mac.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/running_machine.h"
+#include "host/machines/saved_machine.h"
+#include "libvirt/domains/definition.h"
+
+#define LABELS_FILE "description.libvirt"
+
+enum { ANSWER_MS = 5000, SETTLE_TRIES = 100, SETTLE_MS = 10, LETTERS = 26 };
+
+void domain_derive_name(const char *name, bool allows_dots, char out[NAME_LIMIT + 1])
+{
+    enum { KEPT = NAME_LIMIT - 10 };
+    char plain[DOMAIN_NAME_SIZE];
+    bool is_ascii = true;
+    snprintf(plain, sizeof(plain), "%s", name);
+    for (unsigned char *c = (unsigned char *)plain; *c; c++) {
+        is_ascii &= isascii(*c) != 0;
+        *c = isalnum(*c) || *c == '_' || (*c == '.' && allows_dots) ? (unsigned char)tolower(*c)
+                                                                    : '-';
+    }
+    if (is_ascii && name_is_valid(plain) && (!allows_dots || name_is_free(plain)))
+        snprintf(out, NAME_LIMIT + 1, "%.*s", NAME_LIMIT, plain);
+    else
+        snprintf(out, NAME_LIMIT + 1, "%s%.*s-%08x", isalnum((unsigned char)*plain) ? "" : "x",
+                 KEPT, plain, crc32c(0, name, strlen(name)));
+}
+
+// ---- descriptions ----
+
+// Returns the first free name from the disk's number on: vda, ..., vdz, vdaa.
+static json_t *domain_choose_target(const json_t *disks, unsigned number)
+{
+    for (;; number++) {
+        const char first[] = {(char)(number < LETTERS ? 0 : 'a' + number / LETTERS - 1), 0};
+        char target[DOMAIN_TARGET_SIZE];
+        snprintf(target, sizeof(target), "vd%s%c", first, 'a' + number % LETTERS);
+        if (!json_list_find(disks, "target", target))
+            return json_string(target);
+    }
+}
+
+json_t *domain_describe(const struct machine_config *config, const json_t *labels)
+{
+    json_t *description = machine_config_to_json(config), *device;
+    json_t *disks = json_object_get(description, "disks"),
+           *cards = json_object_get(description, "nets");
+    size_t i;
+    json_array_foreach (disks, i, device) {
+        const char *target =
+            json_field_text(json_object_get(labels, "targets"), json_field_text(device, "uuid"));
+        if (*target && !json_list_find(disks, "target", target))
+            json_object_set_new(device, "target", json_string(target));
+    }
+    json_array_foreach (disks, i, device)
+        if (!json_object_get(device, "target"))
+            json_object_set_new(device, "target",
+                                domain_choose_target(disks, config->disks[i].number));
+    if (json_list_find(cards, "kind", "none"))
+        json_array_clear(cards);
+    json_array_foreach (cards, i, device) {
+        char text[NET_MAC_TEXT_SIZE];
+        uint8_t mac[6];
+        machine_config_net_mac(config, (unsigned)i, mac);
+        json_object_set_new(device, "mac", json_string(net_mac_format(mac, text)));
+    }
+    return description;
+}
+
+int domain_parse_description(const json_t *description, struct machine_config *config,
+                             struct error *err)
+{
+    json_auto_t *plain = json_deep_copy(description);
+    json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(plain, "disks"), i, disk)
+        json_object_del(disk, "target");
+    machine_config_free(config);
+    if (machine_config_init(config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    return machine_config_from_json(config, plain, err) ?: machine_config_check(config, err);
+}
+
+json_t *domain_description(const struct domain *domain, bool wants_saved)
+{
+    return domain->saved && (wants_saved || !domain->running) ? domain->saved : domain->running;
+}
+
+json_t *domain_find_disk(struct libvirt_call *call, const json_t *description, const char *name)
+{
+    const json_t *disks = json_object_get(description, "disks");
+    json_t *disk = json_list_find(disks, "target", name) ?: json_list_find(disks, "path", name);
+    if (!disk)
+        libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the domain has no disk '%s'", name);
+    return disk;
+}
+
+const char *domain_card_target(const json_t *card)
+{
+    return json_field_text(card, json_object_get(card, "interface") ? "interface" : "id");
+}
+
+bool domain_has_autostart(const struct domain *domain)
+{
+    enum restart_policy policy;
+    unsigned limit;
+    return machine_config_parse_restart(json_field_text(domain->saved, "restart"), &policy, &limit,
+                                        NULL) == 0 &&
+           restart_policy_follows_boot(policy);
+}
+
+// ---- labels ----
+
+// `ferry run` can replace a machine, whose labels then stay in the directory.
+static json_t *domain_read_labels(const struct libvirt_call *call, const struct domain *domain)
+{
+    char path[PATH_MAX], uuid[UUID_TEXT_SIZE];
+    json_auto_t *labels =
+        saved_machine_path(call->runtime_dir, domain->machine, LABELS_FILE, path, NULL)
+            ? NULL
+            : json_load_file(path, 0, NULL);
+    return strcmp(json_field_text(labels, "uuid"), uuid_format(&domain->uuid, uuid)) == 0
+               ? json_incref(labels)
+               : json_object();
+}
+
+int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
+                       const json_t *description)
+{
+    char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
+    json_auto_t *news = json_pack("{s:s, s:s, s:{}}", "uuid", uuid_format(&domain->uuid, uuid),
+                                  "name", domain->name, "targets");
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(description, "disks"), i, disk)
+        if (json_object_get(disk, "uuid"))
+            json_object_set(json_object_get(news, "targets"), json_field_text(disk, "uuid"),
+                            json_object_get(disk, "target"));
+    int r = saved_machine_path(call->runtime_dir, domain->machine, NULL, directory, call->err);
+    if (r)
+        return r;
+    auto_free char *text = json_object_update_recursive(domain->labels, news)
+                               ? NULL
+                               : json_dumps(domain->labels, JSON_INDENT(2));
+    r = text ? replace_file_in(directory, LABELS_FILE, text, 0600) : -ENOMEM;
+    return r ? error_set_errno(call->err, -r, "writing '%s/" LABELS_FILE "'", directory) : 0;
+}
+
+// ---- opening ----
+
+// Each name has one byte of a shared file, so that a domain can be locked before it exists. Returns
+// a descriptor, or -errno with a message.
+static int domain_lock(const struct libvirt_call *call, const char *machine, int command)
+{
+    struct flock range = {
+        .l_type = F_WRLCK, .l_start = crc32c(0, machine, strlen(machine)), .l_len = 1};
+    const int fd = openat(call->dir->fd, ".libvirt.lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC,
+                          RUNTIME_SHARED_FILE_MODE);
+    if (fd >= 0 && fcntl(fd, command, &range) == 0)
+        return fd;
+    int r = error_set_errno(call->err, errno, "locking '%s'", machine);
+    cleanup_close(&fd);
+    return r;
+}
+
+// A machine has no control socket for a moment after its start and before its end.
+static void domain_connect(const struct libvirt_call *call, struct domain *domain,
+                           struct machine_config *running)
+{
+    struct unknown_devices unknown;
+    struct error why = {0};
+    for (unsigned tries = 0; runtime_dir_is_alive(call->dir, domain->machine) == 1; tries++) {
+        machine_config_free(running);
+        int r =
+            machine_client_connect(call->dir, domain->machine, ANSWER_MS, &domain->client, &why);
+        if (!r)
+            r = running_machine_describe(domain->client, call->runtime_dir, domain->machine,
+                                         running, &unknown, &why);
+        if (!r)
+            r = running_machine_query(domain->client, domain->machine, ANSWER_MS, &domain->summary,
+                                      &why);
+        if (!r) {
+            const char *state = json_field_text(domain->summary, "state");
+            domain->state = strcmp(state, "running") == 0 ? DOMAIN_RUNNING : DOMAIN_PAUSED;
+            domain->id = (int)json_field_number(domain->summary, "pid");
+            if (strcmp(state, "stopped") != 0)
+                return;
+            json_decrefp(&domain->summary);
+        }
+        control_client_close(domain->client);
+        domain->client = NULL;
+        if (r == -ETIMEDOUT || r == -ENODATA || tries == SETTLE_TRIES) {
+            auto_close int process =
+                machine_client_open_process(call->dir, domain->machine, &domain->id);
+            domain->state = DOMAIN_NO_STATE;
+            return;
+        }
+        clock_sleep_ns(SETTLE_MS * NSEC_PER_MSEC);
+    }
+    domain->state = DOMAIN_SHUT_OFF;
+    domain->id = -1;
+}
+
+static void domain_choose_name(struct domain *domain)
+{
+    const char *in_cluster = json_field_text(json_object_get(domain->summary, "lease"), "name");
+    const char *label = json_field_text(domain->labels, "name");
+    char derived[NAME_LIMIT + 1];
+    domain_derive_name(label, true, derived);
+    domain->is_in_cluster = *in_cluster || uuid_parse(domain->machine, &(struct uuid){0}) == 0;
+    snprintf(domain->name, sizeof(domain->name), "%s",
+             name_is_valid(in_cluster)               ? in_cluster
+             : strcmp(derived, domain->machine) == 0 ? label
+                                                     : domain->machine);
+}
+
+static int domain_read(struct libvirt_call *call, struct domain *domain)
+{
+    auto_config struct machine_config running = {0}, saved = {0};
+    domain_connect(call, domain, &running);
+    int r = machine_config_init(&saved)
+                ? error_set(call->err, ENOMEM, "out of memory")
+                : saved_machine_read(call->runtime_dir, domain->machine, &saved, call->err);
+    if (r && !domain->client)
+        return r;
+    domain->uuid = domain->client ? running.uuid : saved.uuid;
+    domain->labels = domain_read_labels(call, domain);
+    if (!r && uuid_equal(&saved.uuid, &domain->uuid))
+        domain->saved = domain_describe(&saved, domain->labels);
+    if (domain->id >= 0)
+        domain->running = domain_describe(domain->client ? &running : &saved, domain->labels);
+    domain->is_persistent = domain->saved && !saved.temporary;
+    domain_choose_name(domain);
+    *call->err = (struct error){0};
+    return 0;
+}
+
+static void domain_forget(struct domain *domain)
+{
+    control_client_close(domain->client);
+    domain->client = NULL;
+    json_decrefp(&domain->running);
+    json_decrefp(&domain->saved);
+    json_decrefp(&domain->labels);
+    json_decrefp(&domain->summary);
+}
+
+// Removes a transient domain that has ended, and returns -ENOENT. A domain whose removal would lose
+// data stays, and counts as persistent.
+static int domain_reap(struct libvirt_call *call, struct domain *domain)
+{
+    auto_close int lock = domain->lock ? -1 : domain_lock(call, domain->machine, F_OFD_SETLK);
+    domain_forget(domain);
+    // Whoever has the lock is about to start or to remove the domain.
+    int r = domain->lock || lock >= 0 ? domain_read(call, domain) : -ENOENT;
+    if (r || domain->running || domain->is_persistent)
+        return r;
+    domain->is_persistent = definition_remove(call, domain, false) != 0;
+    call->code = 0;
+    if (domain->is_persistent)
+        return 0;
+    domain_forget(domain);
+    return error_set(call->err, ENOENT, "the transient domain '%s' has ended", domain->name);
+}
+
+int domain_open(struct libvirt_call *call, const char *machine, bool lock, struct domain *domain)
+{
+    domain_close(domain);
+    snprintf(domain->machine, sizeof(domain->machine), "%s", machine);
+    int r = lock ? domain_lock(call, machine, F_OFD_SETLKW) : 0;
+    if (r < 0)
+        return r;
+    domain->lock = r;
+    r = domain_read(call, domain);
+    return r || domain->running || domain->is_persistent ? r : domain_reap(call, domain);
+}
+
+void domain_close(struct domain *domain)
+{
+    domain_forget(domain);
+    if (domain->lock)
+        close(domain->lock);
+    *domain = (struct domain){0};
+}
+
+static int domain_note_saved(const char *name, void *names)
+{
+    return json_set_change(names, name, true) ? 0 : -ENOMEM;
+}
+
+static int domain_note_run(const char *name, bool alive, void *names)
+{
+    return domain_note_saved(name, names);
+}
+
+json_t *domain_list_machines(struct libvirt_call *call)
+{
+    json_auto_t *names = json_object();
+    return saved_machine_list(call->runtime_dir, domain_note_saved, names, call->err) ||
+                   runtime_dir_list(call->dir, domain_note_run, names, call->err)
+               ? NULL
+               : json_incref(names);
+}
+
+int domain_each(struct libvirt_call *call,
+                int (*visit)(struct libvirt_call *call, struct domain *domain, void *opaque),
+                void *opaque)
+{
+    json_auto_t *names = domain_list_machines(call);
+    const char *name;
+    json_t *unused;
+    json_object_foreach (names, name, unused) {
+        auto_domain struct domain domain = {0};
+        // One damaged description must not hide the other machines.
+        int r = domain_open(call, name, false, &domain) ? 0 : visit(call, &domain, opaque);
+        if (r)
+            return r;
+    }
+    return names ? 0 : -EIO;
+}
+
+// ---- calls ----
+
+int domain_run_procedure(struct libvirt_call *call)
+{
+    const struct libvirt_procedure *procedure = call->procedure;
+    const struct libvirt_argument *wanted = &call->arguments[0];
+    const char *name = wanted->owner ?: wanted->text;
+    auto_domain struct domain domain = {0};
+    char machine[NAME_LIMIT + 1], uuid[UUID_TEXT_SIZE];
+    domain_derive_name(name, true, machine);
+    // The process of a cluster's machine has its UUID as its name.
+    const bool is_in_cluster =
+        runtime_dir_is_alive(call->dir, uuid_format(&wanted->uuid, uuid)) == 1;
+    int r = domain_open(call, is_in_cluster ? uuid : machine, procedure->locks, &domain);
+    if (r == -ENOENT || (!r && !uuid_equal(&domain.uuid, &wanted->uuid)))
+        return libvirt_fail(call, LIBVIRT_NO_DOMAIN, "no domain with matching uuid '%s' (%s)", uuid,
+                            name);
+    if (!r && procedure->changes && domain.is_in_cluster)
+        return libvirt_fail(
+            call, LIBVIRT_DENIED,
+            "'%s' belongs to a cluster, so libvirt's clients can only read it: use `ferry vm`",
+            domain.name);
+    if (!r && procedure->live)
+        r = domain_check_running(call, &domain);
+    return r ? r : procedure->on_domain(call, &domain);
+}
+
+int domain_reply(struct libvirt_call *call, const struct domain *domain)
+{
+    xdr_put_object(call->reply, domain->name, &domain->uuid);
+    return libvirt_reply_u32(call, (uint32_t)domain->id);
+}
+
+int domain_check_running(struct libvirt_call *call, const struct domain *domain)
+{
+    if (!domain->running)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "domain is not running");
+    return domain->client
+               ? 0
+               : error_set(call->err, ETIMEDOUT,
+                           "the process of '%s' doesn't answer: try again, or destroy the domain",
+                           domain->name);
+}
+
+int domain_call(struct libvirt_call *call, const struct domain *domain, const char *method,
+                json_t *params, json_t **result)
+{
+    json_auto_t *owned = params;
+    int r = domain_check_running(call, domain)
+                ?: control_client_call(domain->client, method, json_incref(owned), NULL, 0,
+                                       ACCESS_TIMEOUT_MS, result, call->err);
+    if (r && error_is(call->err, "wrong-state"))
+        call->code = LIBVIRT_WRONG_STATE;
+    return r;
+}
+
+const struct domain_end *domain_find_end(const char *reason)
+{
+    static const struct domain_end ends[] = {
+        {"power-off", 1, 0}, {"reboot", 1, 0},   {"exit", 1, 0}, {"killed", 2, 1},
+        {"crash", 3, 2},     {"migrated", 4, 3}, {NULL, 6, 5},
+    };
+    const struct domain_end *end = ends;
+    while (end->reason && strcmp(end->reason, reason) != 0)
+        end++;
+    return end;
+}
+
+uint32_t domain_state_reason(const struct libvirt_call *call, const struct domain *domain)
+{
+    enum { UNKNOWN, BOOTED = 1, BY_USER = 1, IO_ERROR = 5 };
+    if (domain->state == DOMAIN_RUNNING)
+        return BOOTED;
+    if (domain->state == DOMAIN_PAUSED)
+        return json_object_get(domain->summary, "waits_for") ? IO_ERROR : BY_USER;
+    json_auto_t *end = domain->running ? NULL : runtime_dir_read_exit(call->dir, domain->machine);
+    return end ? domain_find_end(json_field_text(end, "reason"))->of_state : UNKNOWN;
+}

@@ -1,0 +1,86 @@
+// A machine of this host as libvirt's clients see it. Each call reads it anew from ferry's records.
+// Functions that return an int return 0, or -errno with a message in call->err.
+#pragma once
+
+#include "base/control/control_client.h"
+#include "base/json_fields.h"
+#include "libvirt/rpc/call.h"
+#include "vmm/config/machine_config.h"
+
+enum { DOMAIN_NAME_SIZE = 200, DOMAIN_TARGET_SIZE = 24 };
+enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which description a call means
+enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_SHUT_OFF = 5 };
+
+// Initialise with {0}.
+struct domain {
+    char machine[NAME_LIMIT + 1]; // ferry's name
+    char name[DOMAIN_NAME_SIZE];  // libvirt's name
+    struct uuid uuid;
+    int id; // that of the process; -1: the domain doesn't run
+    enum domain_state state;
+    bool is_persistent, is_in_cluster;
+    // Descriptions as `ferry inspect` prints them, in which each disk also has its "target", such
+    // as "vda", and each card its "mac". One of the two may be NULL.
+    json_t *running, *saved;
+    // The parts of the client's XML for which a description has no place
+    // (docs/internals/libvirt.md).
+    json_t *labels;
+    json_t *summary;               // the result of "query"
+    struct control_client *client; // NULL: the machine doesn't run, or doesn't answer
+    int lock;                      // 0: none
+};
+
+void domain_close(struct domain *domain);
+#define auto_domain __attribute__((cleanup(domain_close)))
+
+// Derives ferry's name from the name of a domain or a snapshot, which may have any characters.
+void domain_derive_name(const char *name, bool allows_dots, char out[NAME_LIMIT + 1]);
+// Returns -ENOENT if there is no such machine. With `lock`, other clients can't change or create
+// the domain until domain_close(). Removes a transient domain that has ended.
+int domain_open(struct libvirt_call *call, const char *machine, bool lock, struct domain *domain);
+// Returns a new set of the names of all machines, or NULL with a message.
+json_t *domain_list_machines(struct libvirt_call *call);
+// Calls visit() for each domain until it returns non-zero, and returns that result.
+int domain_each(struct libvirt_call *call,
+                int (*visit)(struct libvirt_call *call, struct domain *domain, void *opaque),
+                void *opaque);
+// Whether the flags of ConnectListAllDomains select the domain.
+bool domain_is_selected(struct libvirt_call *call, const struct domain *domain, uint32_t flags);
+// Runs a procedure that has on_domain().
+int domain_run_procedure(struct libvirt_call *call);
+// For the entries of procedures that change a domain's files.
+#define DOMAIN_EDITS .changes = true, .locks = true, .slow = true
+
+// Adds the reference to the domain to the reply.
+int domain_reply(struct libvirt_call *call, const struct domain *domain);
+int domain_check_running(struct libvirt_call *call, const struct domain *domain);
+// Calls a method of the running machine. Takes ownership of `params`. `result` may be NULL.
+int domain_call(struct libvirt_call *call, const struct domain *domain, const char *method,
+                json_t *params, json_t **result);
+
+// The numbers by which libvirt says why a domain has ended.
+struct domain_end {
+    const char *reason; // in exit.json
+    uint32_t of_state, of_event;
+};
+const struct domain_end *domain_find_end(const char *reason);
+uint32_t domain_state_reason(const struct libvirt_call *call, const struct domain *domain);
+// Returns the bytes of RAM that the balloon leaves to the guest.
+uint64_t domain_current_memory(const struct domain *domain);
+bool domain_has_autostart(const struct domain *domain);
+
+// Returns the saved description if it is wanted and exists, or if the domain doesn't run.
+json_t *domain_description(const struct domain *domain, bool wants_saved);
+// Converts a description to the form above. Returns a new object, or NULL.
+json_t *domain_describe(const struct machine_config *config, const json_t *labels);
+// The reverse. Replaces `config`, which may be zeroed, and checks it.
+int domain_parse_description(const json_t *description, struct machine_config *config,
+                             struct error *err);
+// Finds a disk by its target or path. Returns NULL with a message.
+json_t *domain_find_disk(struct libvirt_call *call, const json_t *description, const char *name);
+// The name by which clients know a card.
+const char *domain_card_target(const json_t *card);
+
+// Saves domain->labels, with the targets of the disks in `description`, which may be NULL.
+int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
+                       const json_t *description);

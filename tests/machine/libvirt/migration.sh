@@ -1,0 +1,56 @@
+#!/bin/sh
+# test: check kvm network
+# virsh migrate between two hosts, of which qemu+ssh reaches one.
+. tests/lib/libvirt.sh
+ip link set lo up
+mount -t tmpfs tmpfs /run
+mkdir /run/libvirt "$work/disks"
+# Host b has its own /run/libvirt/libvirt-sock, which virt-ssh-helper uses, and doesn't see the disks of host a.
+on_b() { FERRY_RUNTIME_DIR=$work/b FERRY_DATA_DIR=$work/data-b "$@"; }
+FERRY_RUNTIME_DIR=$work/b FERRY_DATA_DIR=$work/data-b unshare --mount sh -c \
+    "mount -t tmpfs tmpfs $work/disks && exec ferry libvirt serve --socket /run/libvirt/libvirt-sock" >"$work/b.uri" &
+at_exit "kill $!"
+await test -s "$work/b.uri"
+cat >"$work/ssh" <<'END'
+#!/bin/sh
+while [ "$1" != b ]; do shift; done
+shift
+exec sh -c "$*"
+END
+chmod +x "$work/ssh"
+libvirt_serve
+a=$LIBVIRT_DEFAULT_URI b="qemu+ssh://b/system?command=$work/ssh"
+to=tcp://127.0.0.1
+truncate -s 1M "$work/shared"
+head -c 1M /dev/urandom >"$work/disks/own"
+virsh define "$(domain_xml Web "pattern size=16M rate=1 fill=random" "$(disk_xml shared vda)$(disk_xml disks/own vdd)" '<title>shop</title>')" >/dev/null
+require "a domain" virsh start Web
+await has_printed web 'pattern ready'
+
+says "its own host is no target" 1 "*on the target*" virsh migrate --live Web "$a" $to
+says "a target that can't be reached" 1 "*192.0.2.1*" virsh migrate --live Web "$b" tcp://192.0.2.1
+virsh migrate --live Web "$b" $to --bandwidth 1 --verbose >/dev/null 2>&1 &
+migration=$!
+check "the progress" await sh -c 'virsh domjobinfo Web | grep "Data processed: *[1-9].*MiB"'
+check "domjobabort" virsh domjobabort Web
+check "cancels the migration" not wait $migration
+check "the domain runs on" domain_is Web running
+await not test -e "$work/b/web/lock"
+
+require "migrate" virsh migrate --live Web "$b" $to
+says "the target runs it" 0 "*Web*running*shop*vda*/shared*vdd*/data-b/*" virsh -c "$b" 'list --title; domblklist Web'
+check "with a copy of the disk that it doesn't reach" cmp "$work/disks/own" "$work/data-b/machines/web/disk1"
+says "the source can't run it again" 1 "*shut off (migrated)*was migrated to another host*" virsh 'domstate Web --reason; start Web'
+says "undefine spares the copy" 1 "*would be deleted*" virsh -c "$b" undefine Web
+check "back" virsh -c "$b" migrate --live Web "$a" $to --suspend
+check "and paused" domain_is Web paused
+
+virsh create "$(domain_xml brief idle)" >/dev/null
+check "a transient domain, with another name" virsh migrate --live brief "$b" $to --dname short
+check "has left the source" not ferry inspect brief
+says "and stays transient" 0 "short*" virsh -c "$b" list --transient --name
+check "until it is made persistent" virsh -c "$b" migrate --live short "$a" $to --persistent
+check "--undefinesource" virsh migrate --live short "$b" $to --undefinesource
+check "removes it here" not ferry inspect short
+check "and it runs there" on_b is_state short running
+finish

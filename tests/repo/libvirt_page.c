@@ -1,0 +1,9 @@
+// Prints docs/reference/libvirt.md.
+
+#include "libvirt/procedures.h"
+
+int main(void)
+{
+    libvirt_procedures_print(stdout);
+    return 0;
+}
