@@ -695,6 +695,8 @@ const struct api_method_entry api_methods[] = {
     RELAYED("inspect", API_VIEWER, "Returns the machine's description."),
     RELAYED("events.subscribe", API_VIEWER, "Sends the machine's own events from now on."),
     RELAYED("agent.connect", API_OPERATOR, "Connects to the guest agent.", .is_frequent = true),
+    RELAYED("guest.connect", API_OPERATOR, "Connects to ferry-guest, for commands and files.",
+            .several_steps = true),
     RELAYED("console.connect", API_OPERATOR, "Connects to the console.", .several_steps = true,
             .for_tenants = true),
     RELAYED("screen.connect", API_OPERATOR, "Connects a VNC viewer to the screen.",

@@ -33,10 +33,14 @@ static const char *record_rules_next(const struct machine_record *machine)
 
 static int record_rules_check_member(struct api_call *call, const char *key)
 {
-    static const char *const allowed[] = {
-        "cpus",    "memory",         "cpu",       "firmware",        "boot",     "oem_strings",
-        "balloon", "virtio_console", "on_reboot", "on_triple_fault", "on_panic", "guest_agent",
-        "rng",     "screen"};
+    static const char *const allowed[] = {"cpus",          "memory",
+                                          "cpu",           "firmware",
+                                          "boot",          "oem_strings",
+                                          "balloon",       "virtio_console",
+                                          "on_reboot",     "on_triple_fault",
+                                          "on_panic",      "guest_agent",
+                                          "guest_program", "rng",
+                                          "screen"};
     for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
         if (strcmp(key, allowed[i]) == 0)
             return 0;

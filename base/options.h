@@ -16,6 +16,14 @@ enum exit_status {
     STATUS_USAGE = 2,
     STATUS_DEGRADED = 3, // the answer is a problem (`ferry cluster status`)
     STATUS_CRASHED = 4,
+    // Where the other statuses are those of a command in a guest. From 124 on, they are as in
+    // timeout(1), docker and shells.
+    STATUS_GUEST_CRASHED = 123,
+    STATUS_TIMEOUT = 124,
+    STATUS_FERRY_FAILED = 125,
+    STATUS_NOT_EXECUTABLE = 126,
+    STATUS_NOT_FOUND = 127,
+    STATUS_SIGNAL = 128, // plus the signal's number
 };
 
 // The type of an option's value. The value is stored at `offset` in the subcommand's struct.
@@ -106,7 +114,7 @@ struct option_spec {
                .offset = offsetof(type, member), .help = __VA_ARGS__)
 // NOLINTEND(bugprone-macro-parentheses)
 
-enum { OPTIONS_LIMIT = 48 }; // rows of a table
+enum { OPTIONS_LIMIT = 64 }; // rows of a table
 
 // An option of similar tools, such as "--rm", and what to do here instead. "*" stands for all
 // other unknown options.

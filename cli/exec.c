@@ -1,14 +1,17 @@
-// ferry exec: runs a command in a guest, through its agent
-#include <signal.h>
+// ferry exec: runs a command in a guest, through ferry-guest or else QEMU's guest agent
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "base/text/base64.h"
 #include "cli/access/agent_access.h"
 #include "cli/commands.h"
+#include "cli/guest/command_session.h"
+#include "cli/guest/guest_access.h"
+#include "cli/guest/stop_signals.h"
 #include "cli/text/guest_text.h"
 #include "host/machines/saved_machine.h"
 
@@ -16,11 +19,7 @@ enum {
     INPUT_LIMIT = 16 << 20,
     POLL_FIRST_MS = 5,
     POLL_LAST_MS = 500,
-    // Exit statuses, as in `docker run` and shells. Other values are the command's own.
-    STATUS_FERRY_FAILED = 125,
-    STATUS_NOT_EXECUTABLE = 126,
-    STATUS_NOT_FOUND = 127,
-    STATUS_SIGNAL = 128, // plus the signal's number
+    PROGRAM_START_MS = 10000,
 };
 
 // While a machine of a cluster migrates, its agent doesn't answer.
@@ -28,17 +27,10 @@ enum {
 
 struct exec_options {
     struct common_options common;
-    bool interactive;
+    struct command_options command;
 };
 
-static volatile sig_atomic_t end_signal;
-
-static void exec_on_end_signal(int number)
-{
-    end_signal = number;
-}
-
-// ---- the command's start ----
+// ---- QEMU's agent: the command's start ----
 
 // Reads standard input to its end. Returns a new JSON string with the input as Base64.
 static int exec_read_input(json_t **input, struct error *err)
@@ -93,18 +85,12 @@ static int exec_start_command(const struct common_options *common, char **argume
     return r;
 }
 
-// ---- its end ----
+// ---- QEMU's agent: the command's end ----
 
 // While a machine is paused, also by a snapshot, its commands neither run nor end.
 static bool is_paused(const struct common_options *common, const char *name)
 {
-    struct error err = {0};
-    json_auto_t *summary = NULL;
-    struct machine_link link;
-    if (machine_link_open(&link, common, name, &err))
-        return false;
-    machine_link_call(&link, "query", NULL, &summary, &err);
-    machine_link_close(&link);
+    json_auto_t *summary = guest_access_query(common, name);
     const char *state = json_string_value(json_object_get(summary, "state"));
     return state && strcmp(state, "paused") == 0;
 }
@@ -114,7 +100,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
 {
     unsigned wait = POLL_FIRST_MS;
     uint64_t answered = clock_monotonic_ns();
-    while (!end_signal) {
+    while (!stop_signals_status()) {
         int r = agent_link_call(common, name, "guest-exec-status", json_pack("{s:I}", "pid", pid),
                                 AGENT_OUTPUT_MS, status, err);
         bool patient = common->in_cluster && clock_monotonic_ns() - answered < MIGRATION_NS;
@@ -220,24 +206,68 @@ static int exec_fail(const struct subcommand *command, const struct common_optio
     return status;
 }
 
-static int exec_run_command(const struct subcommand *command, const struct common_options *common,
-                            char **arguments, bool interactive)
+static int exec_by_agent(const struct subcommand *command, const struct exec_options *o,
+                         char **arguments)
 {
+    const struct common_options *common = &o->common;
+    const struct command_options *wanted = &o->command;
     struct error err = {0};
     json_int_t pid = 0;
     json_auto_t *status = NULL;
-    if (exec_start_command(common, arguments, interactive, &pid, &err) != 0)
+    if (exec_start_command(common, arguments, wanted->interactive, &pid, &err) != 0 ||
+        stop_signals_begin(wanted->timeout_ns, &err) != 0 ||
+        exec_await_end(common, arguments[0], pid, &status, &err) != 0)
         return exec_fail(command, common, &err, arguments[0]);
-    const struct sigaction action = {.sa_handler = exec_on_end_signal};
-    sigaction(SIGINT, &action, NULL);
-    sigaction(SIGTERM, &action, NULL);
-    if (exec_await_end(common, arguments[0], pid, &status, &err) != 0)
-        return exec_fail(command, common, &err, arguments[0]);
-    if (end_signal) {
-        kill_command(common, arguments[0], pid);
-        return STATUS_SIGNAL + end_signal;
-    }
-    return exec_finish(status);
+    if (!stop_signals_status())
+        return exec_finish(status);
+    kill_command(common, arguments[0], pid);
+    return command_session_fail(command, NULL, &err);
+}
+
+// ---- ferry-guest ----
+
+static int exec_by_program(const struct subcommand *command, const struct exec_options *o,
+                           char **arguments)
+{
+    struct guest_access access = {0};
+    struct guest_exit end = {0};
+    struct error err = {0};
+    const char *name = arguments[0];
+    int r = stop_signals_begin(o->command.timeout_ns, &err);
+    if (!r)
+        r = guest_access_open(&access, &o->common, name, &err);
+    if (r == -ENOTSUP)
+        error_prefix(&err,
+                     "QEMU's agent has no --env, --workdir, --user and --tty: use `ferry ssh`");
+    if (!r && (r = guest_client_await_program(access.client, PROGRAM_START_MS, &err)) == -ETIMEDOUT)
+        error_set(&err, ENOTCONN,
+                  "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
+                  "%s), or has no cloud-init",
+                  name, name);
+    if (!r)
+        r = command_session_run(access.client, &o->command, arguments + 1, &end, &err);
+    const int status = r || stop_signals_status()
+                           ? command_session_fail(command, access.client, &err)
+                           : end.status;
+    guest_access_close(&access);
+    return status;
+}
+
+static int exec_run_command(const struct subcommand *command, const struct exec_options *o,
+                            char **arguments, struct error *err)
+{
+    const struct command_options *wanted = &o->command;
+    json_auto_t *summary = guest_access_query(&o->common, arguments[0]);
+    const json_t *program = json_object_get(summary, "guest_program");
+    const bool needs_program =
+        *wanted->environment || wanted->directory || wanted->user || wanted->terminal;
+    if (!needs_program && !json_is_true(program) &&
+        (!program || json_is_true(json_object_get(summary, "agent"))))
+        return exec_by_agent(command, o, arguments);
+    if (strcmp(json_field_text(summary, "state"), "paused") != 0)
+        return exec_by_program(command, o, arguments);
+    error_set(err, EBUSY, "'%s' is paused (ferry resume %s)", arguments[0], arguments[0]);
+    return command_session_fail(command, NULL, err);
 }
 
 static int exec(const struct subcommand *command, void *values, struct error *err)
@@ -250,22 +280,22 @@ static int exec(const struct subcommand *command, void *values, struct error *er
     if (strcmp(arguments[1], "--") == 0 && arguments[2]) {
         arguments[1] = arguments[0];
         arguments++;
+    } else if (*arguments[1] == '-') {
+        return options_usage_error(command, "'%s' is no command: options come before the name",
+                                   arguments[1]);
     }
-    return exec_run_command(command, &o->common, arguments, o->interactive);
+    return exec_run_command(command, o, arguments, err);
 }
 
-// Hints for options that users know from docker, virsh and QEMU.
-static const struct option_hint hints[] = {
-    {"-t", "use `ferry ssh -t NAME COMMAND`"},
-    {"--tty", "use `ferry ssh -t NAME COMMAND`"},
-    {0},
-};
-
 static const struct option_spec options[] = {
-    FLAG_OPTION("interactive", struct exec_options, interactive,
-                "pass standard input to the command; all input, up to 16 MiB, is read before the "
-                "command starts",
-                .letter = 'i'),
+    FLAG_OPTION("interactive", struct exec_options, command.interactive,
+                "pass standard input to the command", .letter = 'i'),
+    OPTIONS_COMMAND(struct exec_options, command),
+    TEXT_OPTION("user", "NAME", struct exec_options, command.user,
+                "run the command as this user, in that user's home directory (root)",
+                .letter = 'u'),
+    TIMEOUT_OPTION("timeout", "TIME", struct exec_options, command.timeout_ns,
+                   "end the command after this time, with the exit status 124"),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},
@@ -273,19 +303,20 @@ static const struct option_spec options[] = {
 const struct subcommand command_exec = {
     .name = "exec",
     .arguments = "NAME [--] COMMAND [ARGUMENT]...",
-    .summary = "runs a command in a guest, through its QEMU guest agent",
-    .details = "The command runs as root, without a terminal and without a shell: use `sh -c "
-               "'...'` for pipes.\n"
-               "Its output is printed when it ends, up to 16 MiB each of standard output and "
-               "errors. `ferry ssh`\n"
-               "has neither limit. Ctrl-C ends the command. The command keeps running while a "
-               "machine of a cluster migrates.\n\n"
-               "Exit status: the command's own, or 128 + N if signal N killed it. 125: ferry or "
-               "the agent failed.\n"
-               "126: the command can't be executed. 127: it was not found.",
-    .examples = "ferry exec web -- uname -a\n",
+    .summary = "runs a command in a guest",
+    .details = "The command runs without a shell: use `sh -c '...'` for pipes. Ctrl-C ends it.\n"
+               "In a machine from an image, ferry-guest runs the command, which continues through "
+               "migrations.\n"
+               "Other guests need QEMU's agent. It has only -i and --timeout, takes all input "
+               "first, and returns\n"
+               "the output at the end, up to 16 MiB each.\n\n"
+               "Exit status: the command's own, or 128 + N after signal N. 123: the guest crashed "
+               "or was reset.\n"
+               "124: the timeout. 125: ferry failed. 126: the command can't be executed. 127: it "
+               "was not found.",
+    .examples = "ferry exec web -- uname -a\n"
+                "ferry exec -it web bash\n",
     .options = options,
-    .hints = hints,
     .options_first = true,
     OPTION_VALUES(struct exec_options),
     .act = exec,

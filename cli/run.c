@@ -12,6 +12,8 @@
 #include "base/process/terminal.h"
 #include "cli/commands.h"
 #include "cli/console.h"
+#include "cli/guest/run_command.h"
+#include "cli/guest/stop_signals.h"
 #include "cli/options/cpu_options.h"
 #include "cli/options/lease_option.h"
 #include "cli/snapshots/snapshots.h"
@@ -38,6 +40,7 @@ struct run_options {
     const char *name;    // NULL: that of the description, or a new one
     json_t *cpu_time;    // what options change in the description; NULL: nothing
     unsigned file_cards; // the first network cards come from --config
+    struct run_command command;
     bool detach, no_wait;
     int sandbox;
 };
@@ -125,6 +128,10 @@ static const struct option_spec run_options[] = {
                 .letter = 'd'),
     FLAG_OPTION("no-wait", struct run_options, no_wait,
                 "with an image: return when the machine runs"),
+    TIMEOUT_OPTION("timeout", "TIME", struct run_options, command.options.timeout_ns,
+                   "kill the machine this long after its start, with the exit status 124",
+                   .max = INT64_MAX),
+    OPTIONS_RUN_COMMAND(struct run_options, command),
     CHOICE_OPTION("on-reboot", "restart|exit", machine_on_reboot_names, struct run_options,
                   config.on_reboot, "what happens when the guest reboots (restart)"),
     CHOICE_OPTION("on-triple-fault", "crash|reset", machine_on_triple_fault_names,
@@ -193,6 +200,9 @@ static int check_restart(const struct run_options *o, struct error *err)
 {
     if (o->config.restart == RESTART_NO)
         return 0;
+    if (o->command.arguments || o->command.options.timeout_ns)
+        return error_set(err, EINVAL,
+                         "a command or --timeout ends the machine, so leave out --restart");
     if (o->config.temporary)
         return error_set(err, EINVAL,
                          "--rm removes the machine, so --restart can't start it again");
@@ -200,6 +210,37 @@ static int check_restart(const struct run_options *o, struct error *err)
                ? error_set(err, EINVAL,
                            "the cluster restarts its machines itself: leave out --restart")
                : 0;
+}
+
+// Checks that the options suit a run with a command, or one without. Sets *what to the image.
+// Returns OPTIONS_GO, or the exit status after a message.
+static int run_check_form(const struct subcommand *command, struct run_options *o, char **arguments,
+                          const char **what)
+{
+    static const char *const only_with[] = {"env", "workdir", "tty", "interactive",
+                                            "in",  "out",     NULL};
+    static const char *const only_without[] = {"detach",     "no-wait", "restart",
+                                               "debug-exit", "format",  NULL};
+    char **words = o->command.arguments;
+    *what = arguments[0];
+    if (*what && arguments[1])
+        return options_usage_error(command, "unexpected argument '%s': a command comes after --",
+                                   arguments[1]);
+    if (words && !*words)
+        return options_usage_error(command, "the command after -- is missing");
+    // In `ferry run -- IMAGE`, the dashes only end the options.
+    if (words && !*what && !words[1] && !o->config.kernel && !o->config.disk_count) {
+        *what = *words;
+        words = o->command.arguments = NULL;
+    }
+    for (const char *const *name = words ? only_without : only_with; *name; name++)
+        if (options_is_given(command, o->common.given, *name))
+            return options_usage_error(
+                command, "--%s %s", *name,
+                words
+                    ? "can't be used with a command: start the machine first, and use `ferry exec`"
+                    : "needs a command: ferry run IMAGE -- COMMAND");
+    return OPTIONS_GO;
 }
 
 // Adds the image or file that the first argument names. That can mean a long download, so
@@ -213,6 +254,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
         login_check(&o->new_machine.options.login, err) != 0)
         return STATUS_USAGE;
+    if (run_command_check(&o->command, err) != 0)
+        return failure;
     if (o->file_cards)
         saved_machine_list(o->common.runtime_dir, run_forget_addresses_of, o, &(struct error){0});
     struct image_progress_display display;
@@ -223,6 +266,14 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     image_progress_end(&display);
     if (!r)
         r = new_machine_check_options(&o->new_machine, err);
+    if (!r && o->command.arguments && !o->new_machine.from_image)
+        r = error_set(err, EINVAL,
+                      "a command needs an image with cloud-init, which starts ferry's program in "
+                      "the guest: `ferry image import` makes an image from a disk");
+    if (!r && o->command.arguments && !o->config.guest_program)
+        r = error_set(err, EINVAL,
+                      "a command needs the port of ferry-guest, which --agent off or the imported "
+                      "machine leaves out");
     if (!r && o->no_wait && !o->detach && !o->new_machine.from_image)
         r = error_set(err, EINVAL,
                       "--no-wait is for images: --detach runs other machines in the background");
@@ -313,6 +364,12 @@ static int run_start(struct run_options *o, bool detach)
                                     .save = is_saved(o),
                                     .record = detach ? o->new_machine.record : 0,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
+    if (o->command.arguments) {
+        request.started = NULL; // standard output is the command's
+        request.awaits_client = true;
+    } else {
+        request.timeout_ns = o->command.options.timeout_ns;
+    }
     int status = machine_spawn(&o->config, &request, &err);
     if (err.code)
         command_fail(&command_run, &err);
@@ -368,6 +425,19 @@ static int run_log_in(const struct run_options *o)
     return r ? command_fail(&command_run, &err) : STATUS_OK;
 }
 
+static int run_with_command(struct run_options *o)
+{
+    struct error err = {0};
+    int status = STATUS_OK;
+    if (stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
+        new_machine_create(&o->new_machine, &o->config, &err) != 0 || stop_signals_status())
+        status = command_session_fail(&command_run, NULL, &err);
+    else if (run_start(o, true) != STATUS_OK)
+        status = stop_signals_status() ?: STATUS_FERRY_FAILED;
+    new_machine_end(&o->new_machine, &o->config, status == STATUS_OK);
+    return status ? status : run_command_finish(&o->command, o->common.runtime_dir, &o->config);
+}
+
 static int run_machine(struct run_options *o)
 {
     struct error err = {0};
@@ -382,13 +452,19 @@ static int run_machine(struct run_options *o)
     if (o->new_machine.from_iso && o->config.screen)
         fprintf(stderr, "note: the machine has a screen: `ferry screen %s` shows it\n",
                 *o->config.name ? o->config.name : "NAME");
+    const uint64_t begin = clock_monotonic_ns(), timeout = o->command.options.timeout_ns;
     int status = run_start(o, detach);
     if (status == STATUS_OK && detach)
         start_note_boot(o->config.restart);
     new_machine_end(&o->new_machine, &o->config, !detach || status == STATUS_OK);
     if (status == STATUS_OK && o->new_machine.from_image && !o->new_machine.from_export &&
-        !o->no_wait)
+        !o->no_wait) {
         status = run_log_in(o);
+        if (timeout && clock_monotonic_ns() - begin >= timeout) {
+            fprintf(stderr, "ferry: run: the timeout has expired\n");
+            status = STATUS_TIMEOUT;
+        }
+    }
     return status;
 }
 
@@ -412,13 +488,17 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     struct run_options o = {0};
     struct error err = {0};
     char **arguments;
+    const char *what = NULL;
     if (machine_config_init(&o.config) != 0) {
         fprintf(stderr, "ferry: run: out of memory\n");
         return STATUS_FAILED;
     }
     o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults
     new_machine_begin_options(&o.config);
-    int status = options_parse(command, argc, argv, &o, &arguments);
+    argc = run_command_split(&o.command, argc, argv);
+    int status = options_parse_given(command, argc, argv, &o, &arguments, o.common.given);
+    if (status == OPTIONS_GO)
+        status = run_check_form(command, &o, arguments, &what);
     if (new_machine_end_options(&o.new_machine, &o.config) != 0) {
         error_set(&err, ENOMEM, "out of memory");
         status = command_fail(&command_run, &err);
@@ -426,31 +506,32 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     o.new_machine.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO) {
         status = strcmp(command->name, snapshot_import.name) == 0
-                     ? run_prepare_archive(&o, arguments[0], &err)
-                     : run_prepare(&o, arguments[0], &err);
+                     ? run_prepare_archive(&o, what, &err)
+                     : run_prepare(&o, what, &err);
         if (status == OPTIONS_GO &&
             (run_complete_config(&o, &err) != 0 || check_end(&o, &err) != 0))
             status = STATUS_USAGE;
         if (status != OPTIONS_GO) {
             command_fail(command, &err);
             new_machine_end(&o.new_machine, &o.config, false);
+            status = o.command.arguments ? STATUS_FERRY_FAILED : status;
         }
     }
     if (status == OPTIONS_GO)
-        status = run_machine(&o);
+        status = o.command.arguments ? run_with_command(&o) : run_machine(&o);
     machine_config_free(&o.config);
     return status;
 }
 
 const struct subcommand command_run = {
     .name = "run",
-    .arguments = "[IMAGE|DISK|ISO|KERNEL]",
-    .summary = "starts a machine",
+    .arguments = "[IMAGE|DISK|ISO|KERNEL] [-- COMMAND...]",
+    .summary = "starts a machine, or runs a command in a new one",
     .details = "Without --detach the terminal is the guest's console, and the machine ends with "
                "the command.\n"
                "Ctrl-] opens a menu. SIGINT and SIGTERM press the power button, and kill the "
                "machine the second\n"
-               "time. SIGQUIT and SIGHUP kill it at once.\n"
+               "time; SIGTERM also after 30 s. SIGQUIT and SIGHUP kill it at once.\n"
                "With --detach the command prints the machine's name and returns. Without "
                "--name, ferry\n"
                "chooses one.\n"
@@ -462,9 +543,19 @@ const struct subcommand command_run = {
                "2: wrong usage.\n"
                "4: the guest crashed. With --debug-exit, odd values are the guest's, (value << 1) "
                "| 1, and all errors\n"
-               "of ferry are 2.",
+               "of ferry are 2.\n\n"
+               "A COMMAND runs as root when cloud-init has finished, and the machine ends with it. "
+               "Standard\n"
+               "input, output and error and the exit status are the command's. -i and -it are as "
+               "in docker, and\n"
+               "./PROGRAM is copied into the guest. 123: the guest crashed or was reset. 124: the "
+               "timeout.\n"
+               "125: ferry failed. 126, 127: the command can't be executed, or was not found. 128 "
+               "+ N: signal N.",
     .examples = "ferry run debian\n"
                 "ferry run ubuntu:24.04 --name web -p 8080:80 --memory 2G -d\n"
+                "ferry run debian --rm -- uname -a\n"
+                "ferry run debian --rm --timeout 10m --in job.fio --out results/ -- fio job.fio\n"
                 "ferry run installer.iso --name new --disk new.img,size=20G -d\n"
                 "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
     .options = run_options,

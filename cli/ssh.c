@@ -1,5 +1,5 @@
 // ferry ssh, cp and ssh-config: the system's ssh and scp with the files that host/machines/login.h
-// describes. vm_ssh.c has what differs for machines of a cluster.
+// describes. vm_ssh.c has what differs for machines of a cluster. cp prefers ferry-guest.
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <stdarg.h>
@@ -12,6 +12,8 @@
 #include "cli/access/machine_access.h"
 #include "cli/cluster/vm_ssh.h"
 #include "cli/commands.h"
+#include "cli/guest/guest_access.h"
+#include "cli/guest/stop_signals.h"
 #include "cli/text/start_phases.h"
 #include "host/machines/login.h"
 #include "host/machines/saved_machine.h"
@@ -239,6 +241,22 @@ static bool ssh_split(const char *text, char name[NAME_LIMIT + 1], const char **
     return name_is_valid(name);
 }
 
+static int cp_by_program(const struct ssh_options *o, const char *name, const char *path,
+                         bool from_machine, struct error *err)
+{
+    struct guest_access access = {0};
+    if (*path == '~' && (!path[1] || path[1] == '/'))
+        path += 1 + strspn(path + 1, "/");
+    const struct guest_copy copy = {.user = o->user ? o->user : "",
+                                    .host_path = o->common.arguments[from_machine],
+                                    .guest_path = *path ? path : "."};
+    int r = stop_signals_begin(0, err) ?: guest_access_open(&access, &o->common, name, err);
+    if (!r)
+        r = (from_machine ? guest_copy_out : guest_copy_in)(access.client, &copy, err);
+    guest_access_close(&access);
+    return r == -EINTR ? stop_signals_status() : r;
+}
+
 static int cp(const struct subcommand *command, void *values, struct error *err)
 {
     struct ssh_options *o = values;
@@ -255,7 +273,13 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
             command, "either SOURCE or TARGET must be a machine's file, as in web:/srv");
     int side = from_machine ? 0 : 1;
     ssh_split(arguments[side], name, &guest_path);
-    int r = find_way(command, o, name, &way, err);
+    int r = machine_access_find(command, &o->common, name, err);
+    // Only scp expands patterns.
+    if (!r && !(from_machine && strpbrk(guest_path, "*?")) &&
+        guest_access_is_possible(&o->common, name))
+        return cp_by_program(o, name, guest_path, from_machine, err);
+    if (!r)
+        r = find_way(command, o, name, &way, err);
     if (r)
         return r;
     if (asprintf(&remote, "%s.ferry:%s", name, guest_path) < 0)
@@ -279,7 +303,8 @@ const struct subcommand command_cp = {
     .summary = "copies files and directories between this computer and a machine",
     .details =
         "Files of a machine are written [USER@]NAME:PATH. A relative PATH starts in the home\n"
-        "directory.",
+        "directory. The copy goes through ferry-guest, and needs no network. It uses scp if that\n"
+        "program doesn't run, or for a pattern such as 'web:*.log'.",
     .examples = "ferry cp site/ web:\n"
                 "ferry cp web:/etc/hosts .\n",
     .options = cp_options,

@@ -2,15 +2,63 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "cli/access/daemon_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/guest/guest_access.h"
+#include "cli/guest/guest_boot.h"
+#include "cli/guest/stop_signals.h"
 #include "cli/text/output.h"
 
 struct wait_options {
     struct common_options common;
     int status; // exit status of the last machine that ended
+    bool ready, has_timed_out;
+    uint64_t timeout_ns, deadline_ns; // for all machines together
 };
+
+static const struct option_spec wait_options[] = {
+    FLAG_OPTION("ready", struct wait_options, ready,
+                "wait until cloud-init has finished and `ferry exec` works, instead of the end"),
+    TIMEOUT_OPTION("timeout", "TIME", struct wait_options, timeout_ns,
+                   "give up after this time, with the exit status 124; the machines keep running",
+                   .max = INT64_MAX),
+    OPTIONS_COMMON,
+    {0},
+};
+
+static uint64_t wait_time_left(const struct wait_options *o)
+{
+    const uint64_t now = clock_monotonic_ns();
+    return now < o->deadline_ns ? o->deadline_ns - now : 0;
+}
+
+static int wait_give_up(struct wait_options *o, const char *name, struct error *err)
+{
+    o->has_timed_out = true;
+    return error_set(err, ETIMEDOUT, "the timeout has expired, and '%s' %s", name,
+                     o->ready ? "isn't ready" : "hasn't ended");
+}
+
+static int wait_until_ready(const struct runtime_dir *dir, const char *name, struct wait_options *o,
+                            struct error *err)
+{
+    struct guest_access access;
+    int r = guest_access_open(&access, &o->common, name, err);
+    if (!r)
+        r = guest_boot_await(access.client, dir, name, err);
+    guest_access_close(&access);
+    if (r == -EINTR)
+        return stop_signals_status() == STATUS_TIMEOUT ? wait_give_up(o, name, err)
+                                                       : error_set(err, EINTR, "interrupted");
+    json_auto_t *result = json_pack("{s:s, s:s}", "name", name, "state", "ready");
+    if (!r && o->common.format == OUTPUT_JSON)
+        output_json_line(result);
+    else if (!r)
+        printf("%s: ready\n", name);
+    return r;
+}
 
 static int wait_report(const struct runtime_dir *dir, const char *name, struct wait_options *o,
                        struct error *err)
@@ -42,7 +90,12 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
             err, ENOENT,
             "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
             name);
-    machine_client_await_end(dir, name, -1);
+    struct wait_options *o = opaque;
+    if (o->ready)
+        return wait_until_ready(dir, name, o, err);
+    while (!machine_client_await_end(dir, name, clock_poll_ms(wait_time_left(o))))
+        if (!wait_time_left(o))
+            return wait_give_up(o, name, err);
     return wait_report(dir, name, opaque, err);
 }
 
@@ -62,13 +115,18 @@ static int wait_in_cluster(const char *name, void *opaque, struct error *err)
 {
     struct wait_options *o = opaque;
     json_auto_t *end = NULL;
+    if (o->ready)
+        return wait_until_ready(NULL, name, o, err);
     // The wait outlasts outages of the cluster, so a wrong address or name must fail before it.
-    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), NULL, err);
-    if (!r)
-        r = daemon_await(&o->common, DAEMON_WAIT_FOR_EVER, "vm.show",
-                         json_pack("{s:s}", "name", name), wait_check_end, &end, err);
+    json_auto_t *machine = NULL;
+    int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     if (r)
         return r;
+    if (wait_check_end(&end, machine, err))
+        r = daemon_await(&o->common, o->timeout_ns ? wait_time_left(o) + 1 : DAEMON_WAIT_FOR_EVER,
+                         "vm.show", json_pack("{s:s}", "name", name), wait_check_end, &end, err);
+    if (r)
+        return r == -ETIMEDOUT ? wait_give_up(o, name, err) : r;
     const char *state = output_text_of(end, "state"), *reason = output_text_of(end, "reason");
     o->status = strcmp(state, "failed") == 0 ? STATUS_FAILED : STATUS_OK;
     if (o->common.format == OUTPUT_JSON)
@@ -81,8 +139,13 @@ static int wait_in_cluster(const char *name, void *opaque, struct error *err)
 static int wait_for_machines(const struct subcommand *command, void *values, struct error *err)
 {
     struct wait_options *o = values;
+    o->deadline_ns = o->timeout_ns ? clock_monotonic_ns() + o->timeout_ns : UINT64_MAX;
+    if (o->ready && stop_signals_begin(o->timeout_ns, err) != 0)
+        return -err->code;
     int status = command_run_on_machines(command, &o->common);
-    return status == STATUS_OK ? o->status : status;
+    if (status == STATUS_OK)
+        return o->status;
+    return o->has_timed_out ? STATUS_TIMEOUT : stop_signals_status() ?: status;
 }
 
 const struct subcommand command_wait = {
@@ -92,8 +155,9 @@ const struct subcommand command_wait = {
     .details = "Exit status: the exit status of the (last) machine, or 1 when it isn't known, as "
                "after a migration.\n"
                "For a machine of a cluster: 1 if its start has failed.",
-    .examples = "ferry wait job\n",
-    .options = options_common,
+    .examples = "ferry wait job\n"
+                "ferry wait --ready --timeout 5m web\n",
+    .options = wait_options,
     OPTION_VALUES(struct wait_options),
     .machines = &(const struct machine_command){.here = wait_one, .in_cluster = wait_in_cluster},
     .act = wait_for_machines,

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
 #include "base/log.h"
@@ -21,9 +22,12 @@
 #include "ferry-machine/machine_end.h"
 #include "host/machines/supervisor.h"
 #include "vmm/disks/machine_changes.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_migration.h"
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
+enum { CLIENT_CHECK_MS = 20, CLIENT_CHECKS = 1500 };
+enum { SHUTDOWN_MS = 30000 }; // as long as `ferry stop` waits
 
 // Prints a message next to the guest's console.
 static void notify(const struct process *p, const char *text)
@@ -58,10 +62,43 @@ static void end_foreground(void *opaque)
         end_clients(p);
 }
 
+static bool process_awaits_client(const struct process *p)
+{
+    const struct guest_hub *hub = machine_guest_hub(p->machine);
+    return p->request->awaits_client && hub && !guest_hub_has_had_client(hub) &&
+           p->client_checks < CLIENT_CHECKS;
+}
+
 static void on_ended(uv_async_t *ended)
 {
     struct process *p = ended->data;
+    if (process_awaits_client(p))
+        return;
+    uv_timer_stop(&p->client_timer);
     console_hub_drain(p->hub, end_foreground, p);
+}
+
+static void process_check_client(uv_timer_t *timer)
+{
+    struct process *p = timer->data;
+    p->client_checks++;
+    if (process_awaits_client(p))
+        return;
+    uv_timer_stop(timer);
+    if (p->ending && !migrate_control_is_busy(p->migrate))
+        uv_async_send(&p->ended);
+    else if (p->client_checks == CLIENT_CHECKS)
+        machine_kill(p->machine);
+}
+
+static void process_on_time_limit(uv_timer_t *timer)
+{
+    struct process *p = timer->data;
+    if (p->ending)
+        return;
+    p->has_timed_out = timer == &p->timeout_timer;
+    notify(p, p->has_timed_out ? "the timeout has expired" : "the guest hasn't shut down in time");
+    machine_kill(p->machine);
 }
 
 static void on_machine_event(void *opaque, enum machine_event event)
@@ -225,6 +262,9 @@ static void on_signal(uv_signal_t *handle, int number)
     } else if (gently && !p->button_pressed && machine_power_button(p->machine, &err) == 0) {
         p->button_pressed = true;
         notify(p, "pressed the guest's power button; the same signal again kills the machine");
+        // Programs such as timeout(1) send only one signal, and then wait.
+        if (number == SIGTERM && p->request->foreground)
+            uv_timer_start(&p->term_timer, process_on_time_limit, SHUTDOWN_MS, 0);
     } else {
         log_info("killed by SIG%s", sigabbrev_np(number));
         machine_kill(p->machine);
@@ -271,8 +311,11 @@ static int start_handles(struct process *p, struct error *err)
     uv_check_init(&p->loop, &p->log_check);
     p->log_check.data = p;
     uv_check_start(&p->log_check, on_log_check);
-    uv_timer_init(&p->loop, &p->lock_timer);
-    p->lock_timer.data = p;
+    uv_timer_t *timers[] = {&p->lock_timer, &p->timeout_timer, &p->term_timer, &p->client_timer};
+    for (size_t i = 0; i < sizeof(timers) / sizeof(timers[0]); i++) {
+        uv_timer_init(&p->loop, timers[i]);
+        timers[i]->data = p;
+    }
     return 0;
 }
 
@@ -442,6 +485,11 @@ static int process_start(struct process *p, struct error *err)
     r = start_or_wait(p, err);
     if (r)
         return r;
+    if (p->request->timeout_ns)
+        uv_timer_start(&p->timeout_timer, process_on_time_limit,
+                       p->request->timeout_ns / NSEC_PER_MSEC, 0);
+    if (p->request->awaits_client)
+        uv_timer_start(&p->client_timer, process_check_client, CLIENT_CHECK_MS, CLIENT_CHECK_MS);
     p->started = time(NULL);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);
     if (p->request->started)
@@ -472,6 +520,7 @@ static void process_clean_up(struct process *p, enum supervisor_report end)
         close(p->control_fd);
     if (p->changes_fd >= 0)
         close(p->changes_fd);
+    struct guest_hub *guest_hub = machine_guest_release(p->machine);
     machine_destroy(p->machine);
     cpu_control_unprepare(&p->cpu);
     execution_trace_close(p->trace);
@@ -508,6 +557,8 @@ static void process_clean_up(struct process *p, enum supervisor_report end)
         close(p->way_in);
     runtime_machine_release(&p->dir, &p->runtime, forget);
     runtime_dir_close(&p->dir);
+    // Clients learn of the end only now, when nothing of the machine is left.
+    guest_hub_finish(guest_hub);
 }
 
 // Large buffers that begin as zeros, and are used only in part or for a short time, get a mapping
@@ -579,7 +630,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
                                          .started = p.started,
                                          .foreground = request->foreground};
         machine_changes_save(p.machine);
-        status = machine_end_status(&what);
+        status = p.has_timed_out ? STATUS_TIMEOUT : machine_end_status(&what);
         end = process_describe_end(&p, status);
         foreground_stop(p.foreground); // the report needs the terminal in its normal mode
         p.foreground = NULL;

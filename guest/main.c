@@ -29,6 +29,7 @@ static const struct test tests[] = {
     {"net", "a virtio network card: echo, bulk, round trips", test_net},
     {"console", "virtio-console: echo, bulk", test_console},
     {"agent", "connects the port of the guest agent to the serial port", test_agent},
+    {"program", "connects the port of ferry-guest to the virtio console", test_program},
     {"rng", "entropy from virtio-rng", test_rng},
     {"screen", "fills the screen, in each size that the host asks for", test_screen},
     {"balloon", "gives memory back to the host, and takes it again", test_balloon},

@@ -161,6 +161,14 @@ static int read_connector(struct control_request *request, const json_t *object,
     return params->connector < 0 ? error_prefix(err, "\"connector\"") : 0;
 }
 
+static int read_command_relay(struct control_request *request, const json_t *object,
+                              struct migration_params *params, struct error *err)
+{
+    const json_t *relay = json_object_get(object, "commands");
+    params->commands = relay ? control_request_take_fd(request, relay, err) : 0;
+    return params->commands < 0 ? error_prefix(err, "\"commands\"") : 0;
+}
+
 static int read_snapshot_helper(struct control_request *request, const json_t *object,
                                 struct migration_params *params, struct error *err)
 {
@@ -294,6 +302,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
         rc = read_connector(request, object, &params, &err);
     if (rc == 0)
         rc = read_snapshot_helper(request, object, &params, &err);
+    if (rc == 0)
+        rc = read_command_relay(request, object, &params, &err);
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0 && mc->listener.begins)

@@ -23,7 +23,7 @@ bool migrate_hello_decode(struct migrate_hello *hello, const void *data, size_t 
     hello->index = byte_reader_u16(&r);
     byte_reader_string(&r, hello->token, sizeof(hello->token));
     // Later minor versions may append fields, which are ignored.
-    return magic && !r.failed && hello->role <= MIGRATE_ROLE_NETWORK;
+    return magic && !r.failed && hello->role <= MIGRATE_ROLE_COMMANDS;
 }
 
 const char *migrate_frame_name(uint32_t type)

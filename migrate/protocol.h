@@ -17,6 +17,8 @@
 //   HELLO (data) each           ->                              no answer
 //   HELLO (network) each        ->                              for each card of a `user` network;
 //                               <-      NETWORK_KEY             then the relays get the connection
+//   HELLO (commands)            ->                              with a port for ferry-guest;
+//                               <-      NETWORK_KEY             then the hubs get the connection
 //   DISK_COMPARE...             ->                              of new disks that don't begin empty
 //                               <-      DISK_MISSING
 //   CHANGES...                  ->                              before each round, also the last
@@ -122,6 +124,7 @@ enum migrate_role {
     MIGRATE_ROLE_DATA = 1,
     MIGRATE_ROLE_QUERY = 2,
     MIGRATE_ROLE_NETWORK = 3,
+    MIGRATE_ROLE_COMMANDS = 4, // known to each target that accepts a port for ferry-guest
 };
 
 struct migrate_hello {

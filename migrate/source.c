@@ -351,6 +351,7 @@ static void settle_on_main(void *opaque)
     struct migration_source *s = opaque;
     struct error err = {0};
     source_networks_settle(s);
+    source_commands_settle(s);
     if (s->result == 0) {
         machine_disks_disown(s->machine, s->new_disks | s->equal_disks);
         machine_migrated(s->machine);
@@ -475,6 +476,9 @@ void migration_params_free(struct migration_params *params)
     if (params->connector >= 0)
         close(params->connector);
     params->connector = -1;
+    if (params->commands > 0)
+        close(params->commands);
+    params->commands = 0;
     snapshot_relay_close(&params->snapshots);
     tls_credentials_free(params->tls);
     params->tls = NULL;

@@ -274,8 +274,10 @@ int source_prepare(struct migration_source *s, struct error *err)
         rc = source_send_snapshots(s, &frame, err);
     if (rc == 0)
         rc = connect_data(s, &frame, err);
-    if (rc == 0)
+    if (rc == 0) {
         source_networks_link(s);
+        source_commands_link(s);
+    }
     byte_writer_free(&frame);
     return rc;
 }

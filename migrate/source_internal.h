@@ -141,6 +141,16 @@ void source_networks_list(struct migration_source *s);
 void source_networks_link(struct migration_source *s);
 // Tells the relays how the migration has ended. Main thread.
 void source_networks_settle(struct migration_source *s);
+// Opens s->network, a connection that outlives the migration, and receives USER_STREAM_KEY_SIZE
+// bytes as the key for its next TLS session. Call source_close_link() also after a failure.
+int source_open_link(struct migration_source *s, enum migrate_role role, unsigned index,
+                     uint8_t *key);
+void source_close_link(struct migration_source *s);
+
+// source_commands.c: links the hub of ferry-guest with that of the target.
+void source_commands_link(struct migration_source *s);
+// Drops the link unless the migration has succeeded. Main thread.
+void source_commands_settle(struct migration_source *s);
 
 // Passes the machine to the target; it is frozen, flushed and unlocked. 0 when it runs there.
 // -EOWNERDEAD if the outcome is unknown: it stays paused. After any other failure it continues

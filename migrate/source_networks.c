@@ -34,31 +34,42 @@ static int source_networks_request(struct migration_source *s, const struct user
     return call.result;
 }
 
+int source_open_link(struct migration_source *s, enum migrate_role role, unsigned index,
+                     uint8_t *key)
+{
+    uint32_t type, length;
+    int rc = source_open(s, &s->network, &s->params.target, role, index, &(struct error){0});
+    if (rc == 0) {
+        channel_set_deadline(&s->network, LINK_LIMIT);
+        rc = channel_receive_header(&s->network, &type, &length);
+    }
+    if (rc == 0)
+        rc = type == MIGRATE_NETWORK_KEY && length == USER_STREAM_KEY_SIZE
+                 ? channel_receive(&s->network, key, length)
+                 : -EPROTO;
+    return rc;
+}
+
+void source_close_link(struct migration_source *s)
+{
+    pthread_mutex_lock(&s->lock);
+    channel_close(&s->network);
+    pthread_mutex_unlock(&s->lock);
+}
+
 // Opens a connection, and passes it to the card's relay, which begins a TLS session of its own.
 static int source_networks_connect(struct migration_source *s, unsigned card)
 {
     const struct machine_config *config = machine_config(s->machine);
     struct user_request request = {
         .kind = USER_REQUEST_TO_TARGET, .card = card, .uuid = config->uuid};
-    struct error err = {0};
-    uint32_t type, length;
     if (s->arbiter.present)
         snprintf(request.name, sizeof(request.name), "%s", machine_lease_machine_name(s->machine));
     snprintf(request.text, sizeof(request.text), "%s", s->params.target.text);
-    int rc = source_open(s, &s->network, &s->params.target, MIGRATE_ROLE_NETWORK, card, &err);
-    if (rc == 0) {
-        channel_set_deadline(&s->network, LINK_LIMIT);
-        rc = channel_receive_header(&s->network, &type, &length);
-    }
-    if (rc == 0)
-        rc = type == MIGRATE_NETWORK_KEY && length == sizeof(request.key)
-                 ? channel_receive(&s->network, request.key, length)
-                 : -EPROTO;
+    int rc = source_open_link(s, MIGRATE_ROLE_NETWORK, card, request.key);
     if (rc == 0)
         rc = source_networks_request(s, &request, s->network.fd);
-    pthread_mutex_lock(&s->lock);
-    channel_close(&s->network);
-    pthread_mutex_unlock(&s->lock);
+    source_close_link(s);
     return rc;
 }
 

@@ -16,6 +16,7 @@
 #include "base/loop_call.h"
 #include "migrate/acceptor.h"
 #include "migrate/target_internal.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
@@ -162,8 +163,9 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
             &fresh,
             0); // a round may take long; the control connection shows whether the source is alive
         t->data[hello.index] = fresh;
-    } else if (hello.role == MIGRATE_ROLE_NETWORK && ours && !t->loaded) {
-        target_networks_link(t, &fresh, hello.index);
+    } else if ((hello.role == MIGRATE_ROLE_NETWORK || hello.role == MIGRATE_ROLE_COMMANDS) &&
+               ours && !t->loaded) {
+        target_networks_link(t, &fresh, &hello);
     } else {
         if (hello.role == MIGRATE_ROLE_CONTROL)
             target_send_text(&fresh, MIGRATE_REFUSE, "another machine is being received here");
@@ -707,6 +709,8 @@ int migration_target_start(struct migration_target *t, struct machine *machine, 
 {
     t->machine = machine;
     t->arbiter.present = machine_is_managed(machine);
+    if (machine_guest_hub(machine))
+        guest_hub_expect_clients(machine_guest_hub(machine));
     t->loop = loop;
     t->listener = *listener;
     int rc = loop_call_create(&t->main, loop);

@@ -88,5 +88,7 @@ int target_relay_snapshots(struct migration_target *t, struct error *err);
 int target_check_disk_version(struct migration_target *t, struct error *err);
 // The disks that are copied here, one bit for each.
 unsigned target_new_disks(const struct migration_target *t);
-// target_networks.c: passes a connection to the relay of a card, and closes `channel`.
-void target_networks_link(struct migration_target *t, struct channel *channel, unsigned card);
+// target_networks.c: passes a connection to the relay of a card or to the hub of ferry-guest, and
+// closes `channel`.
+void target_networks_link(struct migration_target *t, struct channel *channel,
+                          const struct migrate_hello *hello);

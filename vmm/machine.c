@@ -21,6 +21,7 @@
 
 void machine_emit(struct machine *m, enum machine_event event)
 {
+    machine_guest_event(m, event);
     if (m->listener.event)
         m->listener.event(m->listener.opaque, event);
 }
@@ -259,6 +260,7 @@ static void machine_on_wake_up(uv_async_t *wake_up)
     serve_requests(m);
     machine_space_serve(m);
     machine_hotplug_serve(m);
+    machine_guest_serve(m);
     if (atomic_exchange(&m->balloon_changed, false))
         machine_emit(m, MACHINE_EVENT_BALLOON);
     if (atomic_exchange(&m->screen.changed, false))

@@ -96,12 +96,12 @@ void machine_agent_serve(struct machine *m)
 
 void machine_agent_resumed(struct machine *m)
 {
-    if (!machine_agent_is_open(m))
-        return;
     bool long_pause =
         m->halted_since && clock_boottime_ns() - m->halted_since >= (uint64_t)LONG_PAUSE_NS;
-    if (m->clock_is_wrong || long_pause)
-        virtio_serial_set_note(m->agent, virtio_serial_note(m->agent) | NOTE_SET_TIME);
+    const bool set_clock = m->clock_is_wrong || long_pause;
     m->clock_is_wrong = false;
+    machine_guest_resumed(m, set_clock && !machine_agent_is_open(m));
+    if (set_clock && machine_agent_is_open(m))
+        virtio_serial_set_note(m->agent, virtio_serial_note(m->agent) | NOTE_SET_TIME);
     machine_agent_serve(m);
 }

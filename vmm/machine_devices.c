@@ -27,6 +27,7 @@
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
 #include "vmm/machine_counters.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
@@ -399,6 +400,12 @@ static int create_small_devices(struct machine *m, struct error *err)
         if (rc == 0)
             machine_devices_append(m, m->agent);
     }
+    if (rc == 0 && m->config.guest_program) {
+        struct virtio_environment env = environment(m, m->io_threads[0], "guest0");
+        rc = machine_guest_create(m, &env, err);
+        if (rc == 0)
+            machine_devices_append(m, m->guest_port);
+    }
     return rc;
 }
 
@@ -535,7 +542,8 @@ void machine_devices_destroy(struct machine *m)
     m->hotplug = NULL;
     m->virtio_console = NULL;
     m->balloon = NULL;
-    m->agent = NULL;
+    m->agent = m->guest_port = NULL;
+    guest_hub_finish(machine_guest_release(m));
     while (m->io_thread_count > 0)
         io_thread_stop(m->io_threads[--m->io_thread_count]);
     bus_destroy(&m->mmio);

@@ -92,6 +92,8 @@ struct machine {
     struct serial *serial;
     struct device *virtio_console; // NULL if there is none
     struct device *balloon;        // NULL if there is none
+    struct device *guest_port;     // the port of ferry-guest; NULL if there is none
+    struct machine_guest *guest;   // its hub
     struct device *agent;          // the port of the guest agent; NULL if there is none
     struct console_hub *hub;
     atomic_int console_port;                          // enum console_port
@@ -106,6 +108,7 @@ struct machine {
     atomic_bool balloon_changed;     // set by its I/O thread, taken by the main thread
     atomic_bool connections_changed; // the same for networks and disks
     atomic_bool agent_changed;       // the same for the port of the guest agent
+    atomic_bool guest_changed;       // and for that of ferry-guest
     atomic_bool space_missing;       // set by a disk's thread (vmm/disks/machine_space.h)
     struct log_limit panic_log_limit, reset_log_limit; // on the main thread
 
@@ -127,6 +130,7 @@ struct machine {
     bool frozen;                 // halted by a migration or snapshot, which alone may resume it
     bool frozen_running;         // it was running before the freeze
     uint64_t halted_since;       // CLOCK_BOOTTIME of the last halt; 0 for none
+    bool guest_needs_time;       // ferry-guest is to set the guest's clock
     bool clock_is_wrong;         // restored from a snapshot: the guest's clock was set by dates
     struct machine_space *space; // while the machine waits for space on its host; else NULL
     bool reboots;                // the next power-off counts as a reboot
@@ -222,6 +226,14 @@ int machine_agent_create(struct machine *machine, const struct virtio_environmen
 void machine_agent_serve(struct machine *machine);
 // The same when the machine continues. If it stood still for long, its guest gets the time.
 void machine_agent_resumed(struct machine *machine);
+
+// machine_guest.c: creates m->guest_port and its hub.
+int machine_guest_create(struct machine *machine, const struct virtio_environment *env,
+                         struct error *err);
+// Serves the port if it has changed.
+void machine_guest_serve(struct machine *machine);
+void machine_guest_resumed(struct machine *machine, bool set_clock);
+void machine_guest_event(struct machine *machine, enum machine_event event);
 
 // machine_bus.c: the functions that devices may call.
 extern const struct machine_ops machine_bus_ops;

@@ -73,6 +73,15 @@ static int check_tenant_request(struct api_call *call)
                      "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
 }
 
+// Version 0.2.0 refuses a description with a port for ferry-guest. A machine that is created during
+// an upgrade does without the port, so that every host can run it.
+static int api_create_fit_host(void *description, const struct record *record, struct error *err)
+{
+    if (record->value.host.facts && record->value.host.format < FORMAT_NETWORKS)
+        json_object_del(description, "guest_program");
+    return 0;
+}
+
 // Describes the machine: as the client does, or from the image that it names.
 static int api_create_read_machine(struct api_call *call, struct machine_record *machine)
 {
@@ -93,6 +102,9 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
                           for_images[i]);
     if (!r)
         r = api_cpu_model_resolve(call, description);
+    if (!r && json_object_get(description, "guest_program"))
+        r = record_client_visit(&call->records, RECORD_HOST, "", "", 0, api_create_fit_host,
+                                description, &call->err);
     if (!r) {
         api_image_add_holders(call, description);
         r = api_create_read_request(call, description, machine);

@@ -76,8 +76,8 @@ static bool await_caller(void)
     return read(STDIN_FILENO, &go, 1) == 1;
 }
 
-// "agent.connect", "console.connect" and "screenshot". The guest agent only sends replies, but the
-// console and the screen send data unprompted.
+// "agent.connect", "guest.connect", "console.connect" and "screenshot". QEMU's guest agent only
+// sends replies, but the others send data unprompted.
 static int relay_connect_socket(struct relay *relay, json_t *request, struct error *err)
 {
     int ends[2];
@@ -173,6 +173,7 @@ static const struct relayed_method {
     {.name = "cpu", .call = change_cpu},
     {.name = "device.add", .call = add_device},
     {.name = "agent.connect", .take_over = relay_connect_socket},
+    {.name = "guest.connect", .take_over = relay_connect_socket},
     {.name = "console.connect", .take_over = relay_connect_socket},
     {.name = "screen.connect", .take_over = relay_connect_screen},
     {.name = "screenshot", .take_over = relay_connect_socket},

@@ -3,9 +3,20 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { FREEZE_MS = 20000 }; // the guest writes its caches to its disks meanwhile
+#include "host/guest/machine_freeze.h"
 
 const char *const freeze_choice_names[] = {"auto", "on", "off", NULL};
+
+static int guest_freeze_by_program(struct guest_freeze *freeze, struct error *err)
+{
+    *err = (struct error){0};
+    int r = guest_access_open(&freeze->guest, freeze->common, freeze->machine, err);
+    if (!r)
+        r = guest_freeze(freeze->guest.client, MACHINE_FREEZE_MS, &freeze->session, err);
+    if (r)
+        guest_access_close(&freeze->guest);
+    return r;
+}
 
 int guest_freeze_begin(struct guest_freeze *freeze, struct error *err)
 {
@@ -15,8 +26,10 @@ int guest_freeze_begin(struct guest_freeze *freeze, struct error *err)
         return 0;
     int r = agent_link_open(&freeze->agent, freeze->common, freeze->machine, true, why);
     if (r == 0)
-        r = agent_client_call(freeze->agent.client, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL,
-                              why);
+        r = agent_client_call(freeze->agent.client, "guest-fsfreeze-freeze", NULL,
+                              MACHINE_FREEZE_MS, NULL, why);
+    else if (r != -ETIMEDOUT && guest_access_is_possible(freeze->common, freeze->machine))
+        r = guest_freeze_by_program(freeze, why);
     if (r == 0)
         return 0;
     agent_link_close(&freeze->agent);
@@ -28,6 +41,11 @@ void guest_freeze_end(struct guest_freeze *freeze)
 {
     struct error err = {0};
     json_auto_t *status = NULL;
+    // A paused guest thaws when it continues.
+    if (freeze->guest.client && guest_access_is_possible(freeze->common, freeze->machine) &&
+        guest_thaw(freeze->guest.client, freeze->session, &err) != 0)
+        fprintf(stderr, "warning: thawing the guest's file systems: %s\n", err.message);
+    guest_access_close(&freeze->guest);
     if (!freeze->agent.client)
         return;
     agent_link_close(&freeze->agent);

@@ -313,7 +313,7 @@ const struct option_hint other_machine_options[] = {
     {"--cpuset-cpus", "use --cpu-affinity"},
     {"--device", "use --disk and --net"},
     {"--dns", "use --user-data FILE"},
-    {"--entrypoint", "a machine boots its own operating system: use `ferry ssh NAME -- COMMAND`"},
+    {"--entrypoint", "a machine boots its own system: use `ferry run IMAGE -- COMMAND`"},
     {"--env", "programs in a machine don't inherit environment variables: use --user-data FILE"},
     {"--extra-args", "use --kernel with --append"},
     {"--filesystem", "use --share DIR:/PATH"},

@@ -9,6 +9,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/regular_file.h"
 #include "base/wait_ready.h"
@@ -49,6 +50,10 @@ static void check_line(struct start_phases *p)
     for (size_t i = 0; i < sizeof(marks) / sizeof(marks[0]); i++)
         if (marks[i].phase >= p->phase && strstr(line, marks[i].text))
             p->phase = marks[i].phase;
+    if (strstr(line, "] Linux version ")) // the log may have earlier boots
+        p->prompted = p->panicked = p->repair = false;
+    p->panicked |= strstr(line, "Kernel panic - not syncing") != NULL;
+    p->has_cloud_init |= p->phase == START_CLOUD_INIT;
     p->prompted |= strstr(line, " login: ") != NULL;
     for (size_t i = 0; i < sizeof(repair_marks) / sizeof(repair_marks[0]); i++)
         p->repair |= strstr(line, repair_marks[i]) != NULL;
@@ -257,6 +262,17 @@ static bool has_only_console(const struct view *v)
            (!v->find || clock_monotonic_ns() - v->heard > SSH_LIMIT_S * NSEC_PER_SEC);
 }
 
+static int start_phases_check_stuck(struct view *v, struct error *err)
+{
+    if (v->phases.repair)
+        return start_phases_fail(
+            v, EIO, "can't start its system, and waits for repairs at its console", err);
+    if (clock_monotonic_ns() - v->heard > SILENCE_LIMIT_S * NSEC_PER_SEC)
+        return start_phases_fail(v, ETIMEDOUT, "runs, but has printed nothing for ten minutes",
+                                 err);
+    return 0;
+}
+
 static int start_phases_follow(struct view *v, struct error *err)
 {
     for (;;) {
@@ -269,12 +285,9 @@ static int start_phases_follow(struct view *v, struct error *err)
             return 0;
         if (runtime_dir_is_alive(v->dir, v->name) != 1)
             return start_phases_fail(v, ECANCELED, "has ended before login was possible", err);
-        if (v->phases.repair)
-            return start_phases_fail(
-                v, EIO, "can't start its system, and waits for repairs at its console", err);
-        if (clock_monotonic_ns() - v->heard > SILENCE_LIMIT_S * NSEC_PER_SEC)
-            return start_phases_fail(v, ETIMEDOUT, "runs, but has printed nothing for ten minutes",
-                                     err);
+        int r = start_phases_check_stuck(v, err);
+        if (r)
+            return r;
         text_start_phases_show(v);
     }
 }
@@ -307,4 +320,33 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     if (v.console >= 0)
         close(v.console);
     return r;
+}
+
+int start_phases_await(const struct runtime_dir *dir, const char *name, start_phases_step *step,
+                       void *opaque, struct error *err)
+{
+    char path[PATH_MAX];
+    auto_close int console = dir && runtime_dir_path(dir, name, "console.log", path) == 0
+                                 ? regular_file_open(AT_FDCWD, path)
+                                 : -1;
+    struct view v = {.name = name,
+                     .console = console,
+                     .begin = clock_monotonic_ns(),
+                     .heard = clock_monotonic_ns(),
+                     .terminal = isatty(STDERR_FILENO)};
+    int r;
+    do {
+        r = step(opaque, &v.phases, err);
+        if (r <= 0 && console >= 0)
+            read_console(&v);
+        if (!r && start_phases_check_stuck(&v, err) != 0)
+            return error_prefix(err, "waiting for cloud-init, which the image must have");
+        if (!r && v.terminal)
+            text_start_phases_show(&v);
+    } while (!r);
+    if (v.shown)
+        fprintf(stderr, "\r\033[K");
+    if (r < 0 && r != -EINTR)
+        print_last_lines(&v.phases);
+    return r < 0 ? r : 0;
 }

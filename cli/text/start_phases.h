@@ -27,6 +27,7 @@ struct start_phases {
     enum start_phase phase;
     bool prompted; // the console has asked for a user's name
     bool repair;   // the system can't start: it waits at the console for a person to repair it
+    bool panicked, has_cloud_init;
     // The last lines, without control characters. The newest one may still grow.
     char lines[START_LINES][START_LINE_SIZE];
     unsigned line; // number of lines before the newest one
@@ -51,3 +52,11 @@ typedef bool start_phases_finder(const void *opaque, struct sockaddr_in *server)
 // after it has printed the last lines of the console. A machine that runs keeps running.
 int start_phases_show(const struct runtime_dir *dir, const char *name, enum start_phase first,
                       start_phases_finder *find, const void *opaque, struct error *err);
+
+// Waits a moment for something else than a login. Returns 1 when that has happened, 0 to be called
+// again, or -errno with a message.
+typedef int start_phases_step(void *opaque, const struct start_phases *phases, struct error *err);
+// Like start_phases_show(), but `step` ends the wait, and only a terminal shows the phases. Without
+// `dir`, the console counts as silent.
+int start_phases_await(const struct runtime_dir *dir, const char *name, start_phases_step *step,
+                       void *opaque, struct error *err);

@@ -112,6 +112,7 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
         .user = json_string_value(json_object_get(object, "user")),
         .networks = networks,
         .network_count = login_list_networks(&p->config, networks),
+        .has_program = p->config.guest_program,
     };
     if (!seed.name || !name_is_valid(seed.name) || !seed.user || !seed_user_is_valid(seed.user))
         return error_set(err, EINVAL, "\"image\": its \"seed\" must have \"name\" and \"user\"");

@@ -253,6 +253,7 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     if (!config->firmware && !config->kernel)
         config->firmware = version.firmware;
     config->balloon = true;
+    config->guest_program = machine->options.agent != AGENT_OFF;
     if (!config->net_count)
         r = machine_config_add_net(config, "user", err);
     if (!r)

@@ -18,6 +18,7 @@
 #include "base/process/run_program.h"
 #include "devices/block/block_image.h"
 #include "host/disks/managed_disks.h"
+#include "host/guest/machine_freeze.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
@@ -27,12 +28,10 @@
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot_relay.h"
-#include "vmm/control/agent_client.h"
 #include "vmm/disks/disk_epoch.h"
 
 enum {
     ANSWER_MS = 8000, // after this, the caller is told that the job is still running
-    FREEZE_MS = 20000,
 };
 
 // ---- where they are ----
@@ -214,7 +213,7 @@ struct snapshot_op {
     struct snapshot_dir location;
     struct control_client *client;
     struct runtime_dir dir;
-    struct agent_client *agent; // while the guest's file systems are frozen
+    struct machine_freeze freeze;
 };
 
 // Fails if this host doesn't have the files that the machine last used, for example because a mount
@@ -241,14 +240,7 @@ static int snapshot_op_freeze(void *opaque, struct error *err)
     struct error why = {0};
     if (strcmp(choice, "off") == 0)
         return 0;
-    int r =
-        machine_client_connect_agent(&op->dir, op->config.name, true, FREEZE_MS, &op->agent, &why);
-    if (!r)
-        r = agent_client_call(op->agent, "guest-fsfreeze-freeze", NULL, FREEZE_MS, NULL, &why);
-    if (r && op->agent) {
-        agent_client_close(op->agent);
-        op->agent = NULL;
-    }
+    int r = machine_freeze_begin(&op->freeze, &op->dir, op->config.name, &why);
     return r && strcmp(choice, "on") == 0
                ? error_set(err, why.code, "freezing the file systems: %s", why.message)
                : 0;
@@ -264,8 +256,7 @@ static int snapshot_op_copy_running(struct snapshot_op *op, struct snapshot_copy
     r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client, err);
     if (!r)
         r = snapshot_copy_running(copy, op->client, memory, snapshot_op_freeze, op, err);
-    if (op->agent)
-        agent_client_close(op->agent);
+    machine_freeze_end(&op->freeze);
     control_client_close(op->client);
     runtime_dir_close(&op->dir);
     return r;

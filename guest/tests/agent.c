@@ -1,9 +1,12 @@
 // agent: opens the port of the guest agent (virtio 1.2, 5.3, with several ports), and connects it
 // to the serial port. So a program at the other end of the machine's console can be the agent.
+// program: the same for ferry-guest, in a machine without the other port, by the faster virtio
+// console.
 #include "guest/drivers/ioapic.h"
 #include "guest/drivers/lapic.h"
 #include "guest/drivers/serial.h"
 #include "guest/drivers/virtio.h"
+#include "guest/drivers/virtio_console.h"
 #include "guest/layout.h"
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
@@ -135,5 +138,25 @@ bool test_agent(void)
         else if (!from_host)
             // Limited, because a byte may arrive at the serial port just before it sleeps.
             virtqueue_wait(&port_in, time_tsc() + time_ns_to_tsc(20000000));
+    }
+}
+
+bool test_program(void)
+{
+    static uint8_t bytes[BUFFER];
+    cpu_start_all();
+    if (!virtio_console_take_output() || !open_port())
+        return false;
+    for (;;) {
+        void *token;
+        uint32_t size = 0;
+        while (virtqueue_take(&port_in, &token, &size)) {
+            virtio_console_write(token, size);
+            offer(&port_in, token);
+        }
+        size = (uint32_t)virtio_console_read(bytes, sizeof(bytes),
+                                             time_tsc() + time_ns_to_tsc(10000000));
+        if (size)
+            send(&port_out, bytes, size);
     }
 }

@@ -13,6 +13,7 @@ struct test {
 void test_summary(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 bool test_agent(void);
+bool test_program(void);
 bool test_balloon(void);
 bool test_console(void);
 bool test_blk(void);

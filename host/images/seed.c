@@ -51,8 +51,7 @@ int seed_check_user_data(const void *text, size_t length, struct error *err)
                      "is '#cloud-config', and that of a script '#!/bin/sh'");
 }
 
-// Host names can't contain dots or underscores, but machine names can.
-static void make_host_name(const char *name, char *host, size_t size)
+void seed_make_host_name(const char *name, char *host, size_t size)
 {
     snprintf(host, size, "%s", name);
     for (char *c = host; *c; c++)
@@ -68,7 +67,7 @@ static json_t *make_metadata(const struct seed *seed)
 {
     char host[NAME_LIMIT + 1], uuid[UUID_TEXT_SIZE];
     json_t *keys = json_array();
-    make_host_name(seed->name, host, sizeof(host));
+    seed_make_host_name(seed->name, host, sizeof(host));
     for (const char *const *key = seed->keys; *key; key++)
         json_array_append_new(keys, json_string(*key));
     return json_pack("{s:s, s:s, s:o}", "instance-id", uuid_format(&seed->uuid, uuid),
@@ -182,6 +181,13 @@ static json_t *make_vendor_data(const struct seed *seed)
         json_decref(parts);
         return NULL;
     }
+    if (seed->has_program &&
+        json_array_append_new(parts,
+                              json_pack("{s:s, s:s+++}", "type", "text/cloud-boothook", "content",
+                                        seed_program_script(), "start ", seed->user, "\n")) != 0) {
+        json_decref(parts);
+        return NULL;
+    }
     if (!seed->share_count)
         return parts;
     char *mounts = make_mount_script(seed);
@@ -231,7 +237,8 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
     auto_free char *network = format_json("", make_network(seed));
     auto_free char *vendor_data = format_json("#cloud-config-archive\n", make_vendor_data(seed));
     uint8_t *image = NULL;
-    size_t length;
+    size_t length, program_length;
+    const void *program = seed_program(&program_length);
     if (metadata && network && vendor_data) {
         const struct iso9660_file files[] = {
             {"meta-data", metadata, strlen(metadata)},
@@ -239,8 +246,10 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
             {"user-data", seed->user_data ? seed->user_data : nothing,
              seed->user_data ? seed->user_data_length : sizeof(nothing) - 1},
             {"vendor-data", vendor_data, strlen(vendor_data)},
+            {"vendor-program", program, program_length},
         };
-        image = iso9660_create("CIDATA", files, sizeof(files) / sizeof(files[0]), &length);
+        image = iso9660_create("CIDATA", files,
+                               sizeof(files) / sizeof(files[0]) - !seed->has_program, &length);
     }
     int r = image ? seed_write_image(path, image, length, err)
                   : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
@@ -324,7 +333,7 @@ int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS
     char host[NAME_LIMIT + 1];
     auto_free char *keys = join_keys(seed->keys);
     auto_free char *lines = seed->host_key ? make_host_key_lines(seed) : NULL;
-    make_host_name(seed->name, host, sizeof(host));
+    seed_make_host_name(seed->name, host, sizeof(host));
     credentials[0] = make_credential(credential_names[0], host);
     credentials[1] = make_credential(credential_names[1], keys);
     credentials[2] = seed->host_key ? make_credential(credential_names[2], lines) : NULL;

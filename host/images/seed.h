@@ -45,7 +45,14 @@ struct seed {
     // The disk has another machine's /etc/machine-id, which cloud-init would keep. The UUID
     // replaces it.
     bool is_of_clone;
+    bool has_program; // ferry-guest, which cloud-init then starts at each boot
 };
+
+// The executable file of ferry-guest, and the shell function that starts it. Both are constants.
+const void *seed_program(size_t *length);
+const char *seed_program_script(void);
+// Host names can't contain dots or underscores, but machine names can.
+void seed_make_host_name(const char *name, char *host, size_t size);
 
 // Whether `name` can be a user's name in any distribution: [a-z_][a-z0-9_-]{0,31}.
 bool seed_user_is_valid(const char *name);

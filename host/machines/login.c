@@ -330,7 +330,8 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
                               .shares = shares,
                               .share_count = list_shares(config, shares),
                               .user_data = user_data,
-                              .user_data_length = length};
+                              .user_data_length = length,
+                              .has_program = config->guest_program};
     r = seed_write(&seed, path, err);
     if (!r)
         r = login_add_credentials(config, &seed, err);

@@ -7,7 +7,9 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "devices/block/block_nbd.h"
+#include "vmm/boot/boot_disk.h"
 #include "vmm/cpu/cpu_model.h"
 
 int machine_option_set_text(char **member, const char *text, struct error *err)
@@ -45,6 +47,33 @@ static bool is_linux(const char *path)
     if (fd >= 0)
         close(fd);
     return n == sizeof(magic) && memcmp(magic, "HdrS", sizeof(magic)) == 0;
+}
+
+// A bzImage, or the vmlinux of a build.
+static bool machine_option_boots_linux(const char *path)
+{
+    return is_linux(path) || strncmp(basename(path), "vmlinux", 7) == 0;
+}
+
+int machine_option_add_root(struct machine_config *config, const char *image, struct error *err)
+{
+    struct boot_disk disk;
+    char partition[16] = "", *line;
+    if (!machine_option_boots_linux(config->kernel) || strstr(config->append, "root="))
+        return 0;
+    auto_close int fd = open(image, O_RDONLY | O_CLOEXEC);
+    int r = fd < 0 ? -errno : boot_disk_probe_fd(&disk, fd);
+    if (fd < 0 || r)
+        return error_set_errno(err, -r, "reading '%s'", image);
+    if (disk.largest)
+        snprintf(partition, sizeof(partition), "%u", disk.largest);
+    if (asprintf(&line, "root=/dev/vda%s%s%s%s", partition,
+                 strstr(config->append, "console=") ? "" : " console=ttyS0",
+                 *config->append ? " " : "", config->append) < 0)
+        return error_set(err, ENOMEM, "out of memory");
+    free(config->append);
+    config->append = line;
+    return 0;
 }
 
 int machine_option_complete_append(struct machine_config *config, struct error *err)

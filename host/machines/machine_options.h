@@ -15,6 +15,9 @@ int machine_option_add_net(void *config, const char *text, struct error *err);
 // Without console=ttyS0, Linux prints nothing to ferry's console. Adds that argument if a Linux
 // kernel has no command line, and otherwise prints a hint if there is no console.
 int machine_option_complete_append(struct machine_config *config, struct error *err);
+// For a Linux kernel that boots an image: makes the image's largest partition the root file system,
+// unless the command line names one. Returns 0 or -errno with a message.
+int machine_option_add_root(struct machine_config *config, const char *image, struct error *err);
 // Makes all paths absolute, so that the description is valid in any directory.
 int machine_options_make_absolute(struct machine_config *config, struct error *err);
 // Adds a disk by its path, in which commas needn't be doubled. `options` is "" or ",ro,...". With

@@ -57,6 +57,10 @@ struct start_request {
     // With `lease`, in the machine's process: what the cluster knows about the machine's disks.
     const struct disk_expectation *expected;
     bool sandbox_off;
+    uint64_t timeout_ns; // the machine is killed after this time, with STATUS_TIMEOUT; 0: never
+    // The starter is going to connect to ferry-guest. The process doesn't end before that, so that
+    // the starter learns of an early crash, and kills the machine if the starter never comes.
+    bool awaits_client;
 };
 
 // Gives a machine of a cluster the UUID and the network name from its lease. Does nothing without a

@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "host/guest/command_relay.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
@@ -85,7 +86,7 @@ void migration_keys_close(struct migration_keys *keys)
 int migration_start_call(struct control_client *client, const struct migration_start *start,
                          json_t *params, struct error *err)
 {
-    int fds[MIGRATION_FDS_LIMIT];
+    int fds[MIGRATION_FDS_LIMIT + 1];
     unsigned fd_count = 0;
     int r = start->tls ? migration_tls_add(params, start->tls, tls_signer_start_process, fds,
                                            &fd_count, err)
@@ -100,6 +101,9 @@ int migration_start_call(struct control_client *client, const struct migration_s
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);
     if (helper >= 0)
         migration_snapshots_add(client, params, helper, fds, &fd_count);
+    if (r == 0 && control_client_has_feature(client, "guest-program") &&
+        (r = command_relay_start(&fds[fd_count], err)) == 0)
+        json_object_set_new(params, "commands", json_pack("{s:i}", "fd", (int)fd_count++));
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, NULL, err);

@@ -221,10 +221,13 @@ static int new_machine_prepare_image(struct new_machine *machine, struct machine
     machine->from_export = json_object_get(machine->imported, "export") != NULL;
     // Memory that the guest doesn't use returns to the host.
     config->balloon |= !machine->from_export;
-    if (machine->imported)
-        return imported_machine_describe(machine, config, err);
-    if (config->firmware || config->kernel)
-        return 0;
+    const bool allows_program = machine->options.agent != AGENT_OFF;
+    r = machine->imported ? imported_machine_describe(machine, config, err) : 0;
+    config->guest_program = allows_program && (config->guest_program || !machine->from_export);
+    if (machine->imported || config->firmware)
+        return r;
+    if (config->kernel)
+        return machine_option_add_root(config, machine->image.path, err);
     config->firmware = machine->image.firmware;
     return find_boot_files(machine, config, err);
 }

@@ -57,8 +57,8 @@ struct new_machine_options {
             "disks that firmware tries first, such as disk1,disk0 (in their order)",               \
             .excludes = "kernel"),                                                                 \
         CHOICE_OPTION("agent", "auto|on|off", new_machine_agent_names, type, options.agent,        \
-                      "a port for the QEMU guest agent, for `ferry exec` and others (auto: on if " \
-                      "the machine starts from a disk)")
+                      "ports for agents in the guest, which `ferry exec` needs (auto: QEMU's if "  \
+                      "the machine starts from a disk, and ferry's with an image)")
 int new_machine_option_publish(void *options, const char *text, struct error *err);
 int new_machine_option_vars(void *config, const char *text, struct error *err);
 int new_machine_option_boot(void *config, const char *text, struct error *err);

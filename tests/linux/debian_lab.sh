@@ -2,6 +2,7 @@
 # test[12]: soak lab limit=2400 -- login bookworm
 # test[13]: soak lab limit=2400 -- login trixie direct
 # test[migrates-while-it-boots]: soak lab limit=2400 -- phases bookworm
+# test[commands]: soak lab limit=2400 -- commands bookworm direct tests/linux/image_without_agent
 # debian_lab.sh TEST SUITE [direct]: puts an image of this Debian into a store on a disk (tests/linux/debian_store), and runs
 # tests/linux/debian_TEST.sh with it in the lab.
 . tests/lib/test.sh

@@ -15,7 +15,8 @@ const ELSEWHERE = {
     'vm.console.connect': 'the console is a WebSocket',
     'vm.screen.connect': 'the screen is a WebSocket',
     'vm.screenshot': 'a stream for `ferry screenshot`',
-    'vm.agent.connect': 'a connection for `ferry exec` and `ferry cp`',
+    'vm.agent.connect': 'a connection for `ferry exec`',
+    'vm.guest.connect': 'a connection for `ferry exec` and `ferry cp`',
     'vm.ssh.connect': 'a connection for `ferry ssh`',
     'vm.snapshot': 'a stream with all memory; the page has named snapshots',
 };

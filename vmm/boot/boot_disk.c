@@ -77,7 +77,17 @@ struct partitions {
     bool has_volume;
     uint32_t sector_size; // 0: there is no valid table
     uint64_t used_sectors;
+    uint32_t largest;
+    uint64_t largest_sectors;
 };
+
+static void partitions_note_size(struct partitions *found, uint32_t number, uint64_t sectors)
+{
+    if (sectors <= found->largest_sectors)
+        return;
+    found->largest = number;
+    found->largest_sectors = sectors;
+}
 
 // Whether a partition that begins here, in bytes, is a CD's own. A disk's first one begins later,
 // or at the old place of DOS, in sector 63.
@@ -103,6 +113,7 @@ static int read_gpt_entries(const struct probe *p, uint32_t sector, const uint8_
         if (bytes_are_zero(entry, sizeof(efi_system_partition)))
             continue;
         uint64_t first = bytes_get_u64(entry + GPT_FIRST_LBA);
+        partitions_note_size(found, i + 1, bytes_get_u64(entry + GPT_LAST_LBA) + 1 - first);
         if (bytes_get_u64(entry + GPT_LAST_LBA) >= found->used_sectors)
             found->used_sectors = bytes_get_u64(entry + GPT_LAST_LBA) + 1;
         if (!found->efi.number && memcmp(entry, efi_system_partition, 16) == 0) {
@@ -128,7 +139,7 @@ static int probe_gpt(const struct probe *p, uint32_t sector, uint64_t at, struct
         entry < GPT_ENTRY_SIZE_LEAST || entry > GPT_ENTRY_SIZE_MOST)
         return 0;
     found->sector_size = sector;
-    found->used_sectors = 0;
+    found->used_sectors = found->largest_sectors = found->largest = 0;
     return read_gpt_entries(p, sector, header, found);
 }
 
@@ -178,6 +189,7 @@ static int probe_partitions(const struct probe *p, struct boot_disk *result,
         if (!entry[MBR_ENTRY_TYPE])
             continue;
         partitions = true;
+        partitions_note_size(found, i + 1, bytes_get_u32(entry + MBR_ENTRY_LENGTH));
         const uint64_t end = start + bytes_get_u32(entry + MBR_ENTRY_LENGTH);
         if (entry[MBR_ENTRY_TYPE] != MBR_TYPE_PROTECTIVE && end > found->used_sectors)
             found->used_sectors = end;
@@ -268,6 +280,7 @@ int boot_disk_probe(struct boot_disk *result, uint64_t size, boot_disk_read read
         r = probe_iso(&p, &found, result);
     result->sector_size = found.sector_size;
     result->efi = found.efi;
+    result->largest = found.largest;
     result->used_sectors = found.used_sectors;
     return r < 0 ? r : 0;
 }

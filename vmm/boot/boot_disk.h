@@ -23,6 +23,7 @@ struct boot_disk {
     bool cdrom;
     uint32_t sector_size;  // in which its partition table counts: 512 or 4096; 0: it has no table
     uint64_t used_sectors; // up to the end of its last partition
+    uint32_t largest;      // the number of its largest partition; 0: there is none
     struct boot_disk_partition efi; // the first EFI system partition, if it has a GPT
 };
 

@@ -7,23 +7,10 @@
 #include "devices/net/net_mac.h"
 
 // The allow list. A new member of descriptions belongs to the host until it is listed here.
-static const char *const guest_settings[] = {"cpus",
-                                             "memory",
-                                             "cpu",
-                                             "firmware",
-                                             "boot",
-                                             "append",
-                                             "oem_strings",
-                                             "virtio_console",
-                                             "guest_agent",
-                                             "rng",
-                                             "balloon",
-                                             "screen",
-                                             "debug_exit",
-                                             "on_reboot",
-                                             "on_triple_fault",
-                                             "on_panic",
-                                             NULL};
+static const char *const guest_settings[] = {
+    "cpus",        "memory",         "cpu",         "firmware",        "boot",     "append",
+    "oem_strings", "virtio_console", "guest_agent", "guest_program",   "rng",      "balloon",
+    "screen",      "debug_exit",     "on_reboot",   "on_triple_fault", "on_panic", NULL};
 static const char *const guest_disk_members[] = {"id", "slot", "read_only", "sector_size", NULL};
 static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", NULL};
 

@@ -150,6 +150,7 @@ struct machine_config {
     unsigned net_count;
     bool virtio_console; // a virtio console beside the serial port
     bool guest_agent;    // a port for the QEMU guest agent (vmm/machine_agent.h)
+    bool guest_program;  // a port for ferry-guest (vmm/machine_guest.h)
     bool rng;
     bool balloon;
     bool screen; // with a keyboard and a pointer (vmm/screen/machine_screen.h)

@@ -670,6 +670,7 @@ static const struct config_field config_fields[] = {
     {"nets", FIELD_OWN, 0, NULL, read_nets, write_nets, false},
     {"virtio_console", FIELD_BOOL, MEMBER(virtio_console), NULL, NULL, NULL, false},
     {"guest_agent", FIELD_BOOL, MEMBER(guest_agent), NULL, NULL, NULL, true},
+    {"guest_program", FIELD_BOOL, MEMBER(guest_program), NULL, NULL, NULL, true},
     {"rng", FIELD_BOOL, MEMBER(rng), NULL, NULL, NULL, false},
     {"balloon", FIELD_BOOL, MEMBER(balloon), NULL, NULL, NULL, false},
     {"screen", FIELD_BOOL, MEMBER(screen), NULL, NULL, NULL, true},

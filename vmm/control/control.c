@@ -18,6 +18,7 @@
 #include "vmm/disks/machine_space.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_counters.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 
@@ -116,6 +117,9 @@ static json_t *machine_summary(const struct control *control)
     if (summary && machine_has_agent_port(control->machine))
         json_object_set_new(summary, "agent",
                             json_boolean(machine_agent_is_open(control->machine)));
+    if (summary && config->guest_program)
+        json_object_set_new(summary, "guest_program",
+                            json_boolean(machine_guest_is_open(control->machine)));
     const char *waits_for =
         control->waits_for[0] ? control->waits_for : machine_space_reason(control->machine);
     if (summary && waits_for)

@@ -8,6 +8,7 @@
 
 #include "base/control/control_server.h"
 #include "vmm/machine_agent.h"
+#include "vmm/machine_guest.h"
 
 enum { WAITING_LIMIT = 32 };
 
@@ -63,7 +64,24 @@ static void agent_connect(void *opaque, struct control_request *request, json_t 
     control_agent_changed(a);
 }
 
-static const struct control_method methods[] = {{"agent.connect", agent_connect}, {NULL, NULL}};
+// {"socket": {"fd": N}}: makes the socket a client of ferry-guest's hub.
+static void control_connect_guest(void *opaque, struct control_request *request, json_t *params)
+{
+    struct guest_hub *hub = machine_guest_hub(((struct control_agent *)opaque)->machine);
+    struct error err = {0};
+    int fd = hub ? control_request_take_fd(request, json_object_get(params, "socket"), &err)
+                 : error_set(&err, ENOTSUP, "the machine has no port for ferry-guest");
+    if (fd >= 0 && !guest_hub_add_client(hub, fd, NULL))
+        fd = error_set(&err, EBUSY, "too many clients use ferry-guest");
+    if (fd < 0)
+        control_request_fail_error(request, &err);
+    else
+        control_request_reply(request, json_object());
+}
+
+static const struct control_method methods[] = {
+    {"agent.connect", agent_connect}, {"guest.connect", control_connect_guest}, {NULL, NULL}};
+static const char *const features_with_program[] = {"agent", "guest-program", NULL};
 static const char *const features[] = {"agent", NULL};
 
 int control_agent_create(struct control_agent **out, struct control *control,
@@ -73,7 +91,10 @@ int control_agent_create(struct control_agent **out, struct control *control,
     if (!a)
         return error_set(err, ENOMEM, "control socket: out of memory");
     a->machine = machine;
-    a->service = (struct control_service){.methods = methods, .features = features, .opaque = a};
+    a->service = (struct control_service){
+        .methods = methods,
+        .features = machine_guest_hub(machine) ? features_with_program : features,
+        .opaque = a};
     control_add_service(control, &a->service);
     *out = a;
     return 0;

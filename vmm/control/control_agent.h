@@ -1,4 +1,4 @@
-// The control socket's method "agent.connect".
+// The control socket's methods "agent.connect" and "guest.connect".
 #pragma once
 
 #include "base/error.h"

@@ -31,6 +31,7 @@ PLACES = ("FERRY_DATA_DIR", "HOME")
 KINDS = {
     "ferry-archive": Kind(2, files=(".ova",), own_user=True),
     "ferry-base-hash": Kind(files=("/base", "/disk")),
+    "ferry-commands": Kind(),
     "ferry-connect": Kind(),
     "ferry-digest": Kind(files=("/base", "/members/1")),
     "ferry-download": Kind(files=("/source",), variables=("http_proxy",), own_user=True),
@@ -218,7 +219,8 @@ def list_backups():
 
 
 def migrate():
-    run(machine("mover", f"--disk {work}/overlay,base={work}/base"))
+    Path("port.json").write_text('{"guest_program": true}')
+    run(machine("mover", f"--config port.json --disk {work}/overlay,base={work}/base"))
     start(f"ferry receive --listen tls://127.0.0.1:7200 --allow-dir {work} {TLS}", host="b")
     await_text("listening at tls://127.0.0.1:7200")
     run(f"ferry migrate mover tls://127.0.0.1:7200 --downtime 10s {TLS}")

@@ -34,7 +34,7 @@ READING = {
     "pause": ["pause web", "resume web", "balloon web", "cpu web", "reset web"],
     "screen": ["screenshot web shot.png", "?screen web --socket missing/socket"],
     "access": ["?exec web true", "?ssh web true", "?cp web:a b", "?ssh-config web", "logs web", "disk ls", "?disk convert web", "?start web",
-               "?type web x"],
+               "?type web x", "?exec -w / web true", "?wait --ready --timeout 1s web"],
 }
 CHANGING = {
     "snapshot": ["snapshot web one", "snapshot web two --disks-only", "disk export web/disk0 export.raw --snapshot two",

@@ -1,0 +1,28 @@
+// Copies a file or a directory through a session, with permissions and modification times.
+//
+//   tree = ENTRY (CONTENTS... for a file, or tree... for a directory) ENTRY_END
+//
+// The functions return 0 or -errno with a message.
+#pragma once
+
+#include "base/guest_link/guest_message.h"
+
+enum { FILE_TREE_DEPTH_LIMIT = 100 };
+
+// Follows `path` if it is a symbolic link, but no link below it.
+int file_tree_send(struct guest_channel *channel, const char *path, struct error *err);
+
+struct file_tree_target {
+    const char *path;
+    // If `path` is a directory, the copy goes into it under the last component of `source`. NULL:
+    // `path` is the copy itself, and its parents are created.
+    const char *source;
+    // Refuse symbolic links that lead out of the copy, and leave a tenth of the free space.
+    bool is_untrusted;
+};
+// Changes nothing outside the copy, whatever arrives. A file replaces another one only when it is
+// complete. Devices, sockets and refused links are skipped, and make the call fail at the end.
+int file_tree_receive(struct guest_channel *channel, const struct file_tree_target *target,
+                      struct error *err);
+// Creates the directories that `path` names before its last slash.
+int file_tree_make_parents(const char *path, struct error *err);

@@ -1,0 +1,35 @@
+// Runs a command in a guest with this process's standard streams, for `ferry run` and `ferry exec`.
+#pragma once
+
+#include "cli/options.h"
+#include "host/guest/guest_requests.h"
+
+enum { COMMAND_VARIABLES_LIMIT = 256 };
+
+struct command_options {
+    const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
+    const char *user, *directory;
+    bool interactive, terminal;
+    uint64_t timeout_ns; // 0: none
+};
+
+// `type` is the struct with the command's values, and `member` its struct command_options.
+#define OPTIONS_COMMAND(type, member)                                                              \
+    MEMBER_CALL_OPTION("env", "NAME[=VALUE]", command_option_add_variable, type, member,           \
+                       "an environment variable for the command; without a value, that of this "   \
+                       "shell; can be repeated",                                                   \
+                       .letter = 'e'),                                                             \
+        TEXT_OPTION("workdir", "DIR", type, member.directory,                                      \
+                    "the command's working directory in the guest (/root)", .letter = 'w'),        \
+        FLAG_OPTION("tty", type, member.terminal, "give the command a terminal", .letter = 't')
+int command_option_add_variable(void *options, const char *text, struct error *err);
+
+// Returns when the command has ended: 0 with *end, or -errno with a message. A request to stop
+// (stop_signals.h) goes to the command as a signal. The result is -EINTR if the command doesn't end
+// within a few seconds then; it is killed with the session.
+int command_session_run(struct guest_client *client, const struct command_options *options,
+                        char *const *arguments, struct guest_exit *end, struct error *err);
+// Prints why `command` has failed or was stopped, and returns its exit status. `client` may be
+// NULL.
+int command_session_fail(const struct subcommand *command, struct guest_client *client,
+                         const struct error *err);

@@ -1,0 +1,79 @@
+#include "cli/guest/guest_access.h"
+
+#include <stdio.h>
+#include <sys/socket.h>
+
+#include "cli/guest/stop_signals.h"
+
+static void guest_access_close_link(struct guest_access *access)
+{
+    if (access->has_link)
+        machine_link_close(&access->link);
+    access->has_link = false;
+}
+
+// The relay on the machine's host passes the whole connection on to the machine's hub.
+static int guest_access_dial(void *opaque, struct error *err)
+{
+    struct guest_access *access = opaque;
+    struct machine_link *link = &access->link;
+    guest_access_close_link(access);
+    int r = machine_link_open(link, access->common, access->machine, err);
+    if (r)
+        return error_is(err, "not-found") ? -ESRCH : r;
+    access->has_link = true;
+    memcpy(access->machine, link->uuid, sizeof(link->uuid));
+    r = guest_client_check_port(link->client, err)
+            ?: machine_link_call(link, "guest.connect", NULL, NULL, err);
+    if (r)
+        return r;
+    int fd = control_client_release(link->client);
+    link->client = NULL;
+    send(fd, "", 1, MSG_NOSIGNAL); // the relay waits for a byte; the client notices a failure
+    return fd;
+}
+
+int guest_access_open(struct guest_access *access, const struct common_options *common,
+                      const char *name, struct error *err)
+{
+    struct runtime_dir dir;
+    int r;
+    *access = (struct guest_access){.common = common};
+    snprintf(access->machine, sizeof(access->machine), "%s", name);
+    if (common->in_cluster) {
+        r = guest_client_open_dialing(&access->client, guest_access_dial, access, err);
+    } else if (!(r = runtime_dir_open(&dir, common->runtime_dir, err))) {
+        r = guest_client_open(&access->client, &dir, name, err);
+        runtime_dir_close(&dir);
+    }
+    if (r)
+        guest_access_close(access);
+    else
+        guest_client_limit(access->client, stop_signals_fd(), UINT64_MAX);
+    return r;
+}
+
+void guest_access_close(struct guest_access *access)
+{
+    guest_client_close(access->client);
+    access->client = NULL;
+    guest_access_close_link(access);
+}
+
+json_t *guest_access_query(const struct common_options *common, const char *name)
+{
+    struct error ignored = {0};
+    struct machine_link link;
+    json_t *summary = NULL;
+    if (machine_link_open(&link, common, name, &ignored))
+        return NULL;
+    machine_link_call(&link, "query", NULL, &summary, &ignored);
+    machine_link_close(&link);
+    return summary;
+}
+
+bool guest_access_is_possible(const struct common_options *common, const char *name)
+{
+    json_auto_t *summary = guest_access_query(common, name);
+    return guest_program_can_answer(summary);
+}

@@ -1,0 +1,25 @@
+// How subcommands reach ferry-guest in a machine of this host or, with common->in_cluster, on any
+// host of the cluster.
+#pragma once
+
+#include "cli/access/machine_link.h"
+#include "host/guest/guest_requests.h"
+
+struct guest_access {
+    struct guest_client *client; // NULL if there is no connection
+    const struct common_options *common;
+    char machine[2 * NAME_LIMIT + 2]; // the name, and then the UUID
+    struct machine_link link;
+    bool has_link;
+};
+
+// The struct must not move while it is open. Waits obey stop_signals.h. Returns 0 or -errno with a
+// message.
+int guest_access_open(struct guest_access *access, const struct common_options *common,
+                      const char *name, struct error *err);
+// Does nothing if it isn't open.
+void guest_access_close(struct guest_access *access);
+// Returns the machine's answer to "query" as a new object, or NULL.
+json_t *guest_access_query(const struct common_options *common, const char *name);
+// Whether the machine runs, and ferry-guest in it.
+bool guest_access_is_possible(const struct common_options *common, const char *name);

@@ -1,0 +1,275 @@
+#include "cli/guest/run_command.h"
+
+#include <libgen.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "cli/commands.h"
+#include "cli/guest/guest_boot.h"
+#include "cli/guest/stop_signals.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/saved_machine.h"
+
+enum {
+    FLUSH_MS = 300000,
+    END_MS = 60000,
+    AFTER_TIMEOUT_S = 30, // for --out and the guest's caches
+    AFTER_SIGNAL_S = 5,   // for the caches
+};
+
+// ---- options ----
+
+int run_command_split(struct run_command *command, int argc, char **argv)
+{
+    static char interactive[] = "--interactive", tty[] = "--tty";
+    int end = 1;
+    while (end < argc && strcmp(argv[end], "--") != 0)
+        end++;
+    if (end == argc)
+        return argc;
+    command->arguments = argv + end + 1;
+    argv[end] = NULL;
+    // Without a command, -i is --initrd.
+    for (int i = 1; i < end; i++) {
+        if (strcmp(argv[i], "-i") == 0)
+            argv[i] = interactive;
+        else if (strcmp(argv[i], "-it") == 0 || strcmp(argv[i], "-ti") == 0)
+            argv[i] = tty;
+    }
+    return end;
+}
+
+int run_command_add_file(void *opaque, const char *text, struct error *err)
+{
+    struct run_files *files = opaque;
+    const size_t length = strlen(text);
+    if (!length || length >= PATH_MAX || *text == ':' || text[length - 1] == ':')
+        return error_set(err, EINVAL, "'%.100s' is not PATH or PATH:GUESTPATH", text);
+    if (files->count == RUN_FILES_LIMIT)
+        return error_set(err, EINVAL, "more than %d paths: name their directory", RUN_FILES_LIMIT);
+    files->texts[files->count++] = text;
+    return 0;
+}
+
+// ---- files ----
+
+struct run_file {
+    char host[PATH_MAX], guest[2 * PATH_MAX]; // without slashes at the end
+    bool is_directory;                        // the user has written such a slash
+};
+
+static bool run_file_trim(char *path)
+{
+    const size_t whole = strlen(path);
+    size_t length = whole;
+    while (length > 1 && path[length - 1] == '/')
+        path[--length] = 0;
+    return length != whole;
+}
+
+// A path below the current directory is the same in the guest's working directory, so that the
+// command finds the file by the same words. Other paths keep only their last component.
+static void run_file_parse(struct run_file *file, const struct run_command *command,
+                           const char *text)
+{
+    const char *colon = strrchr(text, ':'), *directory = command->options.directory;
+    snprintf(file->host, sizeof(file->host), "%.*s", colon ? (int)(colon - text) : PATH_MAX - 1,
+             text);
+    file->is_directory = run_file_trim(file->host);
+    const char *name = colon ? colon + 1 : file->host;
+    if (!colon && (*name == '/' || strstr(name, "../")))
+        name = strrchr(name, '/') + 1;
+    if (!colon && (!*name || strcmp(name, "..") == 0))
+        name = ".";
+    if (directory && *name != '/')
+        snprintf(file->guest, sizeof(file->guest), "%.*s/%s", PATH_MAX - 1, directory, name);
+    else
+        snprintf(file->guest, sizeof(file->guest), "%s", name);
+    file->is_directory |= run_file_trim(file->guest);
+}
+
+// A result that can't be written should fail before the command, not after it.
+static int run_check_output(struct run_file *file, struct error *err)
+{
+    struct stat st;
+    char *path = file->host;
+    int r = stat(path, &st);
+    if (!r && file->is_directory && !S_ISDIR(st.st_mode))
+        return error_set_errno(err, ENOTDIR, "--out: '%s'", path);
+    while ((r ? errno == ENOENT : S_ISREG(st.st_mode)) && strcmp(path, ".") != 0)
+        r = stat(path = dirname(path), &st);
+    return access(path, W_OK) ? error_set_errno(err, errno, "--out: '%s'", path) : 0;
+}
+
+int run_command_check(const struct run_command *command, struct error *err)
+{
+    struct run_file file;
+    int r = 0;
+    for (unsigned i = 0; i < command->inputs.count && !r; i++) {
+        run_file_parse(&file, command, command->inputs.texts[i]);
+        r = access(file.host, R_OK) ? error_set_errno(err, errno, "--in: '%s'", file.host) : 0;
+    }
+    for (unsigned i = 0; i < command->outputs.count && !r; i++) {
+        run_file_parse(&file, command, command->outputs.texts[i]);
+        r = run_check_output(&file, err);
+    }
+    return r;
+}
+
+static int run_copy_in(struct guest_client *client, const struct run_command *command,
+                       const char *text, struct error *err)
+{
+    struct run_file file;
+    struct stat st;
+    run_file_parse(&file, command, text);
+    // FILE:/srv/ puts the file into that directory.
+    const bool is_into =
+        file.is_directory && strchr(text, ':') && stat(file.host, &st) == 0 && !S_ISDIR(st.st_mode);
+    const struct guest_copy copy = {"root", file.host, file.guest, .is_exact = !is_into};
+    int r = is_into ? guest_make_directory(client, file.guest, err) : 0;
+    return r || guest_copy_in(client, &copy, err) ? error_prefix(err, "--in %s", text) : 0;
+}
+
+static int run_prepare_files(struct guest_client *client, const struct run_command *command,
+                             struct error *err)
+{
+    const char *program = command->arguments[0], *directory = command->options.directory;
+    struct stat st;
+    int r = directory ? guest_make_directory(client, directory, err) : 0;
+    // With a working directory of the user's choice, ./NAME may be a file of the image.
+    if (!directory && strncmp(program, "./", 2) == 0 && !strchr(program, ':') &&
+        stat(program, &st) == 0 && S_ISREG(st.st_mode))
+        r = run_copy_in(client, command, program, err);
+    for (unsigned i = 0; i < command->inputs.count && !r; i++)
+        r = run_copy_in(client, command, command->inputs.texts[i], err);
+    for (unsigned i = 0; i < command->outputs.count && !r; i++) {
+        struct run_file file;
+        run_file_parse(&file, command, command->outputs.texts[i]);
+        if (file.is_directory || strchr(file.guest, '/'))
+            r = guest_make_directory(client, file.is_directory ? file.guest : dirname(file.guest),
+                                     err);
+    }
+    return r;
+}
+
+// Copies as much as possible, and prints the errors. Returns whether there were none.
+static bool run_copy_outputs(struct guest_client *client, const struct run_command *command)
+{
+    bool is_complete = true;
+    for (unsigned i = 0; i < command->outputs.count; i++) {
+        struct error err = {0};
+        struct run_file file;
+        run_file_parse(&file, command, command->outputs.texts[i]);
+        const struct guest_copy copy = {"root", file.host, file.guest, .is_exact = true};
+        if (guest_copy_out(client, &copy, &err) == 0)
+            continue;
+        error_prefix(&err, "--out %s", command->outputs.texts[i]);
+        command_fail(&command_run, &err);
+        is_complete = false;
+    }
+    return is_complete;
+}
+
+// ---- the machine's end ----
+
+static bool run_keeps_data(const struct machine_config *config)
+{
+    bool keeps = !config->temporary || config->share_count;
+    for (unsigned i = 1; i < config->disk_count; i++)
+        keeps |= !config->disks[i].read_only;
+    return keeps;
+}
+
+// Frozen file systems are as clean as unmounted ones, and freezing doesn't wait for services.
+static bool run_flush_disks(struct guest_client *client)
+{
+    struct error err = {0};
+    struct guest_channel *session;
+    if (guest_freeze(client, FLUSH_MS, &session, &err) == 0)
+        return true;
+    error_prefix(&err, "the guest's last writes may be lost");
+    command_fail(&command_run, &err);
+    return false;
+}
+
+// `client` may be NULL. Prints a warning if the machine may still run.
+static void run_end_machine(struct guest_client *client, const struct runtime_dir *dir,
+                            const char *runtime_dir, const struct machine_config *config)
+{
+    struct error err = {0};
+    const char *name = config->name;
+    bool has_ended = client && guest_client_kill_machine(client, END_MS);
+    const bool has_migrated = client && guest_client_state(client).has_migrated;
+    if (!has_ended && !has_migrated) {
+        machine_client_call(dir, name, "kill", NULL, &err);
+        has_ended = machine_client_await_end(dir, name, END_MS);
+    }
+    if (!has_ended)
+        fprintf(stderr, "warning: '%s' may still run%s: `ferry kill` ends it\n", name,
+                has_migrated ? " on the host to which it has migrated" : "");
+    // A machine removes itself only where it ends.
+    auto_config struct machine_config saved = {0};
+    if (has_ended && has_migrated && config->temporary &&
+        saved_machine_read_same(runtime_dir, config, &saved) &&
+        saved_machine_remove_whole(dir, runtime_dir, name, &err) != 0)
+        fprintf(stderr, "warning: %s\n", err.message);
+}
+
+// ---- the whole run ----
+
+// Saves what the command has written, also if it has failed. Returns the final exit status.
+static int run_save_results(struct guest_client *client, const struct run_command *command,
+                            const struct machine_config *config, bool has_run, int status)
+{
+    const struct guest_state state = guest_client_state(client);
+    const int stop = stop_signals_status();
+    if (status && (!state.program_runs || state.has_crashed || state.is_lost))
+        return status;
+    if (stop) {
+        const uint64_t seconds = stop == STATUS_TIMEOUT ? AFTER_TIMEOUT_S : AFTER_SIGNAL_S;
+        stop_signals_acknowledge();
+        guest_client_limit(client, stop_signals_fd(),
+                           clock_monotonic_ns() + seconds * NSEC_PER_SEC);
+    }
+    bool is_saved = !has_run || stop > STATUS_SIGNAL || run_copy_outputs(client, command);
+    if (run_keeps_data(config))
+        is_saved &= run_flush_disks(client);
+    return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
+}
+
+static int run_in_guest(struct guest_client *client, const struct run_command *command,
+                        const struct runtime_dir *dir, const struct machine_config *config)
+{
+    struct command_options options = command->options;
+    struct guest_exit end = {0};
+    struct error err = {0};
+    options.interactive |= options.terminal || !isatty(STDIN_FILENO);
+    guest_client_own_machine(client);
+    guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
+    int r = guest_boot_await(client, dir, config->name, &err)
+                ?: run_prepare_files(client, command, &err);
+    const bool has_run = r == 0;
+    if (has_run)
+        r = command_session_run(client, &options, command->arguments, &end, &err);
+    const int status =
+        r || stop_signals_status() ? command_session_fail(&command_run, client, &err) : end.status;
+    return run_save_results(client, command, config, has_run, status);
+}
+
+int run_command_finish(const struct run_command *command, const char *runtime_dir,
+                       const struct machine_config *config)
+{
+    struct guest_client *client = NULL;
+    struct runtime_dir dir;
+    struct error err = {0};
+    if (runtime_dir_open(&dir, runtime_dir, &err) != 0)
+        return command_session_fail(&command_run, NULL, &err);
+    const int status = guest_client_open(&client, &dir, config->name, &err) == 0
+                           ? run_in_guest(client, command, &dir, config)
+                           : command_session_fail(&command_run, NULL, &err);
+    run_end_machine(client, &dir, runtime_dir, config);
+    guest_client_close(client);
+    runtime_dir_close(&dir);
+    return status;
+}

@@ -1,0 +1,25 @@
+#include "host/guest/command_relay.h"
+
+#include "base/sandbox/helper_process.h"
+#include "base/tls/gnutls_library.h"
+#include "vmm/control/guest_hub.h"
+
+static int command_relay_prepare(void *arguments, struct error *err)
+{
+    helper_ignore_signals();
+    return gnutls_library_load(err);
+}
+
+static int command_relay_run(void *arguments, struct error *err)
+{
+    guest_hub_relay(HELPER_SOCKET);
+    return 0;
+}
+
+HELPER_KIND(command_relay_kind, .name = "ferry-commands", .prepare = command_relay_prepare,
+            .run = command_relay_run);
+
+int command_relay_start(int *socket, struct error *err)
+{
+    return helper_start(&(struct helper_request){.kind = &command_relay_kind}, socket, err);
+}

@@ -1,0 +1,476 @@
+#include "host/guest/guest_client.h"
+
+#include <signal.h>
+#include <sys/eventfd.h>
+#include <sys/param.h>
+#include <sys/socket.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/guest_link/guest_stream.h"
+#include "base/json_fields.h"
+#include "base/wait_ready.h"
+#include "host/machines/machine_client.h"
+#include "vmm/control/guest_hub.h"
+#include "vmm/machine.h"
+
+enum {
+    REDIAL_MS = 100,
+    STOP_CHECK_MS = 100,
+    CAUSE_MS = 5000, // from the end of a session to the machine's report of the cause
+    QUEUE_LIMIT = 1 << 20,
+};
+
+struct guest_client {
+    guest_client_dial *dial; // NULL for a machine of this host
+    void *opaque;
+    pthread_t thread;
+    int wake_fd;
+    // Only the caller's thread uses these:
+    struct guest_channel channel;
+    int stop_fd;
+    uint64_t deadline_ns;
+
+    pthread_mutex_t lock; // guards all further members
+    pthread_cond_t changed;
+    struct user_stream socket;
+    struct guest_state state;
+    bool has_state, is_switching, is_closing;
+    bool owns_machine, kills_machine; // repeated for each new process of the machine
+    struct guest_stream *stream;      // of the session, or NULL
+    uint64_t patience_ms;
+    // The request is sent only after the program has accepted the session, and OPEN never again. So
+    // a program that has forgotten the session can't run a command twice.
+    bool is_accepted;
+    bool is_over;
+    uint64_t stats_number;
+    json_t *stats;
+};
+
+static void client_send(struct guest_client *c, uint8_t type, uint64_t number)
+{
+    const uint64_t session = c->stream ? c->stream->session : 0;
+    if (!c->is_switching)
+        guest_hub_put(&c->socket,
+                      &(struct guest_frame){.type = type, .session = session, .number = number});
+    eventfd_write(c->wake_fd, 1);
+}
+
+// ---- the thread ----
+
+static void client_take_state(struct guest_client *c, bool program_runs)
+{
+    c->has_state = true;
+    c->state.program_runs = program_runs;
+    c->is_over |= !program_runs;
+    if (c->owns_machine)
+        client_send(c, GUEST_FRAME_OWN, 0);
+    if (c->kills_machine)
+        client_send(c, GUEST_FRAME_KILL, 0);
+    if (c->stats_number)
+        client_send(c, GUEST_FRAME_STATS, c->stats_number);
+    if (!c->stream || c->is_over)
+        return;
+    client_send(c, c->is_accepted ? GUEST_FRAME_RESUME : GUEST_FRAME_OPEN, c->patience_ms);
+    guest_stream_rewind(c->stream);
+}
+
+static void client_take_end(struct guest_client *c, const struct guest_frame *frame)
+{
+    struct guest_state *state = &c->state;
+    snprintf(state->reason, sizeof(state->reason), "%.*s", (int)frame->length, frame->bytes);
+    state->has_ended = strcmp(state->reason, machine_stop_reason_name(MACHINE_STOP_MIGRATED)) != 0;
+    state->has_crashed |= strcmp(state->reason, machine_stop_reason_name(MACHINE_STOP_CRASH)) == 0;
+    state->has_migrated |= !state->has_ended;
+    c->socket.is_broken = true;
+}
+
+static void client_take_frame(struct guest_client *c, const struct guest_frame *frame)
+{
+    switch (frame->type) {
+    case GUEST_FRAME_STATE:
+        client_take_state(c, frame->number != 0);
+        break;
+    case GUEST_FRAME_STATS:
+        if (frame->number == c->stats_number && !c->stats)
+            c->stats = json_loadb((const char *)frame->bytes, frame->length, 0, NULL);
+        break;
+    case GUEST_FRAME_CRASHED:
+        c->state.has_crashed = c->is_over = true;
+        break;
+    case GUEST_FRAME_RESET:
+        c->state.was_reset = c->is_over = true;
+        c->state.resets++;
+        break;
+    case GUEST_FRAME_SWITCH:
+        client_send(c, GUEST_FRAME_SWITCH, 0);
+        c->is_switching = c->state.has_migrated = true;
+        break;
+    case GUEST_FRAME_MIGRATED:
+        c->is_switching = false;
+        c->state.has_migrated = true;
+        break;
+    case GUEST_FRAME_ENDED:
+        client_take_end(c, frame);
+        break;
+    default:
+        if (!c->stream || frame->session != c->stream->session || c->is_over)
+            break;
+        c->is_accepted = true;
+        c->is_over = frame->type == GUEST_FRAME_CLOSE;
+        guest_stream_receive(c->stream, frame);
+    }
+}
+
+static void client_attach(struct guest_client *c, int fd)
+{
+    user_stream_open(&c->socket, fd, GUEST_FRAME_SOCKET_LIMIT);
+    client_send(c, GUEST_FRAME_STATE, 0);
+}
+
+static void client_reconnect(struct guest_client *c)
+{
+    const uint64_t end = clock_monotonic_ns() + GUEST_RECONNECT_MS * NSEC_PER_MSEC;
+    int fd = c->dial && !c->state.has_ended ? -EAGAIN : -ESRCH;
+    user_stream_close(&c->socket);
+    while (fd < 0 && fd != -ESRCH && !c->is_closing && clock_monotonic_ns() < end) {
+        pthread_mutex_unlock(&c->lock);
+        clock_sleep_ns(REDIAL_MS * NSEC_PER_MSEC);
+        fd = c->dial(c->opaque, &(struct error){0});
+        pthread_mutex_lock(&c->lock);
+    }
+    if (fd >= 0)
+        client_attach(c, fd);
+    else
+        c->state.is_lost = c->is_over = true;
+}
+
+static void client_serve(struct guest_client *c)
+{
+    struct guest_frame frame;
+    size_t length;
+    user_stream_fill(&c->socket);
+    for (const uint8_t *bytes; (bytes = user_stream_next(&c->socket, &length));)
+        if (guest_frame_decode(&frame, bytes, length))
+            client_take_frame(c, &frame);
+    if (c->socket.is_broken)
+        client_reconnect(c);
+    if (!c->stream)
+        return;
+    guest_stream_transfer(c->stream);
+    // A guest that asks for repetitions without end must not make the queue overflow.
+    while (c->is_accepted && !c->is_over && !c->is_switching &&
+           user_stream_queued(&c->socket) < QUEUE_LIMIT && guest_stream_next(c->stream, &frame))
+        guest_hub_put(&c->socket, &frame);
+    if (c->is_over)
+        shutdown(c->stream->fd, c->stream->delivered == c->stream->received ? SHUT_RDWR : SHUT_RD);
+}
+
+static void *client_thread(void *opaque)
+{
+    struct guest_client *c = opaque;
+    pthread_mutex_lock(&c->lock);
+    while (!c->is_closing) {
+        eventfd_t count;
+        struct pollfd fds[] = {{.fd = c->wake_fd, .events = POLLIN},
+                               {.fd = c->socket.fd, .events = user_stream_events(&c->socket, true)},
+                               {.fd = -1}};
+        if (c->stream)
+            fds[2] = guest_stream_poll(c->stream);
+        pthread_mutex_unlock(&c->lock);
+        poll(fds, 3, -1);
+        if (fds[0].revents)
+            eventfd_read(c->wake_fd, &count);
+        pthread_mutex_lock(&c->lock);
+        // A failed write would break the stream before the machine's last frames are read.
+        if (!(fds[1].revents & POLLHUP))
+            user_stream_flush(&c->socket);
+        client_serve(c);
+        pthread_cond_broadcast(&c->changed);
+    }
+    user_stream_flush(&c->socket);
+    pthread_mutex_unlock(&c->lock);
+    return NULL;
+}
+
+// ---- the connection ----
+
+// Waits until done(), or until the connection is lost. Returns 0, -ETIMEDOUT, or -EINTR if
+// `stop_fd` is readable.
+static int client_await(struct guest_client *c, bool (*done)(const struct guest_client *c),
+                        int timeout_ms, int stop_fd)
+{
+    const uint64_t end = clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
+    int r = 0;
+    pthread_mutex_lock(&c->lock);
+    while (!r && !done(c) && !c->state.is_lost) {
+        const uint64_t now = clock_monotonic_ns();
+        if (stop_fd >= 0 && wait_ready(stop_fd, POLLIN, 0) == 0)
+            r = -EINTR;
+        else if (now >= end)
+            r = -ETIMEDOUT;
+        else
+            wait_condition(&c->changed, &c->lock, MIN(end, now + STOP_CHECK_MS * NSEC_PER_MSEC));
+    }
+    pthread_mutex_unlock(&c->lock);
+    return r;
+}
+
+static bool client_has_state(const struct guest_client *c)
+{
+    return c->has_state;
+}
+
+static void client_free(struct guest_client *c)
+{
+    user_stream_close(&c->socket);
+    cleanup_close(&c->wake_fd);
+    json_decref(c->stats);
+    free(c);
+}
+
+static int client_create(struct guest_client **out, int fd, guest_client_dial *dial, void *opaque,
+                         struct error *err)
+{
+    sigset_t all, before;
+    struct guest_client *c = malloc(sizeof(*c));
+    if (!c) {
+        close(fd);
+        return error_set(err, ENOMEM, "out of memory");
+    }
+    *c = (struct guest_client){.dial = dial,
+                               .opaque = opaque,
+                               .wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK),
+                               .channel.fd = -1,
+                               .stop_fd = -1,
+                               .deadline_ns = UINT64_MAX,
+                               .lock = PTHREAD_MUTEX_INITIALIZER,
+                               .changed = PTHREAD_COND_INITIALIZER};
+    client_attach(c, fd);
+    sigfillset(&all);
+    pthread_sigmask(SIG_BLOCK, &all, &before);
+    int code = c->wake_fd < 0 ? EMFILE : pthread_create(&c->thread, NULL, client_thread, c);
+    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    if (code) {
+        client_free(c);
+        return error_set_errno(err, code, "starting a thread");
+    }
+    if (client_await(c, client_has_state, ACCESS_TIMEOUT_MS, -1) != 0) {
+        guest_client_close(c);
+        return error_set(err, ETIMEDOUT, "the machine doesn't answer");
+    }
+    *out = c;
+    return 0;
+}
+
+int guest_client_check_port(const struct control_client *control, struct error *err)
+{
+    return control_client_has_feature(control, "guest-program")
+               ? 0
+               : error_set(err, ENOTSUP,
+                           "the machine has no port for ferry-guest: only machines from images get "
+                           "one, unless they have --agent off");
+}
+
+static int client_connect(struct control_client *control, struct error *err)
+{
+    int ends[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
+        return error_set_errno(err, errno, "creating a socket");
+    int r = control_client_call(control, "guest.connect", json_pack("{s:{s:i}}", "socket", "fd", 0),
+                                ends, 1, ACCESS_TIMEOUT_MS, NULL, err);
+    close(ends[0]);
+    if (r)
+        close(ends[1]);
+    return r ? r : ends[1];
+}
+
+int guest_client_open(struct guest_client **client, const struct runtime_dir *dir, const char *name,
+                      struct error *err)
+{
+    struct control_client *control;
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &control, err);
+    if (r)
+        return r;
+    int fd = guest_client_check_port(control, err) ?: client_connect(control, err);
+    control_client_close(control);
+    return fd < 0 ? fd : client_create(client, fd, NULL, NULL, err);
+}
+
+int guest_client_open_dialing(struct guest_client **client, guest_client_dial *dial, void *opaque,
+                              struct error *err)
+{
+    int fd = dial(opaque, err);
+    return fd < 0 ? fd : client_create(client, fd, dial, opaque, err);
+}
+
+// The caller has the lock.
+static void client_end_session(struct guest_client *c)
+{
+    if (!c->stream)
+        return;
+    client_send(c, GUEST_FRAME_CLOSE, 0);
+    close(c->stream->fd);
+    free(c->stream);
+    c->stream = NULL;
+    guest_channel_close(&c->channel);
+}
+
+void guest_client_close(struct guest_client *c)
+{
+    if (!c)
+        return;
+    pthread_mutex_lock(&c->lock);
+    client_end_session(c);
+    c->is_closing = true;
+    eventfd_write(c->wake_fd, 1);
+    pthread_mutex_unlock(&c->lock);
+    pthread_join(c->thread, NULL);
+    client_free(c);
+}
+
+void guest_client_limit(struct guest_client *c, int stop_fd, uint64_t deadline_ns)
+{
+    c->stop_fd = c->channel.stop_fd = stop_fd;
+    c->deadline_ns = c->channel.deadline_ns = deadline_ns;
+}
+
+struct guest_state guest_client_state(struct guest_client *c)
+{
+    pthread_mutex_lock(&c->lock);
+    const struct guest_state state = c->state;
+    pthread_mutex_unlock(&c->lock);
+    return state;
+}
+
+// ---- sessions ----
+
+// Fails if there can't be any more sessions.
+static int client_check_machine(const struct guest_state *state, struct error *err)
+{
+    if (state->has_crashed)
+        return error_set(err, ECONNRESET, "the guest has crashed");
+    if (state->has_ended)
+        return error_set(err, ECONNRESET, "the machine has ended (%s)", state->reason);
+    if (state->is_lost)
+        return error_set(err, ECONNRESET, "the connection to the machine%s is lost",
+                         state->has_migrated ? ", which has migrated," : "'s process");
+    return 0;
+}
+
+static bool client_has_program(const struct guest_client *c)
+{
+    return c->state.program_runs || c->state.has_crashed;
+}
+
+int guest_client_await_program(struct guest_client *c, int timeout_ms, struct error *err)
+{
+    int r = client_await(c, client_has_program, timeout_ms, c->stop_fd);
+    const struct guest_state state = guest_client_state(c);
+    return r ? error_set(err, -r, "ferry-guest doesn't run in the machine")
+             : client_check_machine(&state, err);
+}
+
+static int client_begin_session(struct guest_client *c, struct error *err)
+{
+    int ends[2], r = client_check_machine(&c->state, err);
+    if (r)
+        return r;
+    if (!c->state.program_runs)
+        return error_set(err, ENOTCONN, "ferry-guest doesn't run in the machine");
+    struct guest_stream *stream = calloc(1, sizeof(*stream));
+    if (!stream || random_bytes(&stream->session, sizeof(stream->session)) != 0 ||
+        socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) {
+        free(stream);
+        return error_set_errno(err, errno, "beginning a session");
+    }
+    stream->fd = ends[0];
+    guest_channel_open(&c->channel, ends[1]);
+    c->stream = stream;
+    c->is_accepted = c->is_over = c->state.was_reset = false;
+    client_send(c, GUEST_FRAME_OPEN, c->patience_ms);
+    return 0;
+}
+
+struct guest_channel *guest_client_begin(struct guest_client *c, int silence_ms, bool is_patient,
+                                         struct error *err)
+{
+    pthread_mutex_lock(&c->lock);
+    client_end_session(c);
+    c->patience_ms = c->dial && is_patient ? GUEST_RECONNECT_MS : 0;
+    int r = client_begin_session(c, err);
+    pthread_mutex_unlock(&c->lock);
+    guest_client_limit(c, c->stop_fd, c->deadline_ns);
+    c->channel.silence_ms = silence_ms;
+    return r ? NULL : &c->channel;
+}
+
+static bool client_knows_cause(const struct guest_client *c)
+{
+    return c->state.has_crashed || c->state.was_reset;
+}
+
+int guest_client_explain(struct guest_client *c, int result, struct error *err)
+{
+    if (result != -ECONNRESET)
+        return result;
+    client_await(c, client_knows_cause, CAUSE_MS, c->stop_fd);
+    const struct guest_state state = guest_client_state(c);
+    return client_check_machine(&state, err)
+               ?: error_set(err, ECONNRESET, "%s",
+                            state.was_reset ? "the guest was reset, or has rebooted"
+                                            : "ferry-guest was stopped, or the guest shuts down");
+}
+
+// ---- the machine ----
+
+static bool client_has_stats(const struct guest_client *c)
+{
+    return c->stats != NULL;
+}
+
+json_t *guest_client_stats(struct guest_client *c, int timeout_ms)
+{
+    pthread_mutex_lock(&c->lock);
+    json_decref(c->stats);
+    c->stats = NULL;
+    c->stats_number = clock_monotonic_ns(); // after a migration, all clients get each answer
+    client_send(c, GUEST_FRAME_STATS, c->stats_number);
+    pthread_mutex_unlock(&c->lock);
+    client_await(c, client_has_stats, timeout_ms, -1);
+    pthread_mutex_lock(&c->lock);
+    json_t *stats = c->stats;
+    c->stats_number = 0;
+    c->stats = NULL;
+    pthread_mutex_unlock(&c->lock);
+    return stats;
+}
+
+void guest_client_own_machine(struct guest_client *c)
+{
+    pthread_mutex_lock(&c->lock);
+    c->owns_machine = true;
+    client_send(c, GUEST_FRAME_OWN, 0);
+    pthread_mutex_unlock(&c->lock);
+}
+
+static bool client_has_ended(const struct guest_client *c)
+{
+    return c->state.has_ended;
+}
+
+bool guest_client_kill_machine(struct guest_client *c, int timeout_ms)
+{
+    pthread_mutex_lock(&c->lock);
+    c->kills_machine = true;
+    client_send(c, GUEST_FRAME_KILL, 0);
+    pthread_mutex_unlock(&c->lock);
+    client_await(c, client_has_ended, timeout_ms, -1);
+    return guest_client_state(c).has_ended;
+}
+
+bool guest_program_can_answer(const json_t *summary)
+{
+    return json_is_true(json_object_get(summary, "guest_program")) &&
+           strcmp(json_field_text(summary, "state"), "running") == 0;
+}

@@ -1,0 +1,49 @@
+// What ferry-guest does for the host. Each call is one session, and returns 0 or -errno with a
+// message. -ENOTCONN means that the program doesn't run.
+#pragma once
+
+#include "host/guest/guest_client.h"
+
+// Begins a session on which GUEST_MESSAGE_DONE arrives when cloud-init has finished.
+int guest_watch_boot(struct guest_client *client, struct guest_channel **session,
+                     struct error *err);
+// Gives the kernel new random bytes, and the host's time.
+int guest_reseed(struct guest_client *client, struct error *err);
+// Freezes the file systems, until guest_thaw() or the end of the session. *session is for
+// guest_thaw(), which fails if the file systems haven't stayed frozen.
+int guest_freeze(struct guest_client *client, int timeout_ms, struct guest_channel **session,
+                 struct error *err);
+int guest_thaw(struct guest_client *client, struct guest_channel *session, struct error *err);
+
+// Creates a directory and its parents, as root. A relative path starts in root's home directory.
+int guest_make_directory(struct guest_client *client, const char *path, struct error *err);
+
+struct guest_copy {
+    const char *user; // whose rights and home directory apply in the guest; "": the login user
+    const char *host_path, *guest_path;
+    // The target is the copy's own path, and its parents are created. Otherwise the copy goes into
+    // the target if that is a directory, as with cp.
+    bool is_exact;
+};
+// Copy a file or a directory. The guest can't make the second call write outside the target.
+int guest_copy_in(struct guest_client *client, const struct guest_copy *copy, struct error *err);
+int guest_copy_out(struct guest_client *client, const struct guest_copy *copy, struct error *err);
+
+struct guest_command {
+    const char *const *arguments;   // ends with NULL
+    const char *const *environment; // NAME=VALUE; ends with NULL
+    const char *user, *directory;   // NULL: root, and the user's home directory
+    bool has_input, has_terminal;
+    uint16_t rows, columns;
+};
+// Starts a command. The caller exchanges the further messages on *session.
+int guest_command_start(struct guest_client *client, const struct guest_command *command,
+                        struct guest_channel **session, struct error *err);
+
+// How a command has ended, as the guest claims.
+struct guest_exit {
+    int status; // 0 to 255, as in a shell
+    uint64_t elapsed_ns, user_ns, system_ns, max_rss_bytes;
+};
+// Decodes GUEST_MESSAGE_EXIT.
+int guest_exit_read(struct guest_channel *session, struct guest_exit *end, struct error *err);

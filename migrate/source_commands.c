@@ -1,0 +1,45 @@
+// Links the hubs of both machines, so that the clients of ferry-guest follow the machine
+// (docs/internals/guest-program.md). No failure here fails the migration.
+#include <fcntl.h>
+#include <unistd.h>
+
+#include "base/log.h"
+#include "migrate/source_internal.h"
+#include "vmm/machine_guest.h"
+
+struct commands_call {
+    struct migration_source *source;
+    uint8_t key[USER_STREAM_KEY_SIZE];
+};
+
+static void source_commands_link_on_main(void *opaque)
+{
+    const struct commands_call *call = opaque;
+    const struct migration_source *s = call->source;
+    if (machine_state(s->machine) != MACHINE_STOPPED)
+        guest_hub_prepare_relay(
+            machine_guest_hub(s->machine), fcntl(s->params.commands, F_DUPFD_CLOEXEC, 0),
+            fcntl(s->network.fd, F_DUPFD_CLOEXEC, 0), s->params.tls ? call->key : NULL);
+}
+
+void source_commands_link(struct migration_source *s)
+{
+    struct commands_call call = {.source = s};
+    if (!machine_config(s->machine)->guest_program || !s->params.commands)
+        return;
+    if (source_open_link(s, MIGRATE_ROLE_COMMANDS, 0, call.key) == 0)
+        loop_call(s->main, source_commands_link_on_main, &call);
+    else
+        log_warning("migration: commands in the guest will lose their clients");
+    source_close_link(s);
+}
+
+void source_commands_settle(struct migration_source *s)
+{
+    struct guest_hub *hub = machine_guest_hub(s->machine);
+    if (hub && s->result != 0)
+        guest_hub_prepare_relay(hub, -1, -1, NULL);
+    if (s->params.commands)
+        close(s->params.commands);
+    s->params.commands = 0;
+}

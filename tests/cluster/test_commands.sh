@@ -1,0 +1,39 @@
+#!/bin/sh
+# test: check namespaces
+# ferry exec, cp and freezing with ferry-guest in a cluster: a command follows its machine.
+security=
+. tests/lib/hosts.sh
+. tests/lib/guest_program.sh
+
+require "two hosts form a cluster" hosts_start 2 1
+on 1 cluster client-certificate alice --out "$work/alice" >/dev/null
+on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
+far() { # CLIENT COMMAND...
+    client=$1
+    shift
+    FERRY_CLUSTER=$work/$client hub "$ferry" "$@"
+}
+attach_guest_programs "$work/run1" "$work/run2"
+echo "{\"kernel\": \"$guest\", \"append\": \"test=program\", \"memory\": \"32M\", \"guest_program\": true}" >"$work/web.json"
+require "a machine starts" on 1 vm create web --file "$work/web.json" --wait
+says "it gets ready" 0 "web: ready" far alice wait --ready web
+says "wait has a timeout" 124 "*hasn't ended*" far alice wait --timeout 300ms web
+says "a viewer runs no commands" 125 "*read-only certificate*" far bob exec web true
+
+has_more_than() { [ "$(stat -c %s "$work/output")" -gt "$1" ]; }
+flows() { await has_more_than $(($(stat -c %s "$work/output") + 200000)); }
+: >"$work/output"
+while [ ! -e "$work/enough" ] && head -c 30000 /dev/urandom; do sleep 0.05; done | tee "$work/input" |
+    far alice exec -i web sh -c 'cat; exit 7' >"$work/output" &
+command=$!
+for _ in 1 2; do
+    require "data flows" flows
+    require "the machine migrates" on 1 vm migrate web --wait
+done
+: >"$work/enough"
+wait $command
+check "the status arrives" [ $? = 7 ]
+check "no byte is lost or repeated" cmp "$work/input" "$work/output"
+says "a file is copied" 0 "root:*" on 2 cp web:/etc/passwd /dev/stdout
+check "a snapshot freezes" on 2 vm snapshot web "$work/web.snap" --freeze on
+finish

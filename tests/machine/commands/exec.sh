@@ -1,0 +1,52 @@
+#!/bin/sh
+# test: quick kvm
+# ferry exec, cp and snapshots with ferry-guest.
+. tests/lib/machine.sh
+. tests/lib/guest_program.sh
+start_guest_programs
+mkdir "$work/here" && cd "$work/here" || exit
+require "a machine starts" ferry run $command_image --name web -d --no-wait
+says "and gets ready" 0 "web: ready" ferry wait --ready web
+
+says "a signal in the guest" 137 "" ferry exec web sh -c 'kill -KILL $$'
+says "a file that can't be executed" 126 "*Permission denied" ferry exec web /etc/passwd
+says "a missing directory" 125 "*changing to '/no'*" ferry exec -w /no web true
+says "a missing user" 125 "*no user 'eve'*" ferry exec -u eve web true
+says "input needs -i" 0 "b" sh -c 'echo a | ferry exec web cat; echo b | ferry exec -i web cat'
+says "unread input does no harm" 0 "y" sh -c 'yes | ferry exec -i web head -n 1'
+says "nor does unread output" 0 "y" sh -c 'ferry exec web yes | head -n 1'
+says "background processes aren't awaited" 0 "" ferry exec web sh -c 'sleep 1000 &'
+says "a terminal has its size" 0 "* 57" on_terminal_of 57 ferry exec -t web stty size
+says "without -t, the guest can't control the terminal" 0 "ab" on_terminal_of 80 ferry exec web printf 'a\033]0;title\007b'
+
+is_locked() { ! flock -n "$guest_home/lock" true; }
+mkfifo stalled
+ferry exec web flock lock yes 1<>stalled &
+await is_locked
+says "a stalled client doesn't block others" 0 "hello" ferry exec web echo hello
+kill -KILL $!
+check "a command ends with its client" await not is_locked
+says "the timeout beats a stalled reader and ignored signals" 124 "*timeout has expired" \
+    sh -c "ferry exec --timeout 500ms web sh -c 'trap \"\" TERM; flock lock yes' 1<>stalled"
+check "and ends the command" await not is_locked
+
+# ---- cp ----
+mkdir -p tree/sub/empty && head -c 200000 /dev/urandom >tree/data && : >tree/sub/tool && chmod 4755 tree/sub/tool
+ln -s ../data tree/sub/link
+check "a directory is copied in" ferry cp tree/ web:
+chmod 4755 "$guest_home/tree/sub/tool"
+check "and out" ferry cp web:tree back
+check "with all its contents" diff -r --no-dereference tree back
+says "but without set-user-ID bits" 0 "7??" stat -c %a back/sub/tool
+says "a file goes to standard output" 0 "root:*" ferry cp web:/etc/passwd /dev/stdout
+says "the guest's errors arrive" 1 "*in the guest*Read-only*" ferry cp tree/data web:/usr/
+ln -s /etc "$guest_home/tree/escape"
+says "links out of the copy are refused" 1 "*'escape' leads out*" ferry cp web:tree/. back
+check "and not created" test ! -L back/escape
+
+# ---- snapshots ----
+says "a snapshot freezes without QEMU's agent" 0 "*" ferry snapshot web one --freeze on
+check "through the program, which has thawed" sh -c 'test -e "$1" && flock -n "$1" true' - "$work"/guests/*/run/ferry-guest.freeze
+ferry pause web >/dev/null
+says "a paused machine is refused" 125 "*is paused*" ferry exec web true
+finish

@@ -1,0 +1,50 @@
+#!/bin/sh
+# test: check kvm
+# The streams of commands continue through migrations, and ferry run ends its machine on any host.
+. tests/lib/migration.sh
+. tests/lib/guest_program.sh
+use_fake_ssh
+export FERRY_RUNTIME_DIR="$work/a" FERRY_IMAGE_DIR="$work/a/.images"
+mkdir -m 700 "$work/a" "$work/b"
+start_guest_programs "$work/a" "$work/b"
+has_more_than() { [ "$(stat -c %s "$work/output")" -gt "$1" ]; }
+flows() { await has_more_than $(($(stat -c %s "$work/output") + 300000)); }
+machines_on() { at "$1" ferry ps -a --format json | jq length; }
+has_relay() {
+    for pid in $(grep -lsx ferry-commands /proc/[0-9]*/comm | cut -d/ -f3); do
+        ! is_ours "$pid" || return 0
+    done
+    return 1
+}
+
+: >"$work/output"
+while [ ! -e "$work/enough" ] && head -c 50000 /dev/urandom; do sleep 0.02; done | tee "$work/input" |
+    ferry run $command_image --rm --name job --out "$work/result" -- sh -c 'cat; echo done >result; exit 7' >"$work/output" &
+client=$!
+here=a
+for there in b a b; do
+    require "data flows on $here" flows
+    FERRY_IMAGE_DIR=$work/$here/.images
+    require "the machine migrates to $there" at $here ferry migrate job $there --disks copy --downtime 10s
+    here=$there
+done
+check "data still flows" flows
+check "through relays" has_relay
+says "the new host runs commands, too" 0 "hello" at b ferry exec job echo hello
+: >"$work/enough"
+wait $client
+says "the status and the files arrive" 0 "7 done" echo $? "$(cat "$work/result")"
+check "no byte is lost or repeated" cmp "$work/input" "$work/output"
+says "neither host has the machine any more" 0 "0 0" echo "$(machines_on a)" "$(machines_on b)"
+check "and the relays have ended" await not has_relay
+
+ferry run $command_image --name plain -- sh -c ': >waits; until [ -e go ]; do sleep 0.1; done; echo late; sleep 1000' >"$work/output" &
+client=$!
+await test -e "$guest_home/waits"
+receive b
+require "a machine migrates without TLS" ferry migrate plain "$place" --downtime 10s
+: >"$guest_home/go"
+check "its output arrives" await grep -q late "$work/output"
+kill -KILL $client
+check "and it ends with its killed client" await is_at b plain ended
+finish

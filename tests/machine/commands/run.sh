@@ -1,0 +1,83 @@
+#!/bin/sh
+# test: quick kvm
+# ferry run IMAGE -- COMMAND, and the timeouts of run and wait.
+. tests/lib/machine.sh
+. tests/lib/guest_program.sh
+start_guest_programs
+mkdir "$work/here" && cd "$work/here" || exit
+GUEST=$root/$GUEST
+once="ferry run $command_image --rm"
+nothing_is_left() { [ "$(ferry ps -a --format json | jq length)" = 0 ] && [ -z "$(find "$work" -path '*/machines/*' -name seed.iso)" ]; }
+
+# ---- streams and statuses ----
+head -c 400000 /dev/urandom >input
+$once -- sh -c 'cat; echo problem >&2; exit 3' <input >output 2>errors
+says "the status and standard error are the command's" 0 "3 problem" echo $? "$(cat errors)"
+check "and so are input and output" cmp input output
+check "nothing is left" nothing_is_left
+says "-e and -w work" 0 "a b,own,,/var/new" env OWN=own OTHER=x $once -i -e 'A=a b' -e OWN -w /var/new -- sh -c 'echo "$A,$OWN,$OTHER,$PWD"'
+says "-it gives a terminal" 0 "*/dev/pts/*" $once -it -- tty
+says "a missing command" 127 "*can't run 'missing'*" $once -- missing
+says "a crashed guest" 123 "*the guest has crashed*" $once --append "test=crash mode=triple" -- true
+says "a failure of ferry" 125 "*--in: 'missing'*" $once --in missing -- true
+says "a kernel alone is refused" 125 "*needs an image with cloud-init*" ferry run "$GUEST" -- true
+says "options of commands need one" 2 "*--out needs a command*" $once --out x
+says "a command needs its dashes" 2 "*a command comes after --*" $once uname
+
+# ---- files ----
+mkdir jobs && echo job >jobs/a
+printf '#!/bin/sh\ncat jobs/a /var/b/a >results/both; echo log >/var/log; exit 5\n' >test.sh && chmod +x test.sh
+says "./PROGRAM and --in arrive" 5 "" $once --in jobs/a --in jobs/a:/var/b/ --out results/ --out new/log:/var/log -- ./test.sh
+says "--out also works after a failure" 0 "job?job?log" cat results/both new/log
+says "a missing result is a failure" 125 "*--out absent: in the guest*No such file*" $once --out absent -- true
+says "a result that can't be written fails early" 125 "*--out: 'input/x'*" $once --out input/x -- true
+
+# ---- signals ----
+start_waiting() { # OPTION...
+    rm -f "$guest_home/waits"
+    "$@" --name job -- sh -c 'trap "echo got it >late; exit" TERM INT; : >waits; sleep 1000 & wait' &
+    await test -e "$guest_home/waits"
+}
+ends_with() {
+    wait $!
+    [ $? = "$1" ] && nothing_is_left
+}
+for case in TERM:143 INT:130 ALRM:124; do # SIGALRM is the timeout, at the right moment
+    rm -f "$guest_home/late"
+    start_waiting $once --out late
+    kill -s ${case%:*} $!
+    check "SIG${case%:*} ends everything" ends_with ${case#*:}
+    check "after the command has got a signal" test -e "$guest_home/late"
+done
+says "--out also works after the timeout" 0 "got it" cat late
+start_waiting $once
+kill -KILL $!
+check "SIGKILL leaves nothing either" await nothing_is_left
+start_waiting $once
+ferry reset job >/dev/null
+check "a reset counts as a crash" ends_with 123
+start_waiting $once
+ferry kill job >/dev/null
+check "a killed machine is a failure" ends_with 125
+
+# ---- the boot ----
+says "the timeout includes the boot" 124 "*timeout has expired*" $once --append test=idle --timeout 200ms -- true
+check "and leaves nothing" nothing_is_left
+ferry run $command_image --name kept -- true
+check "without --rm, the machine stays, stopped" is_state kept ended
+run idle idle >/dev/null
+says "wait has a timeout" 124 "*'idle' hasn't ended*" ferry wait --timeout 100ms idle
+says "and so has run without a command" 124 "*timeout has expired*" ferry run "$GUEST" --append test=idle -m 32M --timeout 100ms
+run limited idle --timeout 100ms >/dev/null
+says "also in the background" 124 "limited: killed" ferry wait limited
+booted_with() { # CONSOLE_LINE
+    ferry run $command_image --append test=idle --name other -d --no-wait --rm >/dev/null
+    await grep -q idle "$FERRY_RUNTIME_DIR/other/console.log"
+    printf '%1000s\n%s\n' "" "$1" >>"$FERRY_RUNTIME_DIR/other/console.log"
+}
+booted_with "plain login: "
+says "an image without cloud-init is refused" 1 "*booted without cloud-init*" ferry wait --ready other
+ferry kill other >/dev/null
+booted_with "Kernel panic - not syncing: VFS"
+says "a kernel that can't boot is noticed" 1 "*VFS*has panicked*" ferry wait --ready other
+finish

@@ -1,0 +1,149 @@
+#include "vmm/machine_guest.h"
+
+#include <stdlib.h>
+
+#include "devices/virtio/virtio_serial.h"
+#include "vmm/machine_internal.h"
+#include "vmm/machine_lease.h"
+
+struct machine_guest {
+    uv_poll_t poll; // first
+    struct guest_hub *hub;
+};
+
+// An incoming machine's devices may still be loading.
+static bool machine_guest_has_started(const struct machine *m)
+{
+    return m->state == MACHINE_RUNNING || m->state == MACHINE_PAUSED;
+}
+
+static bool guest_port_is_open(void *opaque)
+{
+    return machine_guest_has_started(opaque) && machine_guest_is_open(opaque);
+}
+
+static bool guest_port_write(void *opaque, const void *bytes, size_t length)
+{
+    const struct machine *m = opaque;
+    return m->state == MACHINE_RUNNING && !m->frozen &&
+           virtio_serial_send(m->guest_port, bytes, length);
+}
+
+static size_t guest_port_read(void *opaque, void *bytes, size_t size)
+{
+    const struct machine *m = opaque;
+    return m->state == MACHINE_RUNNING && !m->frozen
+               ? virtio_serial_receive(m->guest_port, bytes, size)
+               : 0;
+}
+
+static char *machine_guest_stats(void *opaque)
+{
+    json_auto_t *stats = machine_guest_has_started(opaque) ? machine_stats(opaque) : NULL;
+    return json_dumps(stats, JSON_COMPACT);
+}
+
+// A frozen machine may already run on another host. The hub then asks again, or passes the request
+// on.
+static void machine_guest_kill(void *opaque)
+{
+    struct machine *m = opaque;
+    if (machine_guest_has_started(m) && !m->frozen && !machine_is_managed(m))
+        machine_kill(m);
+}
+
+static const struct guest_hub_machine hub_machine = {.is_open = guest_port_is_open,
+                                                     .write = guest_port_write,
+                                                     .read = guest_port_read,
+                                                     .stats = machine_guest_stats,
+                                                     .kill = machine_guest_kill};
+
+static void machine_guest_on_changed(void *opaque)
+{
+    struct machine *m = opaque;
+    atomic_store(&m->guest_changed, true);
+    uv_async_send(m->wake_up);
+}
+
+static void machine_guest_on_sockets(uv_poll_t *poll, int status, int events)
+{
+    guest_hub_serve(((struct machine_guest *)poll)->hub);
+}
+
+int machine_guest_create(struct machine *m, const struct virtio_environment *env, struct error *err)
+{
+    const struct virtio_serial_options options = {.port = GUEST_PORT_NAME,
+                                                  .changed = machine_guest_on_changed,
+                                                  .keeps_output = true,
+                                                  .opaque = m};
+    struct guest_hub *hub = guest_hub_create(&hub_machine, m);
+    struct machine_guest *guest = hub ? calloc(1, sizeof(*guest)) : NULL;
+    int r = guest ? uv_poll_init(m->loop, &guest->poll, guest_hub_descriptor(hub)) : -errno;
+    if (!guest || r) {
+        guest_hub_finish(hub);
+        free(guest);
+        return error_set_errno(err, -r, "creating the port of ferry-guest");
+    }
+    guest->hub = hub;
+    m->guest = guest;
+    uv_poll_start(&guest->poll, UV_READABLE, machine_guest_on_sockets);
+    return virtio_serial_create(&m->guest_port, env, &options, err);
+}
+
+struct guest_hub *machine_guest_hub(const struct machine *m)
+{
+    return m->guest ? m->guest->hub : NULL;
+}
+
+bool machine_guest_is_open(const struct machine *m)
+{
+    return m->guest_port && virtio_serial_is_open(m->guest_port);
+}
+
+void machine_guest_resumed(struct machine *m, bool set_clock)
+{
+    m->guest_needs_time |= set_clock && machine_guest_is_open(m);
+    if (m->guest)
+        machine_guest_on_changed(m);
+}
+
+void machine_guest_serve(struct machine *m)
+{
+    if (!m->guest || !atomic_exchange(&m->guest_changed, false))
+        return;
+    if (m->guest_needs_time && m->state == MACHINE_RUNNING) {
+        m->guest_needs_time = false;
+        guest_hub_set_guest_clock(m->guest->hub);
+    }
+    guest_hub_serve(m->guest->hub);
+}
+
+void machine_guest_event(struct machine *m, enum machine_event event)
+{
+    if (!m->guest)
+        return;
+    if (event == MACHINE_EVENT_CRASHED || event == MACHINE_EVENT_GUEST_CRASHED)
+        guest_hub_announce(m->guest->hub, GUEST_FRAME_CRASHED);
+    else if (event == MACHINE_EVENT_RESET)
+        guest_hub_announce(m->guest->hub, GUEST_FRAME_RESET);
+    else if (event == MACHINE_EVENT_STOPPED)
+        guest_hub_detach(m->guest->hub, machine_stop_reason_name(m->stop_reason));
+}
+
+static void machine_guest_free(uv_handle_t *handle)
+{
+    free(handle);
+}
+
+struct guest_hub *machine_guest_release(struct machine *m)
+{
+    struct guest_hub *hub = m ? machine_guest_hub(m) : NULL;
+    if (!hub)
+        return NULL;
+    guest_hub_detach(hub, machine_stop_reason_name(MACHINE_STOP_FAILED));
+    if (m->stop_reason == MACHINE_STOP_MIGRATED)
+        guest_hub_pass_clients(hub);
+    uv_close((uv_handle_t *)&m->guest->poll, machine_guest_free);
+    m->guest = NULL;
+    return hub;
+}
