@@ -13,6 +13,10 @@ static const struct {
     {"Events", libvirt_event_procedures},
     {"Snapshots", libvirt_snapshot_procedures},
     {"Migration", libvirt_migration_procedures},
+    {"Networks", libvirt_network_procedures},
+    {"Storage pools", libvirt_pool_procedures},
+    {"Finding and describing volumes", libvirt_volume_query_procedures},
+    {"Changing volumes", libvirt_volume_change_procedures},
     {0},
 };
 

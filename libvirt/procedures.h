@@ -15,6 +15,10 @@ extern const struct libvirt_procedure libvirt_statistics_procedures[];
 extern const struct libvirt_procedure libvirt_event_procedures[];
 extern const struct libvirt_procedure libvirt_snapshot_procedures[];
 extern const struct libvirt_procedure libvirt_migration_procedures[];
+extern const struct libvirt_procedure libvirt_network_procedures[];
+extern const struct libvirt_procedure libvirt_pool_procedures[];
+extern const struct libvirt_procedure libvirt_volume_query_procedures[];
+extern const struct libvirt_procedure libvirt_volume_change_procedures[];
 
 // Returns NULL if ferry doesn't serve the procedure.
 const struct libvirt_procedure *libvirt_procedure_find(uint32_t number);

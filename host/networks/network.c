@@ -222,9 +222,10 @@ static int remove_cluster_names(int directory)
 static int network_remove_files(const char *directory, struct error *err)
 {
     static const char *const names[] = {
-        "plan.json", "plan.json.new", "addresses",        "addresses.new",
-        "names",     "names.new",     "description.json", "description.json.new",
-        "leases",    "leases.new",    "dnsmasq.pid"};
+        "plan.json",     "plan.json.new", "addresses",        "addresses.new",
+        "names",         "names.new",     "description.json", "description.json.new",
+        "leases",        "leases.new",    "dnsmasq.pid",      "notes.json",
+        "notes.json.new"};
     int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC), r = 0;
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]) && !r; i++)
         if (unlinkat(fd, names[i], 0) != 0 && errno != ENOENT)
@@ -339,6 +340,23 @@ int network_up(const char *name, struct error *err)
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
+static int network_stop(const struct network *network, const char *directory, struct error *err)
+{
+    json_auto_t *ports = network_ports_list(network, directory);
+    if (json_array_size(ports))
+        return error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
+                         json_field_text(json_array_get(ports, 0), "name"), network->name);
+    return take_down(network, directory, err);
+}
+
+int network_down(const char *name, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    return lock < 0 ? lock : network_stop(&network, directory, err);
+}
+
 // ---- machines ----
 
 int network_connect(const char *name, unsigned queues, int *fds, struct error *err)
@@ -397,6 +415,7 @@ int network_check_card(const char *name, const struct network_card *card, struct
 struct taken {
     struct subnet subnets[ROUTES_LIMIT]; // the routes' subnets, then the networks'
     unsigned routes, count;
+    const char *except; // the network that gets the subnet
 };
 
 static int add_taken(const char *name, void *opaque)
@@ -404,8 +423,8 @@ static int add_taken(const char *name, void *opaque)
     struct taken *taken = opaque;
     char directory[PATH_MAX];
     struct network other;
-    if (taken->count < ROUTES_LIMIT && read_network(name, &other, directory, NULL) == 0 &&
-        other.subnet.prefix)
+    if (taken->count < ROUTES_LIMIT && strcmp(name, taken->except) != 0 &&
+        read_network(name, &other, directory, NULL) == 0 && other.subnet.prefix)
         taken->subnets[taken->count++] = other.subnet;
     return 0;
 }
@@ -429,11 +448,12 @@ static int check_subnet(const struct taken *taken, const struct subnet *subnet, 
     return 0;
 }
 
-static int settle_subnet(struct subnet *subnet, struct error *err)
+static int settle_subnet(const char *name, struct subnet *subnet, struct error *err)
 {
     auto_free struct taken *taken = calloc(1, sizeof(*taken));
     if (!taken)
         return error_set(err, ENOMEM, "out of memory");
+    taken->except = name;
     int r = subnet_read_routes(taken->subnets, ROUTES_LIMIT / 2, err);
     if (r >= 0) {
         taken->count = taken->routes = (unsigned)r;
@@ -464,7 +484,7 @@ int network_settle(struct network *network, struct error *err)
             "name",
             network->bridge, network->bridge);
     return network->dhcp || network->nat || network->subnet.prefix
-               ? settle_subnet(&network->subnet, err)
+               ? settle_subnet(network->name, &network->subnet, err)
                : 0;
 }
 
@@ -496,13 +516,47 @@ int network_create(struct network *network, struct error *err)
     return r;
 }
 
+static int network_redefine(struct network *wanted, struct network *old, const char *directory,
+                            struct error *err)
+{
+    if (strcmp(wanted->bridge, old->own_bridge ? "" : old->bridge) == 0 &&
+        wanted->dhcp == old->dhcp && wanted->nat == old->nat &&
+        memcmp(&wanted->subnet, &old->subnet, sizeof(old->subnet)) == 0)
+        return 0;
+    if (network_is_up(old, directory))
+        return error_set(err, EBUSY, "the network is up: stop it before you change its settings");
+    int r = network_stop(old, directory, err);
+    memcpy(old->bridge, wanted->bridge, sizeof(old->bridge));
+    old->subnet = wanted->subnet;
+    old->dhcp = wanted->dhcp;
+    old->nat = wanted->nat;
+    if (!r)
+        r = network_settle(old, err);
+    if (!r) // cards would keep their addresses of the old subnet
+        r = network_write_file(directory, "leases", "", err);
+    return r ? r : network_write(old, directory, err);
+}
+
+int network_define(struct network *network, bool replaces, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network old;
+    auto_close int lock = network_lock(true, err);
+    if (lock < 0)
+        return lock;
+    network->filters = true;
+    int r = read_network(network->name, &old, directory, err);
+    if (r == -ENOENT)
+        r = network_settle(network, err) ?: network_write(network, directory, err);
+    else if (!r)
+        r = replaces ? network_redefine(network, &old, directory, err)
+                     : error_set(err, EEXIST, "the network exists already");
+    return r ? error_prefix(err, "network '%s'", network->name) : 0;
+}
+
 int network_destroy(const struct network *network, const char *directory, struct error *err)
 {
-    json_auto_t *ports = network_ports_list(network, directory);
-    if (json_array_size(ports))
-        return error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
-                         json_field_text(json_array_get(ports, 0), "name"), network->name);
-    int r = take_down(network, directory, err);
+    int r = network_stop(network, directory, err);
     return r ? r : network_remove_files(directory, err);
 }
 
@@ -538,6 +592,33 @@ int network_inspect(const char *name, json_t **object, struct error *err)
         return lock;
     *object = network_to_json(&network);
     json_object_set_new(*object, "up", json_boolean(network_is_up(&network, directory)));
+    json_object_set_new(*object, "notes", network_read_notes(name));
     json_object_set_new(*object, "machines", network_list_machines(&network, directory));
     return 0;
+}
+
+json_t *network_list_leases(const char *name)
+{
+    char directory[PATH_MAX];
+    return network_find_directory(name, directory, NULL) ? NULL : network_dns_leases(directory);
+}
+
+// ---- notes ----
+
+json_t *network_read_notes(const char *name)
+{
+    char directory[PATH_MAX], path[PATH_MAX + 32];
+    if (network_find_directory(name, directory, NULL) != 0)
+        return NULL;
+    snprintf(path, sizeof(path), "%s/notes.json", directory);
+    return json_load_file(path, 0, NULL);
+}
+
+int network_write_notes(const char *name, const json_t *notes, struct error *err)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    auto_free char *text = json_dumps(notes, JSON_INDENT(2));
+    auto_close int lock = network_open(name, true, &network, directory, err);
+    return lock < 0 ? lock : network_write_file(directory, "notes.json", text, err);
 }

@@ -5,6 +5,7 @@
 // hosts.
 //
 //   DIR/NAME/description.json   the settings from `ferry net create`
+//   DIR/NAME/notes.json         reserved addresses, and what libvirt's clients call the network
 //   DIR/NAME/hosts/TAP          which machine is at this tap (network_ports.h)
 //   DIR/NAME/cluster/UUID       the same for a cluster's machines on all hosts, which ferryd writes
 //   DIR/NAME/plan.json          the plan of a cluster's network (network_cluster.h)
@@ -69,11 +70,15 @@ struct network_card {
 // Saves the network and brings it up. If `bridge` is empty, ferry creates a bridge. If that bridge
 // has DHCP or NAT but no subnet, a free subnet is chosen.
 int network_create(struct network *network, struct error *err);
+// Only saves the network. With `replaces`, an existing network gets these settings and keeps its
+// tunnel: -EBUSY if that changes a network that is up.
+int network_define(struct network *network, bool replaces, struct error *err);
 // Reads the saved description. Needs no privileges.
 int network_read(struct network *network, const char *name, struct error *err);
 // Recreates the interfaces, the rules and the DHCP server.
 int network_up(const char *name, struct error *err);
-// Returns -EBUSY if a machine is connected.
+// These two return -EBUSY if a machine is connected. The first one keeps the description.
+int network_down(const char *name, struct error *err);
 int network_remove(const char *name, struct error *err);
 
 // Calls visit() for each network in the order of their names, until it returns non-zero.
@@ -81,6 +86,14 @@ int network_list(int (*visit)(const char *name, void *opaque), void *opaque, str
 // Returns the description as a new object, with "up" and the connected "machines": "name",
 // "interface", "mac", their rules and, if DHCP has given one, "address".
 int network_inspect(const char *name, json_t **object, struct error *err);
+
+// Returns the DHCP leases as a new array, or NULL: "mac", "ip", "expires" in seconds since 1970,
+// and perhaps "host".
+json_t *network_list_leases(const char *name);
+// A network's notes are an object. Its list "reserved" has the "ip" that a card with the "mac" gets
+// when it is attached. The first function returns a new object, or NULL if there are no notes.
+json_t *network_read_notes(const char *name);
+int network_write_notes(const char *name, const json_t *notes, struct error *err);
 
 // Opens a new tap for the network, with 1 or more queues. Brings the network up if needed. The tap
 // carries no frames until network_attach().

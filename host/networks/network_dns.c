@@ -159,10 +159,14 @@ json_t *network_dns_leases(const char *directory)
     json_t *leases = json_array();
     snprintf(path, sizeof(path), "%s/leases", directory);
     auto_fclose FILE *file = fopen(path, "re");
-    while (file && fgets(line, sizeof(line), file))
-        if (sscanf(line, "%*s %17s %15s", mac, address) == 2)
-            json_array_append_new(
-                leases, json_pack("{s:s, s:s, s:s}", "mac", mac, "ip", address, "line", line));
+    while (file && fgets(line, sizeof(line), file)) {
+        char host[64] = "*";
+        if (sscanf(line, "%*s %17s %15s %63s", mac, address, host) >= 2)
+            json_array_append_new(leases,
+                                  json_pack("{s:s, s:s, s:s, s:I, s:s*}", "mac", mac, "ip", address,
+                                            "line", line, "expires", (json_int_t)atoll(line),
+                                            "host", *host == '*' ? NULL : host));
+    }
     return leases;
 }
 

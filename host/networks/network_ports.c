@@ -129,8 +129,8 @@ int network_ports_check(const struct network *network, const json_t *ports,
                                             : 0;
 }
 
-// Prefers the address that the card's MAC address already has, because a restored or migrated guest
-// still uses the address from its DHCP lease.
+// Prefers a reserved address, and then the one that the card's MAC address already has, because a
+// restored or migrated guest still uses the address from its DHCP lease.
 static int network_port_choose_address(const struct network *network, const char *directory,
                                        json_t *ports, struct network_card *card, struct error *err)
 {
@@ -140,8 +140,17 @@ static int network_port_choose_address(const struct network *network, const char
     int r = network_find_router(network, &router, err);
     if (r)
         return r;
-    const json_t *own = json_list_find(ports, "mac", card->mac);
-    own = own ? own : json_list_find(leases, "mac", card->mac);
+    json_auto_t *notes = network_read_notes(network->name);
+    json_t *reserved = json_object_get(notes, "reserved");
+    const json_t *own =
+        json_list_find(ports, "mac", card->mac) ?: json_list_find(reserved, "mac", card->mac);
+    *address = subnet_parse_address(json_field_text(own, "ip"));
+    if (*address)
+        return network_ports_check(network, ports, card, err);
+    own = json_list_find(leases, "mac", card->mac);
+    if (json_list_find(reserved, "ip", json_field_text(own, "ip")))
+        own = NULL;
+    json_array_extend(ports, reserved);
     *address = subnet_parse_address(json_field_text(own, "ip"));
     json_array_append_new(ports, json_pack("{s:s}", "ip", subnet_format_address(router, text)));
     json_array_extend(leases, ports);

@@ -9,6 +9,8 @@
 #include "host/machines/saved_machine.h"
 #include "host/networks/network.h"
 #include "host/snapshots/snapshots.h"
+#include "libvirt/networks/networks.h"
+#include "libvirt/storage/volume.h"
 #include "vmm/cpu/cpu_model.h"
 
 #define VARIABLES_FILE "uefi-variables"
@@ -42,7 +44,7 @@ static int definition_resolve_bridge(struct libvirt_call *call, json_t *card)
         return error_set(call->err, ENODEV, "this host has no bridge '%.40s'", bridge);
     if (r == 0) {
         snprintf(network.bridge, sizeof(network.bridge), "%s", bridge);
-        snprintf(network.name, sizeof(network.name), "%.*s", NETWORK_NAME_LIMIT, bridge);
+        network_xml_derive_name(bridge, network.name);
         json_object_set_new(card, "network", json_string(network.name));
         r = network_create(&network, call->err);
     }
@@ -54,30 +56,28 @@ static int definition_resolve_bridge(struct libvirt_call *call, json_t *card)
     return 0;
 }
 
-// Replaces the names of volumes and bridges.
+// Replaces the names of volumes, networks and bridges.
 static int definition_resolve(struct libvirt_call *call, const json_t *description)
 {
     json_t *device;
     size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, device)
-        if (json_object_get(device, "pool"))
-            return libvirt_fail(call, LIBVIRT_NO_POOL, "no storage pool with matching name '%s'",
-                                json_field_text(device, "pool"));
-    json_array_foreach (json_object_get(description, "nets"), i, device)
+    char name[NETWORK_NAME_LIMIT + 1];
+    json_array_foreach (json_object_get(description, "nets"), i, device) {
+        if (*json_field_text(device, "network"))
+            json_object_set_new(
+                device, "network",
+                json_string(network_xml_derive_name(json_field_text(device, "network"), name)));
         if (json_object_get(device, "bridge") && definition_resolve_bridge(call, device))
             return -call->err->code;
-    return 0;
+    }
+    return storage_resolve_disks(call, json_object_get(description, "disks"));
 }
 
 int definition_provide_networks(struct libvirt_call *call, const json_t *description)
 {
-    struct network network;
-    if (!json_list_find(json_object_get(description, "nets"), "network", "default") ||
-        network_read(&network, "default", &(struct error){0}) == 0)
-        return 0;
-    network = (struct network){.name = "default", .dhcp = true, .nat = true};
-    int r = network_create(&network, call->err);
-    return r == -EEXIST ? 0 : r;
+    return json_list_find(json_object_get(description, "nets"), "network", "default")
+               ? virtual_network_provide_default(call->err)
+               : 0;
 }
 
 // ---- from XML to a description ----
@@ -198,7 +198,8 @@ static int definition_complete(struct libvirt_call *call, const struct domain *d
     definition_number(domain, description, "disks", "disk");
     definition_number(domain, description, "nets", "net");
     definition_order_boot(description);
-    return definition_identify(call, domain, description);
+    return storage_complete_disks(call, json_object_get(description, "disks"))
+               ?: definition_identify(call, domain, description);
 }
 
 int definition_complete_device(struct libvirt_call *call, const struct domain *domain,

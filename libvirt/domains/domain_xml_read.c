@@ -78,6 +78,8 @@ static json_t *reading_describe_disk(const struct xml_node *node)
                                                "volume", xml_text(node, "source/@volume")));
     if (xml_is(node, "blockio/@logical_block_size", "4096"))
         json_object_set_new(disk, "sector_size", json_integer(4096));
+    if (!*xml_text(node, "driver/@type"))
+        json_object_set(disk, "untyped", json_true());
     if (!xml_is(node, "driver/@type", "qcow2"))
         return disk;
     json_auto_t *backing = json_array();

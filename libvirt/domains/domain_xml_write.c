@@ -2,6 +2,7 @@
 #include <inttypes.h>
 
 #include "libvirt/domains/definition.h"
+#include "libvirt/networks/networks.h"
 
 static bool dump_is(const json_t *object, const char *key, const char *text)
 {
@@ -61,8 +62,9 @@ static void dump_card(struct xml_writer *xml, const json_t *card, bool is_live)
              : is_socket ? "client"
                          : "user");
     xml_line(xml, "<mac address='%s'/>", json_field_text(card, "mac"));
-    if (is_named)
-        xml_line(xml, "<source network='%s'/>", json_field_text(card, "network"));
+    json_auto_t *network = is_named ? virtual_network_name(json_field_text(card, "network")) : NULL;
+    if (network)
+        xml_line(xml, "<source network='%s'/>", json_string_value(network));
     if (is_socket)
         xml_line(xml, "<source path='%s'/>", json_field_text(card, "path"));
     if (is_tap)

@@ -7,6 +7,7 @@
 #include "host/machines/machine_client.h"
 #include "libvirt/domains/domain.h"
 #include "libvirt/procedures.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 enum {
     GROUP_STATE = 1,
@@ -211,7 +212,12 @@ static int statistics_measure_disk(const struct domain *domain, const json_t *di
     if (domain->client)
         control_client_call(domain->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                             &devices, err);
-    const uint64_t seen = json_field_number(statistics_of_device(devices, disk), "size_bytes");
+    uint64_t seen = json_field_number(statistics_of_device(devices, disk), "size_bytes");
+    struct qcow2_header header;
+    char backing[PATH_MAX];
+    if (!seen && json_object_get(disk, "format") &&
+        qcow2_chain_peek(path, &header, backing, err) == 0)
+        seen = header.size;
     *sizes = (struct disk_sizes){seen, seen, seen};
     if (stat(path, &st) != 0 && !seen)
         return error_set_errno(err, errno, "examining '%s'", path);

@@ -79,8 +79,10 @@ struct libvirt_procedure {
     int (*run)(struct libvirt_call *call);
     // Instead of run(): gets the domain of the first argument (libvirt/domains/domain.h).
     int (*on_domain)(struct libvirt_call *call, struct domain *domain);
+    // For a run() that finds the pool or network of the first argument (libvirt/objects.h).
+    int (*on_object)(struct libvirt_call *call, json_t *object);
     bool live;      // the domain must run
-    bool locks;     // the domain is locked meanwhile
+    bool locks;     // the domain or pool is locked meanwhile
     uint32_t flags; // those that are accepted; the server refuses all others
     bool changes;   // read-only connections may not call it
     // It runs in a process of its own, so that the client's other calls and streams continue. It

@@ -4,8 +4,10 @@
 
 #include "base/cleanup.h"
 #include "libvirt/domains/domain_xml.h"
+#include "libvirt/networks/network_xml.h"
 #include "libvirt/procedures.h"
 #include "libvirt/rpc/stream.h"
+#include "libvirt/storage/pools.h"
 
 enum { UPLOAD_LIMIT = 1 << 16 };
 
@@ -31,6 +33,18 @@ static void fuzz_domain(const char *text)
     if (xml_tree_parse(written, strlen(written), &root, &err) != 0)
         abort();
     xml_tree_free(root);
+}
+
+static void fuzz_network(const char *text)
+{
+    struct libvirt_call call = {.err = &(struct error){0}};
+    auto_object_xml struct xml_node *root = object_parse(&call, text, "network");
+    json_auto_t *reserved = json_array();
+    struct network network;
+    json_decref(storage_read_permissions(&call, root));
+    if (root && network_xml_read(&call, root, &network, reserved) == 0 &&
+        !network_name_is_valid(network.name))
+        abort();
 }
 
 static void fuzz_messages(int input)
@@ -61,6 +75,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     auto_free char *text = strndup((const char *)data, size);
     auto_close int input = memfd_create("input", 0);
     fuzz_domain(text);
+    fuzz_network(text);
     if (pwrite(input, data, size, 0) == (ssize_t)size)
         fuzz_messages(input);
     return 0;

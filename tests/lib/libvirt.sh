@@ -34,3 +34,24 @@ has_printed() { ferry logs "$1" | grep -q "$2"; }
 domain_is() { [ "$(virsh domstate "$1")" = "$2" ]; }
 # described NAME FILTER: ferry's description matches.
 described() { ferry inspect "$1" | jq -e "$2"; }
+
+# network_xml NAME [DHCP ELEMENTS]: writes a network with NAT, and prints the file's path.
+network_xml() {
+    echo "<network><name>$1</name><forward mode='nat'/><ip address='10.5.0.1' netmask='255.255.255.0'>
+        <dhcp><range start='10.5.0.2' end='10.5.0.254'/>${2:-}</dhcp></ip></network>" >"$work/$1.xml"
+    echo "$work/$1.xml"
+}
+chmod 711 "$work" # for dnsmasq's user
+at_exit 'cat "$FERRY_DATA_DIR"/networks/*/dnsmasq.pid | xargs -r kill'
+
+# Like libvirt_serve, for a real libvirtd with QEMU. Killing $libvirtd ends all that it has started.
+libvirtd_serve() {
+    grep -q 4294967295 /proc/self/uid_map && [ "$(id -u)" = 0 ] || skip_all "a real libvirtd" "it needs root"
+    mkdir -p "$work/libvirtd/cache"
+    env -u LD_PRELOAD unshare --net --mount --uts --pid --fork --kill-child --mount-proc \
+        sh -c 'mount -t sysfs sysfs /sys && exec "$@"' sh bench/libvirt/libvirt_side.sh "$work/libvirtd" "$(hostname)" &
+    libvirtd=$!
+    at_exit "kill -KILL $libvirtd"
+    export LIBVIRT_DEFAULT_URI="qemu+unix:///system?socket=$work/libvirtd/run/libvirt/libvirt-sock"
+    await virsh uri
+}

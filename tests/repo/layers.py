@@ -87,6 +87,7 @@ STARTS_PROGRAMS = {
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/passt_process.c": "passt",
     "vmm/helpers/helper_share.c": "virtiofsd",
+    "libvirt/storage/volume_changes.c": "qemu-img",
     "vmm/qcow2/qcow2_helper.c": "qemu-nbd qemu-img",
 }
 # These files find ferry's own program, and don't start it.

@@ -49,6 +49,8 @@ int appliance_add_disk(struct appliance *a, const struct appliance_disk *disk,
 // `model` and `mac` may be empty.
 void appliance_add_card(struct appliance *a, const char *model, const char *mac);
 
+// Returns the bytes of an element's "unit": 1024 if it has none, and 0 if the unit is unknown.
+uint64_t libvirt_unit_of(const struct xml_node *node);
 // Returns the address of a <disk>, as in struct appliance_disk.
 uint64_t libvirt_address_of(const struct xml_node *disk);
 int libvirt_domain_read(struct appliance *a, const struct appliance_rule *overrides,

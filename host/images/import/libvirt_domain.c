@@ -6,7 +6,7 @@
 #include "host/images/import/appliance_rules.h"
 
 // "k" and "KiB" are 1024 bytes, and "KB" is 1000. Returns 0 for an unknown unit.
-static uint64_t libvirt_unit_of(const struct xml_node *node)
+uint64_t libvirt_unit_of(const struct xml_node *node)
 {
     static const char prefixes[] = "kmgtpe";
     const char *unit = xml_text(node, "@unit");

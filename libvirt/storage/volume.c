@@ -1,0 +1,260 @@
+#include "libvirt/storage/volume.h"
+
+#include <fcntl.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "host/images/image_format.h"
+#include "host/machines/saved_machine.h"
+
+int storage_open(struct libvirt_call *call, bool lock, struct storage *storage)
+{
+    storage->call = call;
+    return storage_pools_open(call, false, &storage->pools)
+               ?: saved_machine_inventory(call->runtime_dir, NULL,
+                                          INVENTORY_EVERYTHING | (lock ? INVENTORY_LOCK : 0),
+                                          &storage->inventory, call->err);
+}
+
+void storage_close(struct storage *storage)
+{
+    inventory_close(&storage->inventory);
+    storage_pools_close(&storage->pools);
+}
+
+// Returns the entry of a machine whose description has the file, or NULL. A writer comes first.
+static const struct inventory_disk *storage_find_disk(const struct storage *storage,
+                                                      const char *path)
+{
+    const struct inventory_disk *found = NULL;
+    for (size_t i = 0; i < storage->inventory.machine_count; i++) {
+        const struct inventory_machine *machine = &storage->inventory.machines[i];
+        const struct inventory_disk *disk = inventory_find_file(machine, path);
+        if (disk && (disk->number >= 0 || inventory_is_plugged(machine, disk)) &&
+            (!found || found->read_only))
+            found = disk;
+    }
+    return found;
+}
+
+// ---- files ----
+
+void volume_path(const json_t *pool, const char *name, char out[PATH_MAX])
+{
+    const char *directory = json_field_text(pool, "path");
+    if (strchr(name, '/') ||
+        snprintf(out, PATH_MAX, "%s/%s", strcmp(directory, "/") ? directory : "", name) >= PATH_MAX)
+        *out = 0;
+}
+
+bool volume_is_companion(const char *path)
+{
+    static const char *const companions[] = {".map", ".epoch", ".ferry-digest", NULL};
+    const char *dot = strrchr(path, '.');
+    for (const char *const *suffix = companions; dot && *suffix; suffix++) {
+        auto_free char *disk = strcmp(dot, *suffix) ? NULL : strndup(path, (size_t)(dot - path));
+        if (disk && access(disk, F_OK) == 0)
+            return true;
+    }
+    return false;
+}
+
+bool volume_exists(const char *path)
+{
+    struct stat st;
+    json_auto_t *utf8 = json_string(path);
+    return utf8 && !volume_is_companion(path) && stat(path, &st) == 0 && S_ISREG(st.st_mode);
+}
+
+// ---- formats ----
+
+// Another file may take the name, and even the inode's number.
+static json_t *volume_identify_file(const char *path)
+{
+    struct statx st;
+    if (statx(AT_FDCWD, path, 0, STATX_INO | STATX_BTIME, &st) != 0)
+        return NULL;
+    return json_sprintf("%llu-%lld.%u", st.stx_ino, st.stx_btime.tv_sec, st.stx_btime.tv_nsec);
+}
+
+int volume_record_format(struct libvirt_call *call, const char *path, enum volume_format format)
+{
+    auto_pools struct storage_pools pools = {0};
+    int r = storage_pools_open(call, true, &pools);
+    json_t *pool = storage_pools_find_file(&pools, path);
+    if (r || !pool)
+        return r;
+    json_object_update_missing_new(pool, json_pack("{s:{}}", "formats"));
+    json_t *formats = json_object_get(pool, "formats");
+    json_object_del(formats, basename(path));
+    if (format != VOLUME_UNKNOWN)
+        json_object_set_new(formats, basename(path),
+                            json_pack("{s:o, s:b}", "file", volume_identify_file(path), "qcow2",
+                                      format == VOLUME_QCOW2));
+    return storage_pools_save(call, &pools);
+}
+
+// Returns the format that a machine's description or the volume's creator has given.
+static enum volume_format volume_declared_format(const struct storage *storage, const char *path)
+{
+    const struct inventory_disk *disk = storage_find_disk(storage, path);
+    if (disk)
+        return disk->backing ? VOLUME_QCOW2 : VOLUME_RAW;
+    const json_t *pool = storage_pools_find_file(&storage->pools, path),
+                 *record = json_object_get(json_object_get(pool, "formats"), basename(path));
+    json_auto_t *file = volume_identify_file(path);
+    if (!json_equal(file, json_object_get(record, "file")))
+        return VOLUME_UNKNOWN;
+    return object_is(record, "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
+}
+
+void volume_describe(const struct storage *storage, const char *path, struct storage_volume *volume)
+{
+    *volume = (struct storage_volume){.pool = storage_pools_find_file(&storage->pools, path),
+                                      .format = volume_declared_format(storage, path)};
+    snprintf(volume->path, sizeof(volume->path), "%s", path);
+    if (stat(path, &volume->st) != 0 || volume->format == VOLUME_RAW ||
+        qcow2_chain_peek(path, &volume->header, volume->backing, &(struct error){0}) != 0)
+        volume->format = VOLUME_RAW;
+    else if (strcmp(strrchr(path, '.') ?: "", ".qcow2") == 0)
+        volume->format = VOLUME_QCOW2;
+    volume->capacity =
+        volume->format == VOLUME_QCOW2 ? volume->header.size : (uint64_t)volume->st.st_size;
+}
+
+int volume_find(const struct storage *storage, const char *pool_name, const char *name,
+                struct storage_volume *volume)
+{
+    char path[PATH_MAX];
+    const json_t *pool = storage_pools_find_active(storage->call, &storage->pools, pool_name);
+    if (!pool)
+        return -EINVAL;
+    volume_path(pool, name, path);
+    volume_describe(storage, path, volume);
+    return volume_exists(path) ? 0
+                               : libvirt_fail(storage->call, LIBVIRT_NO_VOLUME,
+                                              "no storage vol with matching name '%s'", name);
+}
+
+int volume_open_argument(struct libvirt_call *call, bool lock, struct storage *storage,
+                         struct storage_volume *volume)
+{
+    return storage_open(call, lock, storage)
+               ?: volume_find(storage, call->arguments[0].owner, call->arguments[0].text, volume);
+}
+
+int volume_reply(struct libvirt_call *call, const json_t *pool, const char *path)
+{
+    xdr_put_string(call->reply, json_field_text(pool, "name"));
+    xdr_put_string(call->reply, basename(path));
+    return libvirt_reply_text(call, path);
+}
+
+// ---- backing files ----
+
+// libvirt follows any header, so XML seldom names backing files. ferry follows a header only to a
+// disk image in a pool or beside the disk, to which no machine writes.
+static bool volume_is_base_image(const struct storage *storage, const char *top, const char *path)
+{
+    auto_free char *directory = strndup(path, (size_t)(basename(path) - path));
+    auto_free char *top_directory = strndup(top, (size_t)(basename(top) - top));
+    const struct inventory_disk *disk = storage_find_disk(storage, path);
+    if (!directory || !volume_exists(path) || (disk && !disk->read_only) ||
+        (!inventory_is_same_file(directory, top_directory) &&
+         !storage_pools_find_file(&storage->pools, path)))
+        return false;
+    struct boot_disk found;
+    enum image_format format;
+    auto_close int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    return volume_declared_format(storage, path) != VOLUME_UNKNOWN ||
+           qcow2_header_read(fd, &(struct qcow2_header){0}, NULL) == 0 ||
+           (image_format_find_in_file(fd, &found, &format, NULL) == 0 &&
+            format == IMAGE_FORMAT_RAW);
+}
+
+int volume_allow_backing(const struct storage *storage, struct disk_config *disk)
+{
+    const struct inventory_disk *known = storage_find_disk(storage, disk->path);
+    struct qcow2_header header = {.backing_format = "qcow2"};
+    char path[PATH_MAX], backing[PATH_MAX];
+    int r = 0;
+    if (known && known->backing) {
+        for (size_t i = 0; i < json_array_size(known->backing) && !r; i++)
+            r = disk_config_allow_backing(
+                disk, json_string_value(json_array_get(known->backing, i)), storage->call->err);
+        return r;
+    }
+    snprintf(path, sizeof(path), "%s", disk->path);
+    // Whoever opens the disk reports missing files and loops.
+    for (unsigned depth = 0; depth < QCOW2_CHAIN_LIMIT && !r; depth++) {
+        if (strcmp(header.backing_format, "qcow2") != 0 ||
+            qcow2_chain_peek(path, &header, backing, &(struct error){0}) != 0 ||
+            !realpath(backing, path))
+            break;
+        r = volume_is_base_image(storage, disk->path, path)
+                ? disk_config_allow_backing(disk, path, storage->call->err)
+                : libvirt_fail(storage->call, LIBVIRT_DENIED,
+                               "'%s' names the backing file '%s', which isn't an unused disk image "
+                               "in a pool. If the guest may read that file, name it in the disk's "
+                               "<backingStore>",
+                               disk->path, path);
+    }
+    return r;
+}
+
+// ---- the disks of domains ----
+
+static int storage_resolve_disk(const struct storage *storage, json_t *disk)
+{
+    struct storage_volume volume;
+    const bool is_volume = json_object_get(disk, "pool"), is_untyped = object_is(disk, "untyped");
+    if (!is_volume)
+        volume_describe(storage, json_field_text(disk, "path"), &volume);
+    else if (volume_find(storage, json_field_text(disk, "pool"), json_field_text(disk, "volume"),
+                         &volume) != 0)
+        return -EINVAL;
+    json_object_del(disk, "pool");
+    json_object_del(disk, "volume");
+    json_object_del(disk, "untyped");
+    if (is_volume)
+        json_object_set_new(disk, "path", json_string(volume.path));
+    if (is_untyped && volume.format == VOLUME_QCOW2)
+        json_object_set_new(disk, "format", json_string("qcow2"));
+    if (is_untyped && volume.format == VOLUME_UNKNOWN)
+        return libvirt_fail(storage->call, LIBVIRT_UNSUPPORTED_XML,
+                            "'%s' begins like a qcow2 image, but a guest could have written that: "
+                            "choose <driver type='qcow2'/> or 'raw' (virt-install: format=qcow2)",
+                            volume.path);
+    return 0;
+}
+
+static int storage_complete_disk(const struct storage *storage, json_t *disk)
+{
+    struct disk_config files = {.path = (char *)json_field_text(disk, "path")};
+    if (!json_object_get(disk, "format") || json_object_get(disk, "backing"))
+        return 0;
+    int r = volume_allow_backing(storage, &files);
+    json_object_set_new(disk, "backing", disk_config_backing_json(&files));
+    disk_config_clear_backing(&files);
+    return r;
+}
+
+static int storage_visit_disks(struct libvirt_call *call, const json_t *disks,
+                               int (*visit)(const struct storage *storage, json_t *disk))
+{
+    auto_storage struct storage storage = {0};
+    int r = json_array_size(disks) ? storage_open(call, false, &storage) : 0;
+    for (size_t i = 0; i < json_array_size(disks) && !r; i++)
+        r = visit(&storage, json_array_get(disks, i));
+    return r;
+}
+
+int storage_resolve_disks(struct libvirt_call *call, const json_t *disks)
+{
+    return storage_visit_disks(call, disks, storage_resolve_disk);
+}
+
+int storage_complete_disks(struct libvirt_call *call, const json_t *disks)
+{
+    return storage_visit_disks(call, disks, storage_complete_disk);
+}

@@ -1,0 +1,48 @@
+#!/bin/sh
+# test: check kvm network
+# libvirt's networks are ferry's named ones: their life cycle, DHCP leases, reserved addresses, and `default`.
+. tests/lib/libvirt.sh
+skip_all_without_taps
+libvirt_serve
+mac=52:54:00:00:00:0a
+start_in() {
+    virsh create "$(domain_xml web "net ip=dhcp mode=echo" \
+        "<interface type='network'><source network='$1'/><mac address='$mac'/></interface>")"
+}
+has_lease() { virsh net-dhcp-leases "$1" | grep "$mac *ipv4 *$2.*/24 *web"; }
+
+says "default is listed" 0 "*default *inactive*" virsh net-list --all
+check "but isn't made for that" not ferry net inspect default
+require "a domain that uses it starts" start_in default
+check "and gets a lease" await has_lease default 10.
+says "a network with machines stays up" 1 "*'web' uses*" virsh net-destroy default
+virsh destroy web >/dev/null
+
+says "PXE is refused by name" 1 "*no bootp in <dhcp>*" virsh net-define "$(network_xml lan "<bootp file='x'/>")"
+says "and so is a foreign address" 1 "*10.6.0.9*" virsh net-define "$(network_xml lan "<host mac='$mac' ip='10.6.0.9'/>")"
+require "a network can have a long name" virsh net-define --validate "$(network_xml Long_Network "<host mac='$mac' ip='10.5.0.9'/>")"
+says "it isn't up yet" 0 "*Active: *no*" virsh net-info Long_Network
+says "ferry knows it" 0 "*long-*10.5.0.0/24*" ferry net ls
+says "its subnet is taken" 1 "*in use*" virsh net-define "$(network_xml lan)"
+require "a domain joins it" start_in Long_Network
+says "by that name" 0 "*network *Long_Network*" virsh domiflist web
+check "and gets its reserved address" await has_lease Long_Network 10.5.0.9
+check "the reservation changes" virsh net-update Long_Network modify ip-dhcp-host "<host mac='$mac' ip='10.5.0.8'/>"
+virsh destroy web >/dev/null
+require "the domain starts again" start_in Long_Network
+check "with the new address" await has_printed web "net ready.* ip=10.5.0.8"
+virsh net-dumpxml Long_Network >"$work/net.xml"
+check "the network accepts its own XML" virsh net-define "$work/net.xml"
+sed -i 's/10\.5\./10.7./g' "$work/net.xml"
+says "another subnet has to wait" 1 "*stop it*" virsh net-define "$work/net.xml"
+check "until the network is down" virsh "destroy web; net-destroy Long_Network; net-define $work/net.xml; net-start Long_Network"
+says "then the host has that address" 0 "*10.7.0.1/24*" ip address
+says "an undefined network is transient" 0 "*Long_Network*active*" virsh -q "net-undefine Long_Network; net-list --transient"
+says "and ends for good" 1 "*not found*" virsh "net-destroy Long_Network; net-info Long_Network"
+
+ip link add outer up type bridge
+echo "<network><name>out</name><forward mode='bridge'/><bridge name='outer'/></network>" >"$work/net.xml"
+check "a network uses a bridge of the host" virsh net-create "$work/net.xml"
+check "and ends" virsh net-destroy out
+check "the bridge stays" ip link show outer
+finish
