@@ -223,6 +223,7 @@ static int run_check_form(const struct subcommand *command, struct run_options *
                                                "debug-exit", "format",  NULL};
     char **words = o->command.arguments;
     *what = arguments[0];
+    o->command.options.user = o->new_machine.options.login.user;
     if (*what && arguments[1])
         return options_usage_error(command, "unexpected argument '%s': a command comes after --",
                                    arguments[1]);
@@ -274,6 +275,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
         r = error_set(err, EINVAL,
                       "a command needs the port of ferry-guest, which --agent off or the imported "
                       "machine leaves out");
+    if (!r && o->command.arguments)
+        r = run_command_reboot_at_panic(&o->config, err);
     if (!r && o->no_wait && !o->detach && !o->new_machine.from_image)
         r = error_set(err, EINVAL,
                       "--no-wait is for images: --detach runs other machines in the background");
@@ -544,7 +547,8 @@ const struct subcommand command_run = {
                "4: the guest crashed. With --debug-exit, odd values are the guest's, (value << 1) "
                "| 1, and all errors\n"
                "of ferry are 2.\n\n"
-               "A COMMAND runs as root when cloud-init has finished, and the machine ends with it. "
+               "A COMMAND runs as root or --user when cloud-init has finished, and the machine "
+               "ends with it. "
                "Standard\n"
                "input, output and error and the exit status are the command's. -i and -it are as "
                "in docker, and\n"

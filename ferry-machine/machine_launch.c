@@ -124,6 +124,11 @@ int machine_launch(struct machine_config *config, struct start_request *request,
         error_set_errno(err, errno, "creating a pipe");
         return failure;
     }
+    // Ctrl-C reaches this process, too. The starter ends the machine then, and must learn that it
+    // runs.
+    static const int stops[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
+    for (size_t i = 0; request->awaits_client && i < sizeof(stops) / sizeof(stops[0]); i++)
+        signal(stops[i], SIG_IGN);
     fflush(NULL);
     pid_t child = fork();
     if (child == 0) {

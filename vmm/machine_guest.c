@@ -12,14 +12,15 @@ struct machine_guest {
 };
 
 // An incoming machine's devices may still be loading.
-static bool machine_guest_has_started(const struct machine *m)
+static bool machine_guest_has_started(void *opaque)
 {
+    const struct machine *m = opaque;
     return m->state == MACHINE_RUNNING || m->state == MACHINE_PAUSED;
 }
 
 static bool guest_port_is_open(void *opaque)
 {
-    return machine_guest_has_started(opaque) && machine_guest_is_open(opaque);
+    return machine_guest_is_open(opaque);
 }
 
 static bool guest_port_write(void *opaque, const void *bytes, size_t length)
@@ -39,7 +40,7 @@ static size_t guest_port_read(void *opaque, void *bytes, size_t size)
 
 static char *machine_guest_stats(void *opaque)
 {
-    json_auto_t *stats = machine_guest_has_started(opaque) ? machine_stats(opaque) : NULL;
+    json_auto_t *stats = machine_stats(opaque);
     return json_dumps(stats, JSON_COMPACT);
 }
 
@@ -48,11 +49,12 @@ static char *machine_guest_stats(void *opaque)
 static void machine_guest_kill(void *opaque)
 {
     struct machine *m = opaque;
-    if (machine_guest_has_started(m) && !m->frozen && !machine_is_managed(m))
+    if (!m->frozen && !machine_is_managed(m))
         machine_kill(m);
 }
 
-static const struct guest_hub_machine hub_machine = {.is_open = guest_port_is_open,
+static const struct guest_hub_machine hub_machine = {.has_started = machine_guest_has_started,
+                                                     .is_open = guest_port_is_open,
                                                      .write = guest_port_write,
                                                      .read = guest_port_read,
                                                      .stats = machine_guest_stats,
@@ -126,6 +128,8 @@ void machine_guest_event(struct machine *m, enum machine_event event)
         guest_hub_announce(m->guest->hub, GUEST_FRAME_CRASHED);
     else if (event == MACHINE_EVENT_RESET)
         guest_hub_announce(m->guest->hub, GUEST_FRAME_RESET);
+    else if (event == MACHINE_EVENT_PAUSED || event == MACHINE_EVENT_RUNNING)
+        machine_guest_on_changed(m);
     else if (event == MACHINE_EVENT_STOPPED)
         guest_hub_detach(m->guest->hub, machine_stop_reason_name(m->stop_reason));
 }

@@ -1,6 +1,7 @@
 #include "cli/guest/run_command.h"
 
 #include <libgen.h>
+#include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -49,6 +50,18 @@ int run_command_add_file(void *opaque, const char *text, struct error *err)
     if (files->count == RUN_FILES_LIMIT)
         return error_set(err, EINVAL, "more than %d paths: name their directory", RUN_FILES_LIMIT);
     files->texts[files->count++] = text;
+    return 0;
+}
+
+int run_command_reboot_at_panic(struct machine_config *config, struct error *err)
+{
+    char *line;
+    if (!config->kernel || !strstr(config->append, "root="))
+        return 0;
+    if (asprintf(&line, "panic=-1 %s", config->append) < 0) // the user's own value wins
+        return error_set(err, ENOMEM, "out of memory");
+    free(config->append);
+    config->append = line;
     return 0;
 }
 
@@ -126,8 +139,9 @@ static int run_copy_in(struct guest_client *client, const struct run_command *co
     // FILE:/srv/ puts the file into that directory.
     const bool is_into =
         file.is_directory && strchr(text, ':') && stat(file.host, &st) == 0 && !S_ISDIR(st.st_mode);
-    const struct guest_copy copy = {"root", file.host, file.guest, .is_exact = !is_into};
-    int r = is_into ? guest_make_directory(client, file.guest, err) : 0;
+    const struct guest_copy copy = {command->options.user, file.host, file.guest,
+                                    .is_exact = !is_into};
+    int r = is_into ? guest_make_directory(client, command->options.user, file.guest, err) : 0;
     return r || guest_copy_in(client, &copy, err) ? error_prefix(err, "--in %s", text) : 0;
 }
 
@@ -136,7 +150,7 @@ static int run_prepare_files(struct guest_client *client, const struct run_comma
 {
     const char *program = command->arguments[0], *directory = command->options.directory;
     struct stat st;
-    int r = directory ? guest_make_directory(client, directory, err) : 0;
+    int r = directory ? guest_make_directory(client, command->options.user, directory, err) : 0;
     // With a working directory of the user's choice, ./NAME may be a file of the image.
     if (!directory && strncmp(program, "./", 2) == 0 && !strchr(program, ':') &&
         stat(program, &st) == 0 && S_ISREG(st.st_mode))
@@ -147,8 +161,8 @@ static int run_prepare_files(struct guest_client *client, const struct run_comma
         struct run_file file;
         run_file_parse(&file, command, command->outputs.texts[i]);
         if (file.is_directory || strchr(file.guest, '/'))
-            r = guest_make_directory(client, file.is_directory ? file.guest : dirname(file.guest),
-                                     err);
+            r = guest_make_directory(client, command->options.user,
+                                     file.is_directory ? file.guest : dirname(file.guest), err);
     }
     return r;
 }
@@ -161,7 +175,8 @@ static bool run_copy_outputs(struct guest_client *client, const struct run_comma
         struct error err = {0};
         struct run_file file;
         run_file_parse(&file, command, command->outputs.texts[i]);
-        const struct guest_copy copy = {"root", file.host, file.guest, .is_exact = true};
+        const struct guest_copy copy = {command->options.user, file.host, file.guest,
+                                        .is_exact = true};
         if (guest_copy_out(client, &copy, &err) == 0)
             continue;
         error_prefix(&err, "--out %s", command->outputs.texts[i]);

@@ -74,19 +74,20 @@ static int request_begin_files(struct guest_client *client, uint8_t type, const 
                                struct error *err)
 {
     struct byte_writer body = {0};
-    byte_writer_string(&body, user);
+    byte_writer_string(&body, user ? user : "root");
     byte_writer_string(&body, path);
     byte_writer_string(&body, name);
     return request_begin(client, type, &body, COPY_SILENCE_MS, session, err);
 }
 
-int guest_make_directory(struct guest_client *client, const char *path, struct error *err)
+int guest_make_directory(struct guest_client *client, const char *user, const char *path,
+                         struct error *err)
 {
     struct guest_channel *session;
     char whole[PATH_MAX + 2]; // the guest refuses a truncated path
     snprintf(whole, sizeof(whole), "%s/", path);
     int r =
-        request_begin_files(client, GUEST_MESSAGE_MAKE_DIRECTORY, "root", whole, "", &session, err);
+        request_begin_files(client, GUEST_MESSAGE_MAKE_DIRECTORY, user, whole, "", &session, err);
     return request_end(client, session, r, err);
 }
 

@@ -15,11 +15,12 @@ int guest_freeze(struct guest_client *client, int timeout_ms, struct guest_chann
                  struct error *err);
 int guest_thaw(struct guest_client *client, struct guest_channel *session, struct error *err);
 
-// Creates a directory and its parents, as root. A relative path starts in root's home directory.
-int guest_make_directory(struct guest_client *client, const char *path, struct error *err);
+// Creates a directory and its parents. `user` is as in struct guest_copy.
+int guest_make_directory(struct guest_client *client, const char *user, const char *path,
+                         struct error *err);
 
 struct guest_copy {
-    const char *user; // whose rights and home directory apply in the guest; "": the login user
+    const char *user; // whose rights and home directory apply; NULL: root; "": the login user
     const char *host_path, *guest_path;
     // The target is the copy's own path, and its parents are created. Otherwise the copy goes into
     // the target if that is a directory, as with cp.

@@ -69,7 +69,7 @@ END_TEST
 
 static bool port_is_open(void *opaque)
 {
-    return true;
+    return *(bool *)opaque;
 }
 
 static bool port_write(void *opaque, const void *bytes, size_t length)
@@ -90,9 +90,12 @@ static size_t port_read(void *opaque, void *bytes, size_t size)
 
 START_TEST(a_guest_reaches_only_sessions)
 {
-    const struct guest_hub_machine machine = {
-        .is_open = port_is_open, .write = port_write, .read = port_read};
-    struct guest_hub *hub = guest_hub_create(&machine, NULL);
+    const struct guest_hub_machine machine = {.has_started = port_is_open,
+                                              .is_open = port_is_open,
+                                              .write = port_write,
+                                              .read = port_read};
+    bool has_started = false;
+    struct guest_hub *hub = guest_hub_create(&machine, &has_started);
     struct user_stream client;
     struct guest_frame frame;
     size_t length, count = 0;
@@ -101,12 +104,16 @@ START_TEST(a_guest_reaches_only_sessions)
               guest_hub_add_client(hub, ends[0], NULL));
     user_stream_open(&client, ends[1], GUEST_FRAME_SOCKET_LIMIT);
     guest_hub_put(&client, &(struct guest_frame){.type = GUEST_FRAME_OPEN, .session = 7});
+    guest_hub_put(&client, &(struct guest_frame){.type = GUEST_FRAME_STATE});
     user_stream_flush(&client);
     guest_hub_serve(hub);
+    has_started = true;
     guest_hub_serve(hub);
     user_stream_fill(&client);
     for (const uint8_t *bytes; (bytes = user_stream_next(&client, &length));) {
         ck_assert(guest_frame_decode(&frame, bytes, length));
+        ck_assert_msg(frame.type != GUEST_FRAME_STATE || frame.number == 1,
+                      "an early client was told that the program has ended");
         count += frame.number == 666;
         ck_assert(frame.number != 666 || (frame.session == 7 && frame.type < GUEST_FRAME_READY));
     }

@@ -45,6 +45,7 @@ struct guest_hub {
     struct hub_peer *clients[CLIENTS_LIMIT], *link;
     unsigned client_count, route_count;
     uint64_t reconnect_ms;
+    bool has_started;
     bool is_open;     // the port, as the clients know it
     bool has_dropped; // clients must send frames again when the queue is empty
     bool must_kill, has_had_client;
@@ -228,9 +229,11 @@ static void hub_send_to_guest(struct guest_hub *hub, const struct guest_frame *f
 
 static void hub_check_port(struct guest_hub *hub)
 {
-    if (hub->machine->is_open(hub->opaque) == hub->is_open)
+    const bool is_open = hub->machine->is_open(hub->opaque);
+    if (hub->has_started ? is_open == hub->is_open : !hub->machine->has_started(hub->opaque))
         return;
-    hub->is_open = !hub->is_open;
+    hub->has_started = true;
+    hub->is_open = is_open;
     guest_port_advance(&hub->output, guest_port_queued(&hub->output));
     hub_send_to_guest(
         hub, &(struct guest_frame){.type = GUEST_FRAME_NEW_PROCESS, .number = hub->reconnect_ms});
@@ -297,7 +300,7 @@ static void hub_read_client(struct guest_hub *hub, struct hub_peer *client)
             hub->must_kill = true;
         else if (frame.type == GUEST_FRAME_SWITCH)
             client->is_switching = true;
-        else if (hub->machine)
+        else if (hub->machine && hub->has_started)
             hub_answer(hub, client, frame);
         else
             hub_send_to_guest(hub, &frame);
@@ -320,10 +323,10 @@ static void hub_remove_client(struct guest_hub *hub, unsigned index)
 
 void guest_hub_serve(struct guest_hub *hub)
 {
-    if (hub->machine) {
+    if (hub->machine)
         hub_check_port(hub);
+    if (hub->machine && hub->has_started)
         hub_read_port(hub);
-    }
     if (hub->link)
         hub_read_link(hub);
     for (unsigned i = hub->client_count; i-- > 0;) {
@@ -333,7 +336,7 @@ void guest_hub_serve(struct guest_hub *hub)
     }
     if (hub->machine)
         hub_write_port(hub);
-    if (hub->must_kill && hub->machine) {
+    if (hub->must_kill && hub->machine && hub->has_started) {
         hub->machine->kill(hub->opaque);
     } else if (hub->must_kill && hub->link && !hub->link->is_switching) {
         hub->must_kill = false;

@@ -14,6 +14,8 @@ enum { GUEST_HUB_WRITE_SIZE = 4096 };
 
 // The hub makes none of these calls after guest_hub_detach().
 struct guest_hub_machine {
+    // Before that, clients hear nothing. A closed port would end the sessions that they resume.
+    bool (*has_started)(void *opaque);
     bool (*is_open)(void *opaque);
     // Sends up to GUEST_HUB_WRITE_SIZE bytes to the guest: all or none.
     bool (*write)(void *opaque, const void *bytes, size_t length);

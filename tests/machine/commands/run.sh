@@ -17,6 +17,7 @@ check "and so are input and output" cmp input output
 check "nothing is left" nothing_is_left
 says "-e and -w work" 0 "a b,own,,/var/new" env OWN=own OTHER=x $once -i -e 'A=a b' -e OWN -w /var/new -- sh -c 'echo "$A,$OWN,$OTHER,$PWD"'
 says "-it gives a terminal" 0 "*/dev/pts/*" $once -it -- tty
+says "-u chooses the user" 125 "*no user 'anna'*" $once -u anna -- true
 says "a missing command" 127 "*can't run 'missing'*" $once -- missing
 says "a crashed guest" 123 "*the guest has crashed*" $once --append "test=crash mode=triple" -- true
 says "a failure of ferry" 125 "*--in: 'missing'*" $once --in missing -- true
@@ -59,11 +60,18 @@ check "a reset counts as a crash" ends_with 123
 start_waiting $once
 ferry kill job >/dev/null
 check "a killed machine is a failure" ends_with 125
+# timeout(1) signals the whole process group, as Ctrl-C does.
+for delay in 0.02 0.03 0.045 0.07 0.1 0.15; do
+    timeout -s INT $delay $once -- sleep 1000 </dev/null 2>/dev/null
+done
+check "Ctrl-C during the start leaves nothing" nothing_is_left
 
 # ---- the boot ----
 says "the timeout includes the boot" 124 "*timeout has expired*" $once --append test=idle --timeout 200ms -- true
 check "and leaves nothing" nothing_is_left
-ferry run $command_image --name kept -- true
+cp "$GUEST" vmlinux
+ferry run $command_image --kernel vmlinux --name kept -- true
+says "Linux gets its root file system" 0 "*panic=-1 root=/dev/vda console=ttyS0 test=program*" ferry inspect kept
 check "without --rm, the machine stays, stopped" is_state kept ended
 run idle idle >/dev/null
 says "wait has a timeout" 124 "*'idle' hasn't ended*" ferry wait --timeout 100ms idle
