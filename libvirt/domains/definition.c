@@ -212,23 +212,14 @@ static int definition_complete_firmware(struct libvirt_call *call, const struct 
                                         json_t *description)
 {
     const char *firmware = json_field_text(description, "firmware");
-    const char *before = json_field_text(domain->saved, "firmware");
+    const char *kept = json_field_text(domain->saved, "firmware_vars");
     char path[PATH_MAX];
-    // XML can't say that ferry chooses the firmware by the disks.
-    if (domain->saved && strcmp(firmware, "bios") == 0 && !firmware_find(before) &&
-        !*json_field_text(domain->saved, "kernel") &&
-        json_array_size(json_object_get(description, "disks"))) {
-        json_object_del(description, "firmware");
-        json_object_del(description, "firmware_vars");
-    } else if (strcmp(firmware, "uefi") == 0 && !*json_field_text(description, "firmware_vars")) {
-        int r =
-            saved_machine_path(call->runtime_dir, domain->machine, VARIABLES_FILE, path, call->err);
-        if (r)
-            return r;
-        const char *kept = json_field_text(domain->saved, "firmware_vars");
+    if (strcmp(firmware, "uefi") != 0 || *json_field_text(description, "firmware_vars"))
+        return 0;
+    int r = saved_machine_path(call->runtime_dir, domain->machine, VARIABLES_FILE, path, call->err);
+    if (!r)
         json_object_set_new(description, "firmware_vars", json_string(*kept ? kept : path));
-    }
-    return 0;
+    return r;
 }
 
 json_t *definition_merge(struct libvirt_call *call, const struct domain *domain,

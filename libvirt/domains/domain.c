@@ -259,6 +259,11 @@ static void domain_forget(struct domain *domain)
 // data stays, and counts as persistent.
 static int domain_reap(struct libvirt_call *call, struct domain *domain)
 {
+    // The machines of `ferry run --rm` have no labels, and their supervisors remove them.
+    if (!json_object_size(domain->labels)) {
+        domain_forget(domain);
+        return -ENOENT;
+    }
     auto_close int lock = domain->lock ? -1 : domain_lock(call, domain->machine, F_OFD_SETLK);
     domain_forget(domain);
     // Whoever has the lock is about to start or to remove the domain.

@@ -307,6 +307,10 @@ static json_t *reading_metadata(const char *text, const struct xml_node *root)
         at = end ?: root_end;
     }
     byte_writer_bytes(&out, element + head, node->end - node->begin - head);
+    struct xml_node *checked = NULL;
+    if (!out.failed && xml_tree_parse((const char *)out.data, out.length, &checked, NULL))
+        out.failed = true;
+    xml_tree_free(checked);
     json_t *metadata = out.failed ? NULL : json_stringn((const char *)out.data, out.length);
     byte_writer_free(&out);
     return metadata;
@@ -331,7 +335,10 @@ static int reading_convert(const char *text, const struct xml_node *root, struct
     xml->description = json_pack("{s:[], s:[], s:[]}", "disks", "nets", "shares");
     xml->labels = reading_labels(text, root);
     xml->dropped = malloc(2 * APPLIANCE_LIST_SIZE);
-    if (!reading || !xml->description || !xml->labels || !xml->dropped)
+    if (!xml->labels)
+        return error_set(err, EINVAL,
+                         "<metadata> is not well-formed by itself: declare its namespaces there");
+    if (!reading || !xml->description || !xml->dropped)
         return error_set(err, ENOMEM, "out of memory");
     reading->description = xml->description;
     int r = libvirt_domain_read(&reading->appliance, in_place_rules, root, err);

@@ -104,7 +104,10 @@ static void dump_devices(struct xml_writer *xml, const json_t *description, bool
                       "<target type='virtio' name='org.qemu.guest_agent.0'/>\n</channel>");
     if (dump_has(description, "screen")) {
         xml_line(xml, "<input type='tablet' bus='virtio'/>");
-        xml_line(xml, "<graphics type='vnc'>\n<listen type='none'/>\n</graphics>");
+        // Nothing listens. virt-manager takes qemu+unix:// for a remote connection, and then
+        // doesn't ask for the screen's descriptor if the XML says <listen type='none'/> or
+        // 127.0.0.1.
+        xml_line(xml, "<graphics type='vnc' port='-1' autoport='yes' listen='localhost'/>");
         xml_line(xml, "<video>\n<model type='virtio' heads='1' primary='yes'/>\n</video>");
     }
     xml_line(xml, "<memballoon model='%s'/>", dump_has(description, "balloon") ? "virtio" : "none");

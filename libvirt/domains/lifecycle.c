@@ -47,7 +47,7 @@ static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xm
         return r;
     snprintf(domain->name, sizeof(domain->name), "%s", name);
     domain->labels = json_object();
-    if ((uuid_parse(given, &domain->uuid) != 0) && uuid_generate_random(&domain->uuid) != 0)
+    if (uuid_parse(given, &domain->uuid) != 0 && uuid_generate_random(&domain->uuid) != 0)
         return error_set(call->err, EIO, "getrandom() failed");
     return domain_each(call, lifecycle_check_unique, domain);
 }

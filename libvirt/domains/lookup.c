@@ -4,6 +4,7 @@
 #include "host/snapshots/snapshots.h"
 #include "libvirt/domains/domain_xml.h"
 #include "libvirt/procedures.h"
+#include "vmm/boot/firmware_files.h"
 
 // The flags of ConnectListAllDomains. A domain must match one flag of each group that has any.
 enum {
@@ -127,10 +128,16 @@ static int lookup_by_name(struct libvirt_call *call)
 
 static int lookup_get_xml(struct libvirt_call *call, struct domain *domain)
 {
+    json_t *description =
+        domain_description(domain, call->flags & XML_INACTIVE && domain->is_persistent);
+    auto_config struct machine_config config = {0};
     struct xml_writer xml = {0};
-    domain_xml_write(
-        &xml, domain,
-        domain_description(domain, call->flags & XML_INACTIVE && domain->is_persistent));
+    // XML can't say that ferry chooses the firmware by the disks.
+    if (domain_parse_description(description, &config, call->err) == 0) {
+        firmware_choose(&config);
+        json_object_set_new(description, "firmware", json_string(firmware_names[config.firmware]));
+    }
+    domain_xml_write(&xml, domain, description);
     return xml_reply(call, &xml);
 }
 

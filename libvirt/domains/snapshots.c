@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/saved_machine.h"
 #include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshots.h"
 #include "libvirt/domains/domain_xml.h"
@@ -343,6 +344,7 @@ static int domain_snapshots_delete(struct libvirt_call *call, struct domain *dom
             r = snapshot_discard(HOME_OF(call, domain), json_field_text(snapshot, "name"),
                                  call->err);
     }
+    saved_machine_collect_templates(call->runtime_dir);
     return r ? r : snapshot_merge(HOME_OF(call, domain), call->err);
 }
 

@@ -9,6 +9,16 @@ truncate -s 1M "$work/a" "$work/b" "$work/c"
 says "a socket that is in use stays" 1 "*libvirtd or another server listens*" ferry libvirt serve
 says "the host" 0 "*QEMU 0.*x86_64*<domain type='kvm'/>*<value>efi<*" virsh 'version; nodeinfo; capabilities; domcapabilities'
 says "other procedures" 1 "*not supported*" virsh secret-list
+python3 -c 'import os, socket, sys
+listener = socket.socket(socket.AF_UNIX)
+listener.bind(sys.argv[1])
+listener.listen()
+os.set_inheritable(os.dup2(listener.fileno(), 3), True)
+os.execvpe("ferry", ["ferry", "libvirt", "serve"], {**os.environ, "LISTEN_PID": str(os.getpid()), "LISTEN_FDS": "1"})
+' "$work/a unit" >"$work/unit.uri" &
+at_exit "kill $!"
+await grep -q a%20unit "$work/unit.uri"
+check "the socket of a service manager" virsh -c "$(cat "$work/unit.uri")" list
 says "an unknown domain" 1 "*failed to get domain*" virsh domstate nobody
 
 # ---- XML ----
@@ -94,6 +104,7 @@ says "but can't be changed" 1 "*belongs to a cluster*" virsh destroy shop
 says "or replaced" 1 "*'shop' is already defined*" virsh define "$(domain_xml shop idle)"
 
 virsh start setup >/dev/null
+subtests python3 tests/lib/libvirt_hostile.py "${LIBVIRT_DEFAULT_URI#*=}" own "$(virsh domuuid own)"
 kill "$libvirt_server"
 await not virsh list
 check "machines outlive the server" is_state setup running
