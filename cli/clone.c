@@ -266,6 +266,11 @@ static int clone_from_template(struct clone_batch *b, struct error *err)
 
 // ---- the command ----
 
+static void clone_note(const char *text)
+{
+    fprintf(stderr, "%s\n", text);
+}
+
 static int clone_freeze(void *freeze, struct error *err)
 {
     return guest_freeze_begin(freeze, err);
@@ -287,6 +292,7 @@ static int clone_here(const struct clone_options *o, const char *machine, const 
                                              .machine = machine,
                                              .snapshot = snapshot,
                                              .disks_only = o->disks_only,
+                                             .note = isatty(STDERR_FILENO) ? clone_note : NULL,
                                              .freeze = clone_freeze,
                                              .thaw = clone_thaw,
                                              .opaque = &freeze};

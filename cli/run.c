@@ -41,6 +41,7 @@ struct run_options {
     json_t *cpu_time;    // what options change in the description; NULL: nothing
     unsigned file_cards; // the first network cards come from --config
     struct run_command command;
+    struct boot_cache cache;
     bool detach, no_wait;
     int sandbox;
 };
@@ -217,8 +218,8 @@ static int check_restart(const struct run_options *o, struct error *err)
 static int run_check_form(const struct subcommand *command, struct run_options *o, char **arguments,
                           const char **what)
 {
-    static const char *const only_with[] = {"env", "workdir", "tty", "interactive",
-                                            "in",  "out",     NULL};
+    static const char *const only_with[] = {"env", "workdir", "tty",      "interactive",
+                                            "in",  "out",     "no-cache", NULL};
     static const char *const only_without[] = {"detach",     "no-wait", "restart",
                                                "debug-exit", "format",  NULL};
     char **words = o->command.arguments;
@@ -373,7 +374,7 @@ static int run_start(struct run_options *o, bool detach)
     } else {
         request.timeout_ns = o->command.options.timeout_ns;
     }
-    int status = machine_spawn(&o->config, &request, &err);
+    int status = boot_cache_spawn(&o->cache, &o->config, &request, &err);
     if (err.code)
         command_fail(&command_run, &err);
     return status;
@@ -433,12 +434,17 @@ static int run_with_command(struct run_options *o)
     struct error err = {0};
     int status = STATUS_OK;
     if (stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
+        (!o->command.no_cache &&
+         boot_cache_look_up(&o->cache, &o->new_machine, &o->config, &err) != 0) ||
         new_machine_create(&o->new_machine, &o->config, &err) != 0 || stop_signals_status())
         status = command_session_fail(&command_run, NULL, &err);
     else if (run_start(o, true) != STATUS_OK)
         status = stop_signals_status() ?: STATUS_FERRY_FAILED;
     new_machine_end(&o->new_machine, &o->config, status == STATUS_OK);
-    return status ? status : run_command_finish(&o->command, o->common.runtime_dir, &o->config);
+    if (status == STATUS_OK)
+        status = run_command_finish(&o->command, &o->cache, o->common.runtime_dir, &o->config);
+    boot_cache_close(&o->cache);
+    return status;
 }
 
 static int run_machine(struct run_options *o)

@@ -355,7 +355,10 @@ static int create_restored(struct process *p, struct error *err)
         machine_files_close(&p->files);
         return r;
     }
-    return snapshot_load(snapshot, p->machine, p->request->load_whole, p->request->keep_clock, err);
+    const enum machine_gap_kind clock = p->request->is_clone     ? MACHINE_GAP_OF_CLONE
+                                        : p->request->keep_clock ? MACHINE_GAP_NONE
+                                                                 : MACHINE_GAP_BY_DATE;
+    return snapshot_load(snapshot, p->machine, p->request->load_whole, clock, err);
 }
 
 // Makes volumes of storage pools usable on this host. Another host may have created or enlarged

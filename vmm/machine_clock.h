@@ -17,13 +17,18 @@
 #include "vmm/cpu/vcpu.h"
 
 // How far the guest's clock advances for the time during which the guest was stopped.
+enum machine_gap_kind {
+    MACHINE_GAP_MEASURED, // migration: `before_ns`, plus the time since `since_ns`
+                          // (CLOCK_BOOTTIME)
+    MACHINE_GAP_BY_DATE,  // restore: the time since the date in the saved state
+    MACHINE_GAP_NONE,     // restore on request: continues as if no time had passed
+    // A clone: no time passes if ferry-guest sets the date, so that no watchdog or timer of the
+    // guest
+    // fires. Otherwise by the date.
+    MACHINE_GAP_OF_CLONE,
+};
 struct machine_gap {
-    enum {
-        MACHINE_GAP_MEASURED, // migration: `before_ns`, plus the time since `since_ns`
-                              // (CLOCK_BOOTTIME)
-        MACHINE_GAP_BY_DATE,  // restore: the time since the date in the saved state
-        MACHINE_GAP_NONE,     // restore on request: continues as if no time had passed
-    } kind;
+    enum machine_gap_kind kind;
     uint64_t before_ns, since_ns;
 };
 

@@ -6,6 +6,7 @@
 
 #include "vmm/machine_clock.h"
 #include "vmm/machine_counters.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_processor.h"
 
@@ -254,9 +255,12 @@ int machine_state_load(struct machine *m, struct byte_reader *reader, const stru
     int r = load_parts(p, reader, err);
     if (r == 0)
         r = check_complete(p, err);
+    struct machine_gap chosen = *gap;
+    if (gap->kind == MACHINE_GAP_OF_CLONE)
+        chosen.kind = machine_guest_is_open(m) ? MACHINE_GAP_NONE : MACHINE_GAP_BY_DATE;
     if (r == 0)
-        r = machine_state_put(p, gap, err);
-    m->clock_is_wrong = gap->kind == MACHINE_GAP_BY_DATE;
+        r = machine_state_put(p, &chosen, err);
+    m->clock_is_wrong = gap->kind == MACHINE_GAP_BY_DATE || gap->kind == MACHINE_GAP_OF_CLONE;
     for (unsigned i = 0; i < m->vcpus.count; i++)
         vcpu_state_free(&p->vcpus[i]);
     free(p->vcpus);

@@ -253,8 +253,23 @@ static int run_save_results(struct guest_client *client, const struct run_comman
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;
 }
 
+static int run_await_guest(struct guest_client *client, struct boot_cache *cache,
+                           const struct runtime_dir *dir, const struct machine_config *config,
+                           struct error *err)
+{
+    struct error why = {0};
+    if (cache->is_hit)
+        return boot_cache_introduce(cache, client, config, err);
+    int r = guest_boot_await(client, dir, config->name, err);
+    if (!r && !guest_client_state(client).has_migrated &&
+        boot_cache_fill(cache, config->name, &why) != 0)
+        fprintf(stderr, "warning: this boot isn't cached: %s\n", why.message);
+    return r;
+}
+
 static int run_in_guest(struct guest_client *client, const struct run_command *command,
-                        const struct runtime_dir *dir, const struct machine_config *config)
+                        struct boot_cache *cache, const struct runtime_dir *dir,
+                        const struct machine_config *config)
 {
     struct command_options options = command->options;
     struct guest_exit end = {0};
@@ -262,7 +277,7 @@ static int run_in_guest(struct guest_client *client, const struct run_command *c
     options.interactive |= options.terminal || !isatty(STDIN_FILENO);
     guest_client_own_machine(client);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
-    int r = guest_boot_await(client, dir, config->name, &err)
+    int r = run_await_guest(client, cache, dir, config, &err)
                 ?: run_prepare_files(client, command, &err);
     const bool has_run = r == 0;
     if (has_run)
@@ -272,8 +287,8 @@ static int run_in_guest(struct guest_client *client, const struct run_command *c
     return run_save_results(client, command, config, has_run, status);
 }
 
-int run_command_finish(const struct run_command *command, const char *runtime_dir,
-                       const struct machine_config *config)
+int run_command_finish(const struct run_command *command, struct boot_cache *cache,
+                       const char *runtime_dir, const struct machine_config *config)
 {
     struct guest_client *client = NULL;
     struct runtime_dir dir;
@@ -281,7 +296,7 @@ int run_command_finish(const struct run_command *command, const char *runtime_di
     if (runtime_dir_open(&dir, runtime_dir, &err) != 0)
         return command_session_fail(&command_run, NULL, &err);
     const int status = guest_client_open(&client, &dir, config->name, &err) == 0
-                           ? run_in_guest(client, command, &dir, config)
+                           ? run_in_guest(client, command, cache, &dir, config)
                            : command_session_fail(&command_run, NULL, &err);
     run_end_machine(client, &dir, runtime_dir, config);
     guest_client_close(client);

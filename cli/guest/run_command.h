@@ -2,7 +2,7 @@
 #pragma once
 
 #include "cli/guest/command_session.h"
-#include "vmm/config/machine_config.h"
+#include "host/provision/boot_cache.h"
 
 enum { RUN_FILES_LIMIT = 64 };
 
@@ -15,6 +15,7 @@ struct run_command {
     char **arguments; // NULL: there is no command
     struct command_options options;
     struct run_files inputs, outputs;
+    bool no_cache;
 };
 
 // `type` is the struct with the command's values, and `member` its struct run_command.
@@ -22,6 +23,8 @@ struct run_command {
     OPTIONS_COMMAND(type, member.options),                                                         \
         FLAG_OPTION("interactive", type, member.options.interactive,                               \
                     "let the command read standard input also if that is a terminal"),             \
+        FLAG_OPTION("no-cache", type, member.no_cache,                                             \
+                    "boot the image for the command, and keep no template of that boot"),          \
         MEMBER_CALL_OPTION("in", "PATH[:GUESTPATH]", run_command_add_file, type, member.inputs,    \
                            "copy a file or directory into the guest before the command; can be "   \
                            "repeated"),                                                            \
@@ -39,5 +42,5 @@ int run_command_check(const struct run_command *command, struct error *err);
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
 // Runs the command in a machine that has just started, and ends the machine, wherever it is by
 // then. Call stop_signals_begin() before the start. Prints errors, and returns the exit status.
-int run_command_finish(const struct run_command *command, const char *runtime_dir,
-                       const struct machine_config *config);
+int run_command_finish(const struct run_command *command, struct boot_cache *cache,
+                       const char *runtime_dir, const struct machine_config *config);

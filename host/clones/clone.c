@@ -24,9 +24,7 @@ static int clone_use_own_file(const struct new_clone *c, char **member, const ch
 int clone_describe(struct new_clone *c, const char *name, json_t *notes, struct error *err)
 {
     struct machine_config *config = &c->config;
-    if (machine_config_init(config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(config, c->from->description, err);
+    int r = template_describe(c->from, config, err);
     if (!r)
         r = clone_identity_renew(config, name, notes, err);
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
@@ -143,9 +141,7 @@ int clone_introduce(const struct clone_template *from, const struct machine_conf
 {
     struct runtime_dir dir;
     auto_config struct machine_config original = {0};
-    if (machine_config_init(&original) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&original, from->description, err);
+    int r = template_describe(from, &original, err);
     if (r || (r = runtime_dir_open(&dir, from->runtime_dir, err)))
         return r;
     r = clone_identity_give(&dir, config->name, config, &original, login, err);

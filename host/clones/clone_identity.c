@@ -3,6 +3,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
+#include "host/guest/guest_identity.h"
+#include "host/guest/guest_requests.h"
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -17,7 +20,7 @@ int clone_identity_check(const struct machine_config *config, struct error *err)
                 "machine a named network (ferry net create) or `--net user` instead",
                 net->number, net->kind == NET_TAP ? "tap" : "socket", net->interface);
     }
-    return 0;
+    return machine_config_check_raw(config, "the machine can't be cloned", err);
 }
 
 // A clone's guest uses the original's addresses at first. The network's filter drops those frames,
@@ -73,9 +76,56 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
                   : error_set(err, ENOMEM, "out of memory");
 }
 
+int clone_identity_await_boot(struct guest_client *guest, void (*note)(const char *text),
+                              struct error *err)
+{
+    enum { QUIET_MS = 2000, LIMIT_MINUTES = 10 };
+    struct guest_channel *session;
+    int r = guest_watch_boot(guest, &session, err);
+    if (r)
+        return r;
+    session->deadline_ns = clock_monotonic_ns() + NSEC_PER_SEC * 60 * LIMIT_MINUTES;
+    session->silence_ms = QUIET_MS;
+    r = guest_message_expect(session, GUEST_MESSAGE_DONE, err);
+    if (r == -ETIMEDOUT) {
+        if (note)
+            note("waiting for cloud-init to finish");
+        *err = (struct error){0};
+        session->silence_ms = -1;
+        r = guest_message_expect(session, GUEST_MESSAGE_DONE, err);
+    }
+    if (r == -ETIMEDOUT)
+        return error_set(
+            err, ETIMEDOUT,
+            "cloud-init hasn't finished within %d minutes: try again later, or use --disks-only",
+            LIMIT_MINUTES);
+    return guest_client_explain(guest, r, err);
+}
+
+int clone_identity_send(struct guest_client *guest, const struct machine_config *config,
+                        const struct machine_config *original, const json_t *login,
+                        struct error *err)
+{
+    const struct guest_identity identity = {
+        .clone = config,
+        .original = original,
+        .host_key = json_string_value(json_object_get(login, "host_key")),
+        .public_host_key = json_string_value(json_object_get(login, "public_host_key")),
+        .login_key = json_string_value(json_object_get(login, "key"))};
+    return guest_identity_set(guest, &identity, err);
+}
+
 int clone_identity_give(const struct runtime_dir *dir, const char *name,
                         const struct machine_config *config, const struct machine_config *original,
                         const json_t *login, struct error *err)
 {
-    return error_set(err, ENOTCONN, "the guest doesn't run ferry's program");
+    struct guest_client *guest = NULL;
+    int r = config->guest_program ? guest_client_open(&guest, dir, name, err) : 0;
+    if (!r && (!guest || !guest_client_state(guest).program_runs))
+        r = error_set(err, ENOTCONN, "the guest doesn't run ferry-guest");
+    // The random numbers can't wait.
+    if (!r)
+        r = guest_reseed(guest, err) ?: clone_identity_await_boot(guest, NULL, err) ?: clone_identity_send(guest, config, original, login, err);
+    guest_client_close(guest);
+    return r ? error_prefix(err, "giving the guest its identity") : 0;
 }

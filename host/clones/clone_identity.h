@@ -3,10 +3,11 @@
 // Functions with `err` return 0 or -errno with a message.
 #pragma once
 
+#include "host/guest/guest_client.h"
 #include "host/machines/login.h"
-#include "vmm/runtime_dir.h"
 
-// Refuses a machine with a device whose other end only one machine can have, such as a tap.
+// Refuses a machine with a device whose other end only one machine can have, such as a tap, or with
+// a qcow2 disk.
 int clone_identity_check(const struct machine_config *config, struct error *err);
 // Turns a copy of the original's description into a clone's, except for the disks: sets the name,
 // and chooses a UUID and MAC addresses. Removes fixed IP addresses, the right to route, published
@@ -21,3 +22,11 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
 int clone_identity_give(const struct runtime_dir *dir, const char *name,
                         const struct machine_config *config, const struct machine_config *original,
                         const json_t *login, struct error *err);
+
+// The two steps of clone_identity_give(). The first waits until cloud-init has finished, which
+// would otherwise undo the second. It calls `note`, which may be NULL, if that takes a while.
+int clone_identity_await_boot(struct guest_client *guest, void (*note)(const char *text),
+                              struct error *err);
+int clone_identity_send(struct guest_client *guest, const struct machine_config *config,
+                        const struct machine_config *original, const json_t *login,
+                        struct error *err);

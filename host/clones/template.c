@@ -69,27 +69,32 @@ static int template_hold(struct clone_template *t)
 }
 
 // Waits for a command that is making the template with this key. Returns the lock's descriptor, or
-// -1: without the lock, two commands may each make a template.
-static int template_lock_key(const struct clone_template *t, const json_t *key)
+// -errno: without the lock, two commands may each make a template. `command` is F_OFD_SETLKW, or
+// F_OFD_SETLK for -EAGAIN instead of the wait.
+static int template_lock_key(const struct clone_template *t, const json_t *key, int command)
 {
     char path[PATH_MAX];
     auto_free char *text = json_dumps(key, JSON_SORT_KEYS);
     if (!text || template_entry_path(t, "", path, NULL) || data_dir_create(path) ||
         template_entry_path(t, "lock", path, NULL))
-        return -1;
+        return -EIO;
     struct flock range = {.l_type = F_WRLCK, .l_start = crc32c(0, text, strlen(text)), .l_len = 1};
     int fd = open(path, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-    if (fd >= 0)
-        fcntl(fd, F_OFD_SETLKW, &range);
-    return fd;
+    int r = fd < 0 || fcntl(fd, command, &range) != 0 ? -errno : fd;
+    if (r < 0 && fd >= 0)
+        close(fd);
+    return r;
 }
 
-static int template_create_directory(struct clone_template *t, struct error *err)
+static int template_create_directory(struct clone_template *t,
+                                     const struct template_request *request, struct error *err)
 {
     enum { ATTEMPTS = 10 };
     char above[PATH_MAX];
     uint8_t bytes[TEMPLATE_ID_SIZE / 2];
     int r = -ENOENT;
+    if (request->note)
+        request->note("copying the machine to a template");
     // This frees the space that interrupted commands have taken.
     inventory_templates_collect(t->root, false, NULL, &(struct error){0});
     for (int i = 0; i < ATTEMPTS && r == -ENOENT && !(r = random_bytes(bytes, sizeof(bytes)));
@@ -282,10 +287,10 @@ static int template_of_snapshot(struct clone_template *t, const struct template_
         return r;
     const bool has_memory = source.has_memory && !request->disks_only;
     json_auto_t *key = template_key_of_snapshot(&source, has_memory);
-    auto_close int turn = template_lock_key(t, key);
+    auto_close int turn = template_lock_key(t, key, F_OFD_SETLKW);
     if (template_search(t, key))
         return 0;
-    r = template_create_directory(t, err);
+    r = template_create_directory(t, request, err);
     t->has_memory = has_memory;
     t->facts = json_from_fields((const struct json_field[]){
         {"kind", json_string("snapshot")},
@@ -340,7 +345,7 @@ static int template_of_described(struct clone_template *t, const struct template
     char work[PATH_MAX];
     const struct snapshot_home home = {
         .machine = request->machine, .directory = work, .config = config, .is_running = true};
-    int r = clone_identity_check(config, err) ?: template_create_directory(t, err) ?: template_files_path(t->directory, "work", work, err);
+    int r = clone_identity_check(config, err) ?: template_create_directory(t, request, err) ?: template_files_path(t->directory, "work", work, err);
     if (r)
         return r;
     if (mkdir(work, 0700) != 0)
@@ -355,8 +360,25 @@ static int template_of_described(struct clone_template *t, const struct template
     return r ? r : template_write_record(t, err);
 }
 
+// In a clone, cloud-init would have to finish without a network.
+static int template_await_boot(const struct runtime_dir *dir, struct control_client *client,
+                               const struct template_request *request, struct error *err)
+{
+    json_auto_t *summary = NULL;
+    struct guest_client *guest = NULL;
+    int r = running_machine_query(client, request->machine, ACCESS_TIMEOUT_MS, &summary, err);
+    if (r || !json_is_true(json_object_get(summary, "guest_program")) ||
+        strcmp(json_field_text(summary, "state"), "running") != 0)
+        return r;
+    r = guest_client_open(&guest, dir, request->machine, err)
+            ?: clone_identity_await_boot(guest, request->note, err);
+    guest_client_close(guest);
+    return r;
+}
+
 static int template_of_running(struct clone_template *t, const struct template_request *request,
-                               struct control_client *client, struct error *err)
+                               const struct runtime_dir *dir, struct control_client *client,
+                               struct error *err)
 {
     auto_config struct machine_config config = {0};
     struct unknown_devices unknown;
@@ -365,6 +387,8 @@ static int template_of_running(struct clone_template *t, const struct template_r
     const struct error *why = unknown.disk.code ? &unknown.disk : &unknown.card;
     if (!r && why->code)
         r = error_set(err, why->code, "%s", why->message);
+    if (!r && !request->disks_only && !request->cache_key)
+        r = template_await_boot(dir, client, request, err);
     return r ? r : template_of_described(t, request, &config, client, err);
 }
 
@@ -395,20 +419,23 @@ static int template_of_machine(struct clone_template *t, const struct template_r
     struct control_client *client = NULL;
     // A machine takes one snapshot at a time, so commands that clone it take turns.
     json_auto_t *name = json_pack("[s]", request->machine);
-    auto_close int turn = template_lock_key(t, request->cache_key ? request->cache_key : name);
+    auto_close int turn = request->cache_key ? template_lock_key(t, request->cache_key, F_OFD_SETLK)
+                                             : template_lock_key(t, name, F_OFD_SETLKW);
+    if (turn == -EAGAIN)
+        return error_set(err, EALREADY, "another command is making the template");
     if (request->cache_key && template_search(t, request->cache_key))
         return 0;
     int r = runtime_dir_open(&dir, t->runtime_dir, err);
     if (r)
         return r;
     r = machine_client_connect(&dir, request->machine, ACCESS_TIMEOUT_MS, &client, err);
-    runtime_dir_close(&dir);
     if ((r == -ESRCH || r == -ENOENT) && !request->cache_key) {
         *err = (struct error){0};
-        return template_of_stopped(t, request, err);
+        r = template_of_stopped(t, request, err);
+    } else if (!r) {
+        r = template_of_running(t, request, &dir, client, err);
     }
-    if (!r)
-        r = template_of_running(t, request, client, err);
+    runtime_dir_close(&dir);
     control_client_close(client);
     return r;
 }
@@ -422,6 +449,13 @@ int template_open(struct clone_template *t, const struct template_request *reque
         return r;
     return request->snapshot ? template_of_snapshot(t, request, err)
                              : template_of_machine(t, request, err);
+}
+
+int template_describe(const struct clone_template *t, struct machine_config *config,
+                      struct error *err)
+{
+    return machine_config_init(config) ? error_set(err, ENOMEM, "out of memory")
+                                       : machine_config_from_json(config, t->description, err);
 }
 
 void template_close(struct clone_template *t, bool discard)

@@ -23,6 +23,7 @@ struct template_request {
     const char *runtime_dir, *machine;
     const char *snapshot; // NULL: the machine as it is now
     bool disks_only;
+    void (*note)(const char *text); // optional: is told about steps that can take long
     // Optional, for a running machine: called just before and after the template's point in time.
     int (*freeze)(void *opaque, struct error *err);
     void (*thaw)(void *opaque);
@@ -32,12 +33,16 @@ struct template_request {
     const char *image;
 };
 
-// Makes a template, unless the snapshot or the cache's key has one already.
+// Makes a template, unless the snapshot or the cache's key has one already. -EALREADY: another
+// command is making the one for this cache key.
 int template_open(struct clone_template *t, const struct template_request *request,
                   struct error *err);
 // Opens the template with this key. Returns -ENOENT if there is none.
 int template_find(struct clone_template *t, const char *runtime_dir, const json_t *key,
                   struct error *err);
+// Reads t->description. The caller frees `config` even after a failure.
+int template_describe(const struct clone_template *t, struct machine_config *config,
+                      struct error *err);
 // Releases the template. `discard` deletes it, unless a clone needs it.
 void template_close(struct clone_template *t, bool discard);
 // Returns a new JSON value for a key, which changes whenever the file does. `path` may be NULL.

@@ -23,6 +23,7 @@
 #include "migrate/snapshot/snapshot_disks.h"
 #include "vmm/config/machine_offer.h"
 #include "vmm/machine.h"
+#include "vmm/machine_clock.h"
 
 struct snapshot_writer;
 
@@ -74,10 +75,10 @@ int snapshot_check_disks(const struct snapshot_file *file, const struct machine_
 void snapshot_disk_fingerprint(const struct snapshot_file *file, unsigned index, uint64_t *size,
                                uint64_t *changed_ns);
 // Loads RAM and state into a machine of machine_create_incoming(). RAM is mapped from the file, or
-// read completely if `whole`. The guest's clock advances by the time since the snapshot, unless
-// `keep_clock`. The guest gets a new generation ID, because it is a copy.
-int snapshot_load(struct snapshot_file *file, struct machine *machine, bool whole, bool keep_clock,
-                  struct error *err);
+// read completely if `whole`. The guest's clock advances as `clock`
+// says. The guest gets a new generation ID, because it is a copy.
+int snapshot_load(struct snapshot_file *file, struct machine *machine, bool whole,
+                  enum machine_gap_kind clock, struct error *err);
 // Whether the machine was running when the snapshot was taken.
 bool snapshot_was_running(const struct snapshot_file *file);
 // Changes the number of the file's descriptor.

@@ -246,10 +246,10 @@ static int read_region(const struct snapshot_file *f, const struct snapshot_regi
     return 0;
 }
 
-int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole, bool keep_clock,
-                  struct error *err)
+int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole,
+                  enum machine_gap_kind clock, struct error *err)
 {
-    const struct machine_gap gap = {.kind = keep_clock ? MACHINE_GAP_NONE : MACHINE_GAP_BY_DATE};
+    const struct machine_gap gap = {.kind = clock};
     struct guest_memory *memory = machine_memory(machine);
     if (memory->count != f->layout.region_count)
         return error_set(err, EPROTO,

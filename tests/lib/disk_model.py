@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import tempfile
@@ -179,8 +180,8 @@ class Hosts:
             raise Wrong(f"refused without a reason, with status {status}: {message}")
         self.log.append(f"    refused, because {must_refuse or may_refuse}: {message}")
         after = self.stored_data()
-        # Any snapshot command may clear away what an interrupted snapshot has left.
-        if changed := (after - before) | {file for file in before - after if "/snapshots/.partial/" not in file[1]}:
+        # Any snapshot command may clear away what an interrupted snapshot has left, and any command a template that nothing needs.
+        if changed := (after - before) | {file for file in before - after if not re.search(r"/snapshots/\.partial/|/\.templates/", file[1])}:
             raise Wrong(f"ferry {words[0]} has failed, but has changed files\n{sorted(changed)}")
         return False
 

@@ -2,6 +2,7 @@
 # test[12]: soak lab limit=2400 -- login bookworm
 # test[13]: soak lab limit=2400 -- login trixie direct
 # test[migrates-while-it-boots]: soak lab limit=2400 -- phases bookworm
+# test[clones]: soak lab limit=3600 -- clones bookworm direct tests/linux/image_without_agent
 # test[commands]: soak lab limit=2400 -- commands bookworm direct tests/linux/image_without_agent
 # debian_lab.sh TEST SUITE [direct]: puts an image of this Debian into a store on a disk (tests/linux/debian_store), and runs
 # tests/linux/debian_TEST.sh with it in the lab.
@@ -11,7 +12,7 @@ test=$1 suite=$2
 shift
 tests/linux/debian_store "$disk" "$@" || exit 1
 set --
-for program in ssh scp ssh-keygen passt; do
+for program in ssh scp ssh-keygen passt dnsmasq; do
     set -- "$@" --file "$(command -v $program)"
 done
 subtests scripts/lab ${LAB_VERBOSE:+--verbose --env VERBOSE=1} --timeout 5000 --memory 5G --qemu=-drive --qemu="file=$disk,format=raw,if=virtio,snapshot=on" \
