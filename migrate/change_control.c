@@ -15,6 +15,8 @@ int change_control_check(struct machine *machine, struct error *err)
     if (machine_is_held(machine))
         return error_refuse(err, "busy", EBUSY,
                             "a migration, snapshot or backup of this machine is under way");
+    if (state == MACHINE_STOPPED)
+        return error_set(err, EBUSY, "the machine has stopped or migrated");
     if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
         return error_set(err, EBUSY, "the machine is %s", machine_state_name(state));
     if (machine_is_in_doubt(machine))

@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import subprocess
 import sys
 import time
@@ -57,8 +58,9 @@ class Backups:
     def path(self, name):
         return pathlib.Path(self.machine.folder, name)
 
-    def back_up(self):
-        output, ms = timed(FERRY, "backup", "bench", "--to", self.path("repository"), "--runtime-dir", self.path("run"), "--format", "json")
+    def back_up(self, *options):
+        output, ms = timed(FERRY, "backup", "bench", "--to", self.path("repository"), "--runtime-dir", self.path("run"), "--format", "json",
+                           *options)
         summary = json.loads(output)
         return {"backup_ms": ms, "read_mib": summary["read_bytes"] / 2**20, "added_mib": summary["added_bytes"] / 2**20}
 
@@ -81,6 +83,21 @@ class Backups:
         self.write(random.sample(range(0, 1 << 30, 4096), count))
         return self.back_up()
 
+    def latency(self, operation, backs_up):
+        """Another guest gets the disk. Its first 256 MiB are new, so the backup has to store them."""
+        machine, console = self.machine, pathlib.Path(self.machine.file("console.log"))
+        machine.ferry("rm", "--force", "bench")
+        fill(machine.disk, GIB_BLOCKS // 4, BLOCK)
+        machine.start(f"blk mode=bench op={operation} block=4k depth=1 size=64M rate=4 seconds=4", "64M")
+        while backs_up and "p99_us" not in console.read_text():
+            try:
+                self.back_up("--full")
+            except RuntimeError:
+                if "p99_us" not in console.read_text():  # else the guest has just ended
+                    raise
+        wait_for(str(console), r"max_us=\d+ ", LIMIT)
+        return {name: int(value) for name, value in re.findall(r"(p50_us|p99_us|max_us)=(\d+)", console.read_text())}
+
     def case(self, name, title, metrics, subjects):
         return Case(name, title, metrics, subjects, needs_kvm=False, rounds=3, begin=self.begin, end=self.stack.close)
 
@@ -95,4 +112,8 @@ CASES = [
     DENSE.case("backup-scattered", "Writes of 4 KiB at random positions in 1 GiB of data that doesn't compress",
                [Metric("backup_ms", "ms"), *SIZES],
                {f"ferry, {count} writes": lambda count=count: DENSE.scattered(count) for count in (100, 1000)}),
+    *(DENSE.case(f"backup-{operation}s", f"The latency of a guest that {operation}s 1,000 random blocks of 4 KiB a second",
+                 [Metric("p50_us", "us"), Metric("p99_us", "us", goal=(1.2, "no backup")), Metric("max_us", "us")],
+                 {"ferry, during backups": lambda operation=operation: DENSE.latency(operation, True),
+                  "no backup": lambda operation=operation: DENSE.latency(operation, False)}) for operation in ("read", "write")),
 ]

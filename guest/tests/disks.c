@@ -4,7 +4,7 @@
 //
 //   do=list                                   prints the size and the checksum of each disk
 //   do=write disk=ID at=N count=N value=N     fills sectors with a 64-bit value, and flushes. The
-//                                             value 0 makes a hole.
+//                                             value 0 makes a hole. flush=0: no flush.
 //   do=churn disk=ID                          writes single sectors until the next command
 //
 // Each answer repeats the command's tag=. Disks may be added at any time, and are ejected when the
@@ -131,7 +131,8 @@ static void disk_run_command(struct disk *disk, const char *tag)
     } else if (option_is("disk", disk->id)) {
         disk_fill(disk, option_number("at", 0), option_number("count", 1),
                   option_number("value", 0));
-        disk_do(disk, BLK_FLUSH, 0, 0, 0);
+        if (option_number("flush", 1))
+            disk_do(disk, BLK_FLUSH, 0, 0, 0);
     }
 }
 

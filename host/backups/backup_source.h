@@ -64,7 +64,8 @@ int backup_source_plan(struct backup_source *source, unsigned disk, const char *
 // call. If put() doesn't get this blob later, the blob must equal that of the earlier backup.
 int backup_source_read(struct backup_source *source, unsigned disk, uint64_t offset,
                        const uint8_t **data, struct error *err);
-// Passes the planned disks to put(). Call it once.
+// Passes the planned disks to put(). Call it once. It lowers the calling thread's priority for
+// good.
 int backup_source_copy(struct backup_source *source, const struct backup_source_options *options,
                        struct error *err);
 // A spot check has failed: voids the disk's map, so that no snapshot or other backup relies on it.

@@ -26,8 +26,9 @@ enum {
     SMALL_REST = 64 << 20, // bytes that aren't worth another round
     SETBACKS = 3,          // rounds without progress, or full buffers, before the backup fails
     SLOWED_SETBACKS = 24,
-    COLLISIONS = 20,        // with a snapshot or backup that has begun just before the last changes
-    LEAST_LIMIT = 16 << 10, // bytes per second
+    COLLISIONS = 20, // with a snapshot or backup that has begun just before the last changes
+    VARIABLES_LIMIT = 16 << 20, // bytes
+    LEAST_LIMIT = 16 << 10,     // bytes per second
 };
 
 // ---- calls ----
@@ -246,7 +247,7 @@ static unsigned source_buffer_add(struct source_buffer *buffer, const char *key,
     if (err->code)
         return 0;
     int fd = is_large ? open(source_buffer_directory(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0600)
-                      : memfd_create(key, MFD_CLOEXEC);
+                      : memfd_create(key, MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0) {
         error_set_errno(err, errno, "creating the buffer for the last changes in '%s' (TMPDIR)",
                         source_buffer_directory());
@@ -265,6 +266,7 @@ static unsigned source_buffer_add_small(struct source_buffer *buffer, const char
     return source_buffer_add(buffer, "copy", false, err);
 }
 
+// Call source_buffer_close() even after a failure.
 static int source_buffer_create(struct source_buffer *buffer, const struct backup_source *source,
                                 struct error *err)
 {
@@ -272,6 +274,7 @@ static int source_buffer_create(struct source_buffer *buffer, const struct backu
                                             .block_size = BACKUP_SOURCE_BLOB};
     const struct backup_reading *b = source->reading;
     char map[PATH_MAX];
+    *buffer = (struct source_buffer){.count = 1, .files = json_array()};
     for (unsigned i = 0; i < b->config->disk_count; i++) {
         const char *path = b->disks[i].config->path;
         if (!source_running_follows(&b->disks[i]))
@@ -289,6 +292,13 @@ static int source_buffer_create(struct source_buffer *buffer, const struct backu
     if (b->config->firmware_vars)
         buffer->variables = source_buffer_add_small(buffer, b->config->firmware_vars, err);
     return -err->code;
+}
+
+static void source_buffer_close(struct source_buffer *buffer)
+{
+    while (--buffer->count)
+        cleanup_close(&buffer->fds[buffer->count]);
+    json_decref(buffer->files);
 }
 
 static int source_buffer_await(int fd, struct error *err)
@@ -370,12 +380,23 @@ static int source_buffer_plan(const struct source_buffer *buffer, struct source_
     return r;
 }
 
+static int source_buffer_take_variables(struct source_buffer *buffer, struct backup_source *source,
+                                        struct error *err)
+{
+    int *fd = &buffer->fds[buffer->variables];
+    if (fcntl(*fd, F_ADD_SEALS, F_SEAL_GROW) != 0 || lseek(*fd, 0, SEEK_END) > VARIABLES_LIMIT)
+        return error_set(err, EPROTO, "the machine's UEFI variables are too large");
+    source->variables_fd = *fd;
+    *fd = -1;
+    return 0;
+}
+
 // Lets the machine copy its last changes and pause for a moment. They are the next round.
 static int source_running_take_moment(struct backup_source *source, struct error *err)
 {
     struct backup_reading *b = source->reading;
-    json_auto_t *files = json_array(), *answer = NULL;
-    struct source_buffer buffer = {.count = 1, .files = files};
+    json_auto_t *answer = NULL;
+    struct source_buffer buffer;
     int r = source_buffer_create(&buffer, source, err);
     if (!r)
         r = source_buffer_fill(&buffer, b, &answer, err);
@@ -389,12 +410,10 @@ static int source_running_take_moment(struct backup_source *source, struct error
             r = source_buffer_plan(&buffer, &b->disks[i], i, err);
     }
     source->paused_ns = json_field_number(answer, "paused_ns");
+    if (!r && buffer.variables)
+        r = source_buffer_take_variables(&buffer, source, err);
     b->has_moment = !r;
-    for (unsigned i = 1; i < buffer.count; i++)
-        if (!r && i == buffer.variables)
-            source->variables_fd = buffer.fds[i];
-        else
-            close(buffer.fds[i]);
+    source_buffer_close(&buffer);
     return r;
 }
 
@@ -469,7 +488,10 @@ int source_running_copy(struct backup_source *source, struct error *err)
 {
     struct backup_reading *b = source->reading;
     struct source_progress progress = {.last = UINT64_MAX};
-    int r = 0;
+    // If there can be no buffer, the backup fails before it has read for hours.
+    struct source_buffer trial;
+    int r = source_buffer_create(&trial, source, err);
+    source_buffer_close(&trial);
     while (!r && !b->has_moment)
         r = source_running_step(source, &progress, err);
     if (b->limit) // after a failure, the limit ends by itself

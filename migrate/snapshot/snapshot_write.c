@@ -397,6 +397,8 @@ static void *snapshot_writer_main(void *opaque)
     s->code = rc < 0 ? rc : write_rest(s, &s->err);
     if (!s->disks.buffer_limit)
         snapshot_explain_lack_of_space(&s->err);
+    else if (s->code < 0 && atomic_load(&s->output.cancelled))
+        error_set(&s->err, EBUSY, "the machine has stopped");
     machine_throttle(s->machine, 0);
     dirty_log_stop(&s->log);
     loop_call(s->main, snapshot_writer_release_on_main, s);

@@ -83,5 +83,8 @@ class Guest:
         self.ask(f"do=churn disk={disk_id}")
 
     def end_churn(self, data):
-        for number in range(1, int(self.ask("")[-1]["churned"]) + 1):
+        """Returns the number of writes."""
+        writes = int(self.ask("")[-1]["churned"])
+        for number in range(1, writes + 1):
             fill(data, number * CHURN_STRIDE % (len(data) // SECTOR), 1, number)
+        return writes

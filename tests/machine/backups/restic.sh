@@ -1,12 +1,13 @@
 #!/bin/sh
 # test: quick kvm
-# test[newer]: soak kvm -- newer
+# test[newer]: soak kvm namespaces -- newer
 # restic checks, restores, prunes and copies ferry's backups, and ferry reads what restic has rewritten.
 . tests/lib/backup.sh
 if [ "${1:-}" = newer ]; then
     command -v micromamba >/dev/null || skip_all "a newer restic" "needs micromamba"
     require "conda-forge's restic is installed" env -u LD_PRELOAD micromamba create -q -y -p "$work/conda" -c conda-forge 'restic>=0.18'
     PATH=$work/conda/bin:$PATH
+    check "it agrees with the model of disks" tests/machine/disks/random_backups.py --seed 9500 --runs 3 --shrink 0
     rm -r "$repository" # so that this restic creates it
 fi
 back_up() { ferry backup web --to "$repository" "$@"; }
