@@ -157,6 +157,7 @@ install: all
 	    $(BASH_DIR) $(ZSH_DIR) $(FISH_DIR))
 	install -m 755 $(PROGRAMS) $(DESTDIR)$(PREFIX)/bin
 	install -D -m 755 -t $(DESTDIR)$(PREFIX)/libexec/ferry $(MACHINE_PROGRAM) $(HEARTBEAT_PROGRAM)
+	for file in $(BENCH_PROGRAM_FILES); do install -D -m 644 $$file $(DESTDIR)$(PREFIX)/libexec/ferry/$$file || exit; done
 	install -m 644 docs/man/*.1 $(DESTDIR)$(PREFIX)/share/man/man1
 	install -m 644 $(UNITS) $(DESTDIR)$(UNIT_DIR)
 	sed -i 's,/usr/bin/,$(PREFIX)/bin/,' $(UNITS:packaging/systemd/%=$(DESTDIR)$(UNIT_DIR)/%)

@@ -1,15 +1,22 @@
-"""What benchmark cases are made of: repetitions in turns, processes and their memory, and statistics."""
+"""What benchmark cases are made of: cases, processes and their memory.
+
+Rounds, statistics and plots are in ferry-bench/measuring/, which importing this module makes available.
+"""
 
 import os
 import re
 import resource  # not used by name: os.wait4 imports it, and the lab has only what is loaded beforehand
 import select
 import signal
-import statistics
 import subprocess
+import sys
 import time
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+sys.path.append(os.path.join(ROOT, "ferry-bench"))
+
+from measuring.rounds import interleave
+
 BUILD = os.environ.get("FERRY_BUILD", os.path.join(ROOT, "build"))
 FERRY = os.path.join(BUILD, "ferry")
 GUEST = os.path.join(BUILD, "guest/testguest-pvh.elf")
@@ -40,42 +47,29 @@ class Case:
         self.needs_kvm, self.rounds, self.begin, self.end = needs_kvm, rounds, begin, end
 
     def run(self, rounds, say):
-        """A round measures each subject once; whoever was first is last in the next one, so that what the host does
-        meanwhile meets all alike. The first round only warms up: file caches, and the loads of programs."""
+        """The first round only warms up: file caches, and the loads of programs."""
         values, missing = {name: [] for name in self.subjects}, {}
-        order = list(self.subjects)
         rounds = min(self.rounds or rounds, rounds)
         if self.begin:
             self.begin()
         try:
-            for number in range(rounds + 1 if rounds > 1 else 1):
-                for name in order:
-                    if name in missing:
-                        continue
-                    try:
-                        measured = self.subjects[name]()
-                    except Unavailable as why:
-                        missing[name] = f"left out: {why}"
-                    except (RuntimeError, OSError, subprocess.SubprocessError) as why:
-                        missing[name] = f"FAILED: {why}"
-                    if name in missing:
-                        say(f"{self.name}: {name} {missing[name]}")
-                        continue
-                    if number or rounds == 1:
-                        values[name].append(measured)
-                order = order[1:] + order[:1]
+            for number, name in interleave(self.subjects, rounds + 1 if rounds > 1 else 1):
+                if name in missing:
+                    continue
+                try:
+                    measured = self.subjects[name]()
+                except Unavailable as why:
+                    missing[name] = f"left out: {why}"
+                except (RuntimeError, OSError, subprocess.SubprocessError) as why:
+                    missing[name] = f"FAILED: {why}"
+                if name in missing:
+                    say(f"{self.name}: {name} {missing[name]}")
+                elif number or rounds == 1:
+                    values[name].append(measured)
         finally:
             if self.end:
                 self.end()
         return {"case": self.name, "title": self.title, "rounds": rounds, "values": values, "missing": missing}
-
-
-def summary(numbers):
-    """Median, and the spread as the quarters on both sides of it and the ends."""
-    ordered = sorted(numbers)
-    quarters = statistics.quantiles(ordered, n=4, method="inclusive") if len(ordered) > 1 else ordered * 3
-    return {"median": statistics.median(ordered), "low": quarters[0], "high": quarters[2],
-            "min": ordered[0], "max": ordered[-1], "count": len(ordered)}
 
 
 # ---- processes ----

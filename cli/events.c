@@ -48,7 +48,8 @@ static void events_print_one(const json_t *event, int format)
         output_json_line(event);
         return;
     }
-    const json_t *data = json_object_get(event, "data");
+    json_t *data = json_object_get(event, "data");
+    json_object_del(data, "stats"); // too long for a line of text
     char *text = json_object_size(data) ? json_dumps(data, JSON_COMPACT | JSON_ENSURE_ASCII) : NULL;
     printf("%s %s%s%s\n", output_text_of(event, "time"), output_text_of(event, "event"),
            text ? " " : "", text ? text : "");

@@ -9,8 +9,9 @@
 #include "base/text/base64.h"
 #include "cli/access/agent_access.h"
 #include "cli/commands.h"
-#include "cli/guest/command_session.h"
+#include "cli/guest/command_report.h"
 #include "cli/guest/guest_access.h"
+#include "cli/guest/run_command.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/text/guest_text.h"
 #include "host/machines/saved_machine.h"
@@ -19,6 +20,7 @@ enum {
     INPUT_LIMIT = 16 << 20,
     POLL_FIRST_MS = 5,
     POLL_LAST_MS = 500,
+    KILL_MS = 60000,
     PROGRAM_START_MS = 10000,
 };
 
@@ -28,6 +30,9 @@ enum {
 struct exec_options {
     struct common_options common;
     struct command_options command;
+    struct run_files inputs;
+    bool kill;
+    uint64_t started_fd; // is closed when the command starts, for `ferry bench --at`; 0: none
 };
 
 // ---- QEMU's agent: the command's start ----
@@ -231,26 +236,40 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
 {
     struct guest_access access = {0};
     struct guest_exit end = {0};
+    struct command_report report = {0};
+    const struct run_command files = {.options = o->command, .inputs = o->inputs};
     struct error err = {0};
     const char *name = arguments[0];
-    int r = stop_signals_begin(o->command.timeout_ns, &err);
+    int r = run_command_check(&files, &err)
+                ?: command_report_open(&report, &o->command, o->common.runtime_dir, name,
+                                       arguments + 1, &err);
+    if (!r)
+        r = stop_signals_begin(o->command.timeout_ns, &err);
     if (!r)
         r = guest_access_open(&access, &o->common, name, &err);
     if (r == -ENOTSUP)
-        error_prefix(&err,
-                     "QEMU's agent has no --env, --workdir, --user and --tty: use `ferry ssh`");
+        error_prefix(&err, "QEMU's agent has only --interactive and --timeout: use `ferry ssh`");
     if (!r && (r = guest_client_await_program(access.client, PROGRAM_START_MS, &err)) == -ETIMEDOUT)
         error_set(&err, ENOTCONN,
                   "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
                   "%s), or has no cloud-init",
                   name, name);
+    const bool kills = !r && o->kill;
+    if (kills)
+        guest_client_own_machine(access.client);
+    if (o->started_fd)
+        close((int)o->started_fd);
     if (!r)
-        r = command_session_run(access.client, &o->command, arguments + 1, &end, &err);
+        r = run_command_copy_inputs(access.client, &files, &err)
+                ?: command_report_run(&report, access.client, &o->command, arguments + 1, &end,
+                                      &err);
     const int status = r || stop_signals_status()
                            ? command_session_fail(command, access.client, &err)
                            : end.status;
+    if (kills && !guest_client_kill_machine(access.client, KILL_MS))
+        fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
     guest_access_close(&access);
-    return status;
+    return command_report_end(&report, command, status);
 }
 
 static int exec_run_command(const struct subcommand *command, const struct exec_options *o,
@@ -259,8 +278,8 @@ static int exec_run_command(const struct subcommand *command, const struct exec_
     const struct command_options *wanted = &o->command;
     json_auto_t *summary = guest_access_query(&o->common, arguments[0]);
     const json_t *program = json_object_get(summary, "guest_program");
-    const bool needs_program =
-        *wanted->environment || wanted->directory || wanted->user || wanted->terminal;
+    const bool needs_program = *wanted->environment || wanted->directory || wanted->user ||
+                               wanted->terminal || wanted->report || o->inputs.count || o->kill;
     if (!needs_program && !json_is_true(program) &&
         (!program || json_is_true(json_object_get(summary, "agent"))))
         return exec_by_agent(command, o, arguments);
@@ -296,6 +315,16 @@ static const struct option_spec options[] = {
                 .letter = 'u'),
     TIMEOUT_OPTION("timeout", "TIME", struct exec_options, command.timeout_ns,
                    "end the command after this time, with the exit status 124"),
+    MEMBER_CALL_OPTION(
+        "in", "PATH[:GUESTPATH]", run_command_add_file, struct exec_options, inputs,
+        "first copy a file or directory into the guest, as `ferry run` does; can be repeated",
+        .excludes = "user"),
+    OPTION_REPORT(struct exec_options, command.report, .scope = OPTION_HERE),
+    FLAG_OPTION("kill", struct exec_options, kill,
+                "kill the machine when the command has ended, also on the target of a migration",
+                .scope = OPTION_HERE),
+    NUMBER_OPTION("started-fd", "N", struct exec_options, started_fd, NULL, .min = 3,
+                  .max = INT_MAX),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},

@@ -44,6 +44,7 @@ static const struct subcommand *const commands[] = {
     &command_top,
     &command_stats,
     &command_events,
+    &command_bench,
 
     &command_snapshot,
     &command_restore,

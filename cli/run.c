@@ -16,6 +16,7 @@
 #include "cli/guest/stop_signals.h"
 #include "cli/options/cpu_options.h"
 #include "cli/options/lease_option.h"
+#include "cli/report/machine_report.h"
 #include "cli/snapshots/snapshots.h"
 #include "cli/start.h"
 #include "cli/text/image_progress.h"
@@ -102,6 +103,15 @@ static const struct option_spec run_options[] = {
     OPTIONS_MACHINE(struct run_options, config),
     OPTIONS_NEW_MACHINE(struct run_options, config, new_machine.options),
     CPU_OPTIONS(struct run_options, cpu_time),
+    MEMBER_CALL_OPTION("io-affinity", "CPUS", host_tuning_set_io_affinity, struct run_options,
+                       config.tuning, "host CPUs for the I/O threads of the devices, such as 2-3"),
+    MEMBER_CALL_OPTION(
+        "numa-node", "N", host_tuning_set_numa_node, struct run_options, config.tuning,
+        "use only the memory of this NUMA node, and without --cpu-... options only its CPUs"),
+    FLAG_OPTION("prealloc", struct run_options, config.tuning.prealloc,
+                "allocate all RAM at the start, and keep it"),
+    FLAG_OPTION("hugepages", struct run_options, config.tuning.hugepages,
+                "take the RAM from the host's reserved huge pages of 2 MiB", .implies = "prealloc"),
     FLAG_OPTION(
         "balloon", struct run_options, config.balloon,
         "add a balloon: `ferry balloon` can take memory back, and the host gets free pages"),
@@ -123,6 +133,7 @@ static const struct option_spec run_options[] = {
                 "remove the machine with its disk, its logs and its description when it has ended"),
     CALL_OPTION("config", "FILE", read_config,
                 "a description that `ferry inspect` printed; later options override it"),
+    OPTION_REPORT(struct run_options, command.options.report),
     FLAG_OPTION("detach", struct run_options, detach,
                 "run in the background: return when the machine runs, or, with an image, when "
                 "users can log in",
@@ -374,7 +385,13 @@ static int run_start(struct run_options *o, bool detach)
     } else {
         request.timeout_ns = o->command.options.timeout_ns;
     }
-    int status = boot_cache_spawn(&o->cache, &o->config, &request, &err);
+    if (o->command.options.report && !o->command.arguments)
+        request.observer = machine_report_start_observer(o->command.options.report,
+                                                         request.runtime_dir, &o->config, &err);
+    int status = request.observer < 0 ? start_failure_status(&o->config)
+                                      : boot_cache_spawn(&o->cache, &o->config, &request, &err);
+    if (request.observer > 0)
+        close(request.observer);
     if (err.code)
         command_fail(&command_run, &err);
     return status;
@@ -431,6 +448,7 @@ static int run_log_in(const struct run_options *o)
 
 static int run_with_command(struct run_options *o)
 {
+    o->command.options.image_digest = o->new_machine.image.digest;
     struct error err = {0};
     int status = STATUS_OK;
     if (stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||

@@ -1,6 +1,7 @@
 // ferry stats
 #include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "base/units.h"
@@ -138,6 +139,32 @@ static int stats_one(struct machine_link *link, void *opaque, struct error *err)
     return r;
 }
 
+// Returns the last counters of an ended machine of this host as a new object, or NULL.
+static json_t *stats_of_ended(const struct common_options *common, const char *name)
+{
+    struct runtime_dir dir;
+    if (!name_is_valid(name) || runtime_dir_open(&dir, common->runtime_dir, &(struct error){0}))
+        return NULL;
+    json_auto_t *end = runtime_dir_read_exit(&dir, name);
+    runtime_dir_close(&dir);
+    json_t *stats = json_object_get(end, "stats");
+    const bool has_migrated = strcmp(output_text_of(end, "reason"), "migrated") == 0;
+    return json_is_object(stats) && !has_migrated ? json_incref(stats) : NULL;
+}
+
+static int stats_act(const struct subcommand *command, void *values, struct error *err)
+{
+    struct stats_options *o = values;
+    const char *name = o->common.arguments[0];
+    json_auto_t *stats = stats_of_ended(&o->common, name);
+    if (stats && machine_access_find(command, &o->common, name, err))
+        return -err->code;
+    if (!stats || o->common.in_cluster)
+        return command_run_on_machines(command, &o->common);
+    print_stats(o, stats);
+    return STATUS_OK;
+}
+
 static const struct option_spec options[] = {
     FLAG_OPTION("watch", struct stats_options, watch, "print every second until the machine ends",
                 .letter = 'w'),
@@ -150,8 +177,10 @@ const struct subcommand command_stats = {
     .name = "stats",
     .arguments = "NAME",
     .summary = "prints counters of a machine's CPUs, memory and devices",
+    .details = "A machine of this host that has ended keeps its last counters.",
     .examples = "ferry stats web --watch\n",
     .options = options,
     OPTION_VALUES(struct stats_options),
     .machines = &(const struct machine_command){.on_link = stats_one},
+    .act = stats_act,
 };

@@ -9,11 +9,13 @@
 #include "cli/guest/guest_access.h"
 #include "cli/guest/guest_boot.h"
 #include "cli/guest/stop_signals.h"
+#include "cli/report/machine_report.h"
 #include "cli/text/output.h"
 
 struct wait_options {
     struct common_options common;
     int status; // exit status of the last machine that ended
+    const char *report;
     bool ready, has_timed_out;
     uint64_t timeout_ns, deadline_ns; // for all machines together
 };
@@ -24,6 +26,7 @@ static const struct option_spec wait_options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct wait_options, timeout_ns,
                    "give up after this time, with the exit status 124; the machines keep running",
                    .max = INT64_MAX),
+    OPTION_REPORT(struct wait_options, report, .scope = OPTION_HERE, .excludes = "ready"),
     OPTIONS_COMMON,
     {0},
 };
@@ -93,6 +96,10 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
     struct wait_options *o = opaque;
     if (o->ready)
         return wait_until_ready(dir, name, o, err);
+    auto_report struct run_report report = {0};
+    if (o->report && (run_report_open_named(&report, o->report, o->common.runtime_dir, name, err) ||
+                      machine_report_follow(&report, dir, name, o->deadline_ns, err)))
+        return -err->code;
     while (!machine_client_await_end(dir, name, clock_poll_ms(wait_time_left(o))))
         if (!wait_time_left(o))
             return wait_give_up(o, name, err);
@@ -139,6 +146,8 @@ static int wait_in_cluster(const char *name, void *opaque, struct error *err)
 static int wait_for_machines(const struct subcommand *command, void *values, struct error *err)
 {
     struct wait_options *o = values;
+    if (o->report && o->common.arguments[1])
+        return options_usage_error(command, "--report is for one machine");
     o->deadline_ns = o->timeout_ns ? clock_monotonic_ns() + o->timeout_ns : UINT64_MAX;
     if (o->ready && stop_signals_begin(o->timeout_ns, err) != 0)
         return -err->code;

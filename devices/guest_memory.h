@@ -35,6 +35,9 @@ struct guest_memory {
     struct guest_memory_region regions[GUEST_MEMORY_REGIONS]; // ascending, not overlapping
     unsigned count;
     atomic_bool logging;
+    // All pages are allocated, and must not be discarded. They may be huge pages, of which
+    // MADV_DONTNEED silently leaves a partly covered one as it is.
+    bool is_preallocated;
 };
 
 void guest_memory_init(struct guest_memory *mem);

@@ -26,6 +26,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
 #include "host/machines/supervisor.h"
+#include "host/machines/tuning.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
 #include "vmm/boot/firmware_files.h"
@@ -198,6 +199,8 @@ static int enter_sandbox(struct process *p, struct error *err)
     int r = doctor_ring0_is_native(p->files.kvm_fd, &p->dir, &p->files.ring0_native, err);
     if (!r)
         r = prepare_cpu_time(p, err);
+    if (!r)
+        r = tuning_bind_process(p->config, err);
     if (r)
         return r;
     allowed.cgroups =
@@ -374,7 +377,7 @@ static int activate_disks(const struct process *p, struct error *err)
 
 int machine_creation_machine(struct process *p, struct error *err)
 {
-    int prepared = activate_disks(p, err);
+    int prepared = tuning_check_host(p->config, err) ?: activate_disks(p, err);
     if (p->request->lease)
         p->ssh_port = p->saving.former_ssh_port;
     if (!prepared && p->request->lease)

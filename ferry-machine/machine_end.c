@@ -1,12 +1,16 @@
 #include "ferry-machine/machine_end.h"
 
+#include <errno.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
+#include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/options.h"
 #include "base/text/utc.h"
+#include "base/wait_ready.h"
 #include "host/machines/start_request.h"
 #include "vmm/control/control.h"
 
@@ -95,4 +99,17 @@ void machine_end_report(const struct machine_end *end)
     else if (reason == MACHINE_STOP_FAILED)
         fprintf(stderr, "ferry: run: '%s' could not continue: `ferry logs --vmm %s` says why\n",
                 end->config->name, end->config->name);
+}
+
+bool machine_end_await_observer(int observer)
+{
+    struct error answer = {0};
+    if (wait_ready(observer, POLLIN, clock_monotonic_ns() + 30 * NSEC_PER_SEC) < 0 ||
+        read(observer, answer.message, sizeof(answer.message) - 1) <= 0)
+        error_set(&answer, EIO, "--report: the process that writes the report has ended or hangs");
+    if (!*answer.message)
+        return true;
+    log_error("%s", answer.message);
+    fprintf(stderr, "ferry: run: %s\n", answer.message);
+    return false;
 }

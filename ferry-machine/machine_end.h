@@ -26,3 +26,6 @@ void machine_end_write(const struct machine_end *end, int status);
 // Writes exit.json for the target of a migration in a cluster that has never run its guest. With
 // this proof, the agent returns the machine to the source.
 void machine_end_write_not_started(const struct runtime_machine *runtime, uint64_t epoch);
+// Waits until the observer (start_request.observer) has read exit.json and written its report.
+// Close the control socket first. Prints and logs a failure, and then returns false.
+bool machine_end_await_observer(int observer);

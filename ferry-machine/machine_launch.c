@@ -47,7 +47,7 @@ static void on_detached_start(void *opaque, const char *name)
 }
 
 // Runs in the child and becomes the machine. The only descriptors that it keeps from the caller are
-// the report's pipe, the snapshot and the record of migrations.
+// the report's pipe, the snapshot, the record of migrations and the observer's socket.
 static int run_detached(struct machine_config *config, struct start_request *request, int report_fd)
 {
     // The report's pipe gets the first descriptor, the others the next ones. ASIDE_FD keeps them
@@ -57,8 +57,10 @@ static int run_detached(struct machine_config *config, struct start_request *req
     struct error err = {0};
     if (request->snapshot)
         snapshot_move_fd(request->snapshot, ASIDE_FD);
-    if (request->record)
-        request->record = fcntl(request->record, F_DUPFD_CLOEXEC, ASIDE_FD);
+    int *const kept[] = {&request->record, &request->observer, NULL};
+    for (int *const *fd = kept; *fd; fd++)
+        if (**fd)
+            **fd = fcntl(**fd, F_DUPFD_CLOEXEC, ASIDE_FD);
     int null_fd = open("/dev/null", O_RDWR);
     dup2(null_fd, STDIN_FILENO);
     dup2(null_fd, STDOUT_FILENO);
@@ -68,10 +70,9 @@ static int run_detached(struct machine_config *config, struct start_request *req
     int first_unused = KEPT_FD + 1;
     if (request->snapshot)
         snapshot_move_fd(request->snapshot, first_unused++);
-    if (request->record) {
-        dup3(request->record, first_unused, O_CLOEXEC);
-        request->record = first_unused++;
-    }
+    for (int *const *fd = kept; *fd; fd++)
+        if (**fd)
+            **fd = dup3(**fd, first_unused++, O_CLOEXEC);
     close_range((unsigned)first_unused, ~0U, 0);
     request->started = on_detached_start;
     // `request` isn't used after machine_process_run() returns, so it can point to a local

@@ -482,6 +482,10 @@ static int process_start(struct process *p, struct error *err)
         return r;
     if (p->request->incoming)
         return start_incoming(p, err);
+    // Before the guest's first instruction, so that the observer can trust the name.
+    if (p->request->observer &&
+        write(p->request->observer, p->config->name, strlen(p->config->name)) < 0)
+        return error_set_errno(err, errno, "--report: reaching the process that writes the report");
     r = start_or_wait(p, err);
     if (r)
         return r;
@@ -504,7 +508,8 @@ static void close_handle(uv_handle_t *handle, void *opaque)
 }
 
 // Cleans up in reverse order. Members that process_start() didn't get to are NULL.
-static void process_clean_up(struct process *p, enum supervisor_report end)
+// Returns false if the file of --report is missing.
+static bool process_clean_up(struct process *p, enum supervisor_report end)
 {
     bool is_temporary = p->config->temporary && end != SUPERVISOR_ELSEWHERE;
     bool has_arrived_offline = p->request->offline && p->request->incoming;
@@ -522,6 +527,8 @@ static void process_clean_up(struct process *p, enum supervisor_report end)
         close(p->changes_fd);
     struct guest_hub *guest_hub = machine_guest_release(p->machine);
     machine_destroy(p->machine);
+    const bool is_reported = !p->request->observer || end == SUPERVISOR_NOT_STARTED ||
+                             machine_end_await_observer(p->request->observer);
     cpu_control_unprepare(&p->cpu);
     execution_trace_close(p->trace);
     console_hub_destroy(p->hub);
@@ -559,6 +566,7 @@ static void process_clean_up(struct process *p, enum supervisor_report end)
     runtime_dir_close(&p->dir);
     // Clients learn of the end only now, when nothing of the machine is left.
     guest_hub_finish(guest_hub);
+    return is_reported;
 }
 
 // Large buffers that begin as zeros, and are used only in part or for a short time, get a mapping
@@ -639,6 +647,5 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         // connection closes.
         machine_end_write(&what, status);
     }
-    process_clean_up(&p, end);
-    return status;
+    return process_clean_up(&p, end) ? status : start_failure_status(config);
 }

@@ -141,6 +141,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
                                       .again = machine_program_flag(document, "again"),
                                       .offline = machine_program_flag(document, "offline"),
                                       .record = (int)json_field_number(document, "record"),
+                                      .observer = (int)json_field_number(document, "observer"),
                                       .lease = lease ? &parsed->lease : NULL,
                                       .expected = &parsed->expected,
                                       .sandbox_off = machine_program_flag(document, "sandbox_off")};
@@ -153,6 +154,8 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
     if (grants_init(&parsed->grants) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_program_read_description(parsed, err);
+    if (request->observer)
+        fcntl(request->observer, F_SETFD, FD_CLOEXEC);
     if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)
         r = error_set_errno(err, errno, "the record of the start request");
     if (r || !lease)

@@ -484,6 +484,7 @@ void grants_take_settings(const struct machine_config *record, struct machine_co
     config->restart_limit = record->restart_limit;
     config->temporary = record->temporary;
     config->force = record->force;
+    config->tuning = record->tuning;
     config->cpu_time = record->cpu_time;
     // The machine may have got fewer vCPUs since this host has saved its description.
     for (unsigned i = config->cpus; i < CPU_SETTINGS_VCPUS; i++)

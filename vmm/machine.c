@@ -367,7 +367,7 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     rc = kvm_create_vm(&m->kvm, m->layout->kvm_identity, err);
     if (rc < 0)
         return rc;
-    rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, err);
+    rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, &m->config.tuning, err);
     if (rc < 0)
         goto close_vm;
     cpu_time_create(&m->cpu_time, &m->ram.memory, m->config.cpus, &machine_bus_ops, m);

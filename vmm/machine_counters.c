@@ -9,9 +9,9 @@
 enum { PART_LIMIT = 256 << 10, DEPTH_LIMIT = 4, ID_SIZE = 32 };
 
 // The members of a vCPU or a device that hold only counters. Steal time is part of a vCPU's state.
-static const char *const counter_keys[] = {"exits_total", "exits",   "cpu_ns", "run_delay_ns",
-                                           "queues",      "latency", "errors", "drops",
-                                           "throttled",   NULL};
+static const char *const counter_keys[] = {
+    "exits_total", "exits",     "cpu_ns",    "run_delay_ns", "queues",     "latency", "errors",
+    "drops",       "throttled", "kvm_exits", "page_faults",  "migrations", NULL};
 
 // Returns a new reference to the sum of two numbers, or of objects or arrays of numbers. `own` may
 // be NULL, and is changed. `earlier` may be hostile.
@@ -41,9 +41,13 @@ static json_t *counters_sum(json_t *own, json_t *earlier, unsigned depth)
     return json_incref(own);
 }
 
-// Returns the statistics of the vCPUs, then those of the devices, then NULL.
+// Returns the statistics of the process, then those of the vCPUs and the devices, then NULL.
 static json_t *counters_find_owner(const json_t *stats, size_t index, char id[ID_SIZE])
 {
+    if (index-- == 0) {
+        snprintf(id, ID_SIZE, "process");
+        return json_object_get(stats, "process");
+    }
     const json_t *vcpus = json_object_get(stats, "vcpus");
     if (index < json_array_size(vcpus)) {
         snprintf(id, ID_SIZE, "vcpu%zu", index);

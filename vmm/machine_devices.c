@@ -31,6 +31,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/sched/sched_attributes.h"
 
 void machine_devices_append(struct machine *m, struct device *device)
 {
@@ -41,6 +42,13 @@ void machine_devices_append(struct machine *m, struct device *device)
     *end = device;
 }
 
+static void machine_devices_pin_thread(void *cpus)
+{
+    int rc = sched_attributes_set_affinity(gettid(), cpus);
+    if (rc < 0)
+        log_warning("--io-affinity: setting the CPUs of an I/O thread: %s", strerror(-rc));
+}
+
 static int new_io_thread(struct machine *m, const char *name, struct io_thread **thread,
                          struct error *err)
 {
@@ -48,6 +56,8 @@ static int new_io_thread(struct machine *m, const char *name, struct io_thread *
     if (rc < 0)
         return error_set_errno(err, -rc, "starting the I/O thread '%s'", name);
     m->io_threads[m->io_thread_count++] = *thread;
+    if (m->config.tuning.has_io_affinity)
+        io_thread_call(*thread, machine_devices_pin_thread, &m->config.tuning.io_affinity);
     return 0;
 }
 

@@ -124,6 +124,8 @@ void machine_guest_event(struct machine *m, enum machine_event event)
 {
     if (!m->guest)
         return;
+    if (event == MACHINE_EVENT_STOPPED && m->stop_reason != MACHINE_STOP_MIGRATED)
+        guest_hub_send_last_stats(m->guest->hub);
     if (event == MACHINE_EVENT_CRASHED || event == MACHINE_EVENT_GUEST_CRASHED)
         guest_hub_announce(m->guest->hub, GUEST_FRAME_CRASHED);
     else if (event == MACHINE_EVENT_RESET)

@@ -1,8 +1,10 @@
 // Statistics of a machine for `ferry stats`.
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "devices/virtio/virtio.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_net.h"
@@ -45,6 +47,18 @@ static json_t *memory_stats(struct machine *m)
     return memory;
 }
 
+static json_t *process_stats(const struct machine *m)
+{
+    struct rusage usage = {0};
+    getrusage(RUSAGE_SELF, &usage);
+    json_t *process = json_object();
+    machine_stats_set_integer(process, "cpu_ns", clock_read_ns(CLOCK_PROCESS_CPUTIME_ID));
+    machine_stats_set_integer(process, "page_faults",
+                              (uint64_t)(usage.ru_minflt + usage.ru_majflt));
+    machine_stats_set_integer(process, "migrations", m->earlier_counters != NULL);
+    return process;
+}
+
 static json_t *vcpu_stats(struct machine *m, struct vcpu *v)
 {
     json_t *object = json_object(), *exits = json_object();
@@ -58,6 +72,8 @@ static json_t *vcpu_stats(struct machine *m, struct vcpu *v)
     machine_stats_set_integer(object, "index", v->index);
     machine_stats_set_integer(object, "exits_total", total);
     json_object_set_new(object, "exits", exits);
+    if (v->stats_fd >= 0)
+        machine_stats_set_integer(object, "kvm_exits", kvm_statistic(v->stats_fd, "exits"));
     cpu_control_vcpu_stats(&m->cpu, v->index, object);
     return object;
 }
@@ -138,6 +154,9 @@ json_t *machine_stats(struct machine *m)
     for (struct device *d = m->devices; d; d = d->next)
         json_array_append_new(devices, device_stats(m, d));
     json_object_set_new(stats, "state", json_string(machine_state_name(m->state)));
+    machine_stats_set_integer(stats, "time_us", clock_realtime_ns() / NSEC_PER_USEC);
+    machine_stats_set_integer(stats, "uptime_ns", machine_counters_uptime_ns(m));
+    json_object_set_new(stats, "process", process_stats(m));
     if (m->space)
         json_object_set_new(stats, "waits_for", json_string(machine_space_reason(m)));
     json_object_set_new(stats, "memory", memory_stats(m));

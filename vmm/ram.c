@@ -1,14 +1,11 @@
 #include "vmm/ram.h"
 
 #include <errno.h>
+#include <linux/mman.h>
 #include <string.h>
 #include <sys/mman.h>
 
 #include "base/units.h"
-
-// Guest and host addresses have the same offset within 2 MiB, so that second-level page tables can
-// use 2 MiB entries.
-#define HUGE_PAGE UINT64_C(0x200000)
 
 // Asks for huge pages. Errors are ignored, because the guest is only slower without them.
 static void advise(void *start, uint64_t size)
@@ -17,16 +14,18 @@ static void advise(void *start, uint64_t size)
     madvise(start, size, MADV_DONTDUMP);
 }
 
+// Guest and host addresses have the same offset within 2 MiB, so that second-level page tables can
+// use 2 MiB entries.
 static void *ram_map_region(uint64_t size, struct error *err)
 {
-    uint64_t padded = size + HUGE_PAGE;
+    uint64_t padded = size + HUGE_PAGE_SIZE;
     uint8_t *mapping =
         mmap(NULL, padded, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (mapping == MAP_FAILED) {
         error_set_errno(err, errno, "reserving addresses for guest RAM");
         return NULL;
     }
-    uint8_t *start = (uint8_t *)(((uintptr_t)mapping + HUGE_PAGE - 1) & ~(HUGE_PAGE - 1));
+    uint8_t *start = (uint8_t *)(((uintptr_t)mapping + HUGE_PAGE_SIZE - 1) & ~(HUGE_PAGE_SIZE - 1));
     if (start > mapping)
         munmap(mapping, (size_t)(start - mapping));
     uint8_t *end = mapping + padded;
@@ -44,11 +43,38 @@ static void *ram_map_region(uint64_t size, struct error *err)
     return start;
 }
 
+static void *ram_map_huge_pages(uint64_t size, struct error *err)
+{
+    void *start = mmap(NULL, size, PROT_READ | PROT_WRITE,
+                       MAP_PRIVATE | MAP_ANONYMOUS | MAP_HUGETLB | MAP_HUGE_2MB, -1, 0);
+    if (start == MAP_FAILED) {
+        error_set_errno(
+            err, errno,
+            "--hugepages: mapping guest RAM (sysctl vm.nr_hugepages reserves huge pages)");
+        return NULL;
+    }
+    madvise(start, size, MADV_DONTDUMP);
+    return start;
+}
+
+// If a NUMA node or a control group lacks huge pages, this fails, and the guest gets no SIGBUS
+// later.
+static int ram_preallocate(struct guest_memory *memory, struct error *err)
+{
+    for (unsigned i = 0; i < memory->count; i++)
+        if (madvise(memory->regions[i].hva, memory->regions[i].size, MADV_POPULATE_WRITE) != 0)
+            return error_set_errno(err, errno == EFAULT ? ENOMEM : errno,
+                                   "preallocating guest RAM%s",
+                                   errno == EINVAL ? ", which needs Linux 5.14" : "");
+    memory->is_preallocated = true;
+    return 0;
+}
+
 static int add_region(struct ram *ram, const struct kvm *kvm, uint64_t gpa, uint64_t size,
-                      struct error *err)
+                      bool hugepages, struct error *err)
 {
     uint32_t slot = ram->memory.count;
-    void *hva = ram_map_region(size, err);
+    void *hva = hugepages ? ram_map_huge_pages(size, err) : ram_map_region(size, err);
     if (!hva)
         return -err->code;
     int r = guest_memory_add(&ram->memory, gpa, hva, size);
@@ -64,17 +90,19 @@ static int add_region(struct ram *ram, const struct kvm *kvm, uint64_t gpa, uint
 }
 
 int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layout *layout,
-               uint64_t size, struct error *err)
+               uint64_t size, const struct host_tuning *tuning, struct error *err)
 {
     guest_memory_init(&ram->memory);
     uint64_t low = size < layout->low_ram_end ? size : layout->low_ram_end;
-    int r = add_region(ram, kvm, 0, low, err);
+    int r = add_region(ram, kvm, 0, low, tuning->hugepages, err);
     // Regions are added in the order of their addresses, because their numbers are also those of
     // the slots.
     if (r == 0 && layout == &layout_firmware)
-        r = add_region(ram, kvm, LAYOUT_FIRMWARE_PAGE, GUEST_PAGE_SIZE, err);
+        r = add_region(ram, kvm, LAYOUT_FIRMWARE_PAGE, GUEST_PAGE_SIZE, false, err);
     if (r == 0 && size > low)
-        r = add_region(ram, kvm, LAYOUT_HIGH_RAM, size - low, err);
+        r = add_region(ram, kvm, LAYOUT_HIGH_RAM, size - low, tuning->hugepages, err);
+    if (r == 0 && tuning->prealloc)
+        r = ram_preallocate(&ram->memory, err);
     if (r < 0)
         ram_destroy(ram);
     return r;
@@ -93,7 +121,8 @@ void ram_clear(struct ram *ram)
         struct guest_memory_region *r = &ram->memory.regions[i];
         // Replaces the mapping instead of clearing it. A mapping of a snapshot file would show the
         // file's contents again after its pages were discarded.
-        if (mmap(r->hva, r->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED,
+        if (ram->memory.is_preallocated ||
+            mmap(r->hva, r->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED,
                  -1, 0) == MAP_FAILED) {
             memset(r->hva, 0, r->size);
         } else {

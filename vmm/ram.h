@@ -9,6 +9,7 @@
 
 #include "base/error.h"
 #include "devices/guest_memory.h"
+#include "vmm/config/host_tuning.h"
 #include "vmm/cpu/kvm.h"
 #include "vmm/layout.h"
 
@@ -27,8 +28,8 @@ static inline uint64_t ram_total(const struct machine_layout *layout, uint64_t s
 // Maps `size` bytes, and registers them with the accessor and the VM. `size` is page-aligned and at
 // least LAYOUT_RAM_MINIMUM.
 int ram_create(struct ram *ram, const struct kvm *kvm, const struct machine_layout *layout,
-               uint64_t size, struct error *err);
+               uint64_t size, const struct host_tuning *tuning, struct error *err);
 void ram_destroy(struct ram *ram);
-// Sets all RAM to zero and returns its pages to the host. No vCPU may run, and no I/O may be in
-// flight.
+// Sets all RAM to zero and returns its pages to the host, unless they are preallocated. No vCPU
+// may run, and no I/O may be in flight.
 void ram_clear(struct ram *ram);

@@ -20,7 +20,7 @@
 #include "vmm/recorded_process.h"
 
 // A machine under an attacker's control can write what it likes to exit.json.
-enum { LIST_LOCK_WAIT_SECONDS = 10, EXIT_SIZE = 4096, EXIT_LIMIT = 64 * 1024 };
+enum { LIST_LOCK_WAIT_SECONDS = 10, EXIT_SIZE = 4096, EXIT_LIMIT = 256 * 1024 };
 
 // ---- the directory ----
 
@@ -409,11 +409,12 @@ int runtime_machine_write_exit(const struct runtime_machine *machine, const json
     if (fd < 0)
         return fd;
     int r = overwrite_json(fd, status);
-    if (r && json_object_get(status, "crash_report")) {
-        // Without the crash report, the text fits into the reserved space. The log also has the
-        // report, if there was space for it.
+    if (r) {
+        // Without the crash report and the counters, the text fits into the reserved space. The log
+        // also has the report, if there was space for it.
         json_t *shorter = json_copy((json_t *)status);
         json_object_del(shorter, "crash_report");
+        json_object_del(shorter, "stats");
         r = shorter ? overwrite_json(fd, shorter) : r;
         json_decref(shorter);
     }

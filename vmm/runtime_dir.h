@@ -71,7 +71,7 @@ int runtime_machine_give(const struct runtime_machine *machine, uid_t user, stru
 // `out`.
 char *runtime_machine_path(const struct runtime_machine *machine, const char *file, char *out);
 // Writes exit.json atomically: readers see all of it or none. If the disk is full, leaves out
-// "crash_report" and uses the space that runtime_machine_claim() has reserved.
+// "crash_report" and "stats", and uses the space that runtime_machine_claim() has reserved.
 int runtime_machine_write_exit(const struct runtime_machine *machine, const json_t *status,
                                struct error *err);
 // Removes the sockets and frees the name. The other files remain for `ferry logs` and `ferry ps

@@ -9,6 +9,7 @@ enum { COMMAND_VARIABLES_LIMIT = 256 };
 struct command_options {
     const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
     const char *user, *directory;
+    const char *report, *image_digest; // for command_report.h; each may be NULL
     bool interactive, terminal;
     uint64_t timeout_ns; // 0: none
 };

@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "cli/commands.h"
+#include "cli/guest/command_report.h"
 #include "cli/guest/guest_boot.h"
 #include "cli/guest/stop_signals.h"
 #include "host/machines/machine_client.h"
@@ -118,7 +119,7 @@ static int run_check_output(struct run_file *file, struct error *err)
 int run_command_check(const struct run_command *command, struct error *err)
 {
     struct run_file file;
-    int r = 0;
+    int r = command->options.report ? run_report_check_path(command->options.report, err) : 0;
     for (unsigned i = 0; i < command->inputs.count && !r; i++) {
         run_file_parse(&file, command, command->inputs.texts[i]);
         r = access(file.host, R_OK) ? error_set_errno(err, errno, "--in: '%s'", file.host) : 0;
@@ -145,6 +146,15 @@ static int run_copy_in(struct guest_client *client, const struct run_command *co
     return r || guest_copy_in(client, &copy, err) ? error_prefix(err, "--in %s", text) : 0;
 }
 
+int run_command_copy_inputs(struct guest_client *client, const struct run_command *command,
+                            struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < command->inputs.count && !r; i++)
+        r = run_copy_in(client, command, command->inputs.texts[i], err);
+    return r;
+}
+
 static int run_prepare_files(struct guest_client *client, const struct run_command *command,
                              struct error *err)
 {
@@ -155,8 +165,8 @@ static int run_prepare_files(struct guest_client *client, const struct run_comma
     if (!directory && strncmp(program, "./", 2) == 0 && !strchr(program, ':') &&
         stat(program, &st) == 0 && S_ISREG(st.st_mode))
         r = run_copy_in(client, command, program, err);
-    for (unsigned i = 0; i < command->inputs.count && !r; i++)
-        r = run_copy_in(client, command, command->inputs.texts[i], err);
+    if (!r)
+        r = run_command_copy_inputs(client, command, err);
     for (unsigned i = 0; i < command->outputs.count && !r; i++) {
         struct run_file file;
         run_file_parse(&file, command, command->outputs.texts[i]);
@@ -273,18 +283,23 @@ static int run_in_guest(struct guest_client *client, const struct run_command *c
 {
     struct command_options options = command->options;
     struct guest_exit end = {0};
+    struct command_report report = {0};
     struct error err = {0};
     options.interactive |= options.terminal || !isatty(STDIN_FILENO);
     guest_client_own_machine(client);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
-    int r = run_await_guest(client, cache, dir, config, &err)
+    int r =
+        command_report_open(&report, &options, dir->path, config->name, command->arguments, &err);
+    if (!r)
+        r = run_await_guest(client, cache, dir, config, &err)
                 ?: run_prepare_files(client, command, &err);
     const bool has_run = r == 0;
     if (has_run)
-        r = command_session_run(client, &options, command->arguments, &end, &err);
+        r = command_report_run(&report, client, &options, command->arguments, &end, &err);
     const int status =
         r || stop_signals_status() ? command_session_fail(&command_run, client, &err) : end.status;
-    return run_save_results(client, command, config, has_run, status);
+    return command_report_end(&report, &command_run,
+                              run_save_results(client, command, config, has_run, status));
 }
 
 int run_command_finish(const struct run_command *command, struct boot_cache *cache,

@@ -35,11 +35,14 @@ int run_command_add_file(void *files, const char *text, struct error *err);
 
 // Takes the words after "--" out of argv, before the options are parsed. Returns the new argc.
 int run_command_split(struct run_command *command, int argc, char **argv);
-// Checks the files of --in and --out. Returns 0 or -errno with a message.
+// Checks the files of --in, --out and --report. Returns 0 or -errno with a message.
 int run_command_check(const struct run_command *command, struct error *err);
 // A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
 // reboot instead, which ends the command. Returns 0 or -errno with a message.
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
+// Copies the files of --in into the guest. Returns 0 or -errno with a message.
+int run_command_copy_inputs(struct guest_client *client, const struct run_command *command,
+                            struct error *err);
 // Runs the command in a machine that has just started, and ends the machine, wherever it is by
 // then. Call stop_signals_begin() before the start. Prints errors, and returns the exit status.
 int run_command_finish(const struct run_command *command, struct boot_cache *cache,

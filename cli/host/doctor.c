@@ -3,12 +3,12 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "base/files/bounded_read.h"
 #include "base/text/wrapped_text.h"
 #include "cli/access/machine_access.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/style.h"
+#include "host/diagnose/host_facts.h"
 #include "host/diagnose/self_test.h"
 #include "vmm/doctor/doctor.h"
 
@@ -89,32 +89,17 @@ static void doctor_report(json_t *findings, enum doctor_verdict verdict, const c
     (findings ? collect_finding : print_finding)(&finding, findings);
 }
 
-// Reports the value of the line of a file that begins with `key`.
-static void doctor_report_file(json_t *findings, const char *subject, const char *path,
-                               const char *key)
+static void doctor_report_fact(void *findings, const char *key, const char *title,
+                               const char *value)
 {
-    char text[4096];
-    char *value = bounded_read_file(text, sizeof(text), "%s", path) > 0 ? strstr(text, key) : NULL;
-    if (!value)
-        return;
-    value += strlen(key);
-    value += strspn(value, " \t:=\"");
-    value[strcspn(value, "\"\n")] = 0;
-    doctor_report(findings, DOCTOR_NOTE, subject, value);
+    doctor_report(findings, DOCTOR_NOTE, title, value);
 }
 
 static void doctor_report_system(json_t *findings)
 {
     doctor_report(findings, DOCTOR_NOTE, "ferry",
                   geteuid() ? FERRY_VERSION ", as an ordinary user" : FERRY_VERSION ", as root");
-    doctor_report_file(findings, "distribution", "/etc/os-release", "PRETTY_NAME");
-    doctor_report_file(findings, "kernel", "/proc/sys/kernel/osrelease", "");
-    doctor_report_file(findings, "processor", "/proc/cpuinfo", "model name");
-    doctor_report_file(findings, "microcode", "/proc/cpuinfo", "microcode");
-    doctor_report_file(findings, "online CPUs", "/sys/devices/system/cpu/online", "");
-    doctor_report_file(findings, "memory", "/proc/meminfo", "MemTotal");
-    doctor_report_file(findings, "clock source",
-                       "/sys/devices/system/clocksource/clocksource0/current_clocksource", "");
+    host_facts_list(doctor_report_fact, findings);
 }
 
 static void doctor_report_unusual(const struct doctor_finding *finding, void *findings)

@@ -44,7 +44,7 @@ struct guest_client {
     bool is_accepted;
     bool is_over;
     uint64_t stats_number;
-    json_t *stats;
+    json_t *stats, *last_stats;
 };
 
 static void client_send(struct guest_client *c, uint8_t type, uint64_t number)
@@ -92,7 +92,9 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
         client_take_state(c, frame->number != 0);
         break;
     case GUEST_FRAME_STATS:
-        if (frame->number == c->stats_number && !c->stats)
+        if (!frame->number && !c->last_stats)
+            c->last_stats = json_loadb((const char *)frame->bytes, frame->length, 0, NULL);
+        else if (frame->number == c->stats_number && !c->stats)
             c->stats = json_loadb((const char *)frame->bytes, frame->length, 0, NULL);
         break;
     case GUEST_FRAME_CRASHED:
@@ -226,6 +228,7 @@ static void client_free(struct guest_client *c)
     user_stream_close(&c->socket);
     cleanup_close(&c->wake_fd);
     json_decref(c->stats);
+    json_decref(c->last_stats);
     free(c);
 }
 
@@ -439,7 +442,7 @@ json_t *guest_client_stats(struct guest_client *c, int timeout_ms)
     pthread_mutex_unlock(&c->lock);
     client_await(c, client_has_stats, timeout_ms, -1);
     pthread_mutex_lock(&c->lock);
-    json_t *stats = c->stats;
+    json_t *stats = c->stats ?: json_deep_copy(c->last_stats);
     c->stats_number = 0;
     c->stats = NULL;
     pthread_mutex_unlock(&c->lock);

@@ -18,6 +18,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/tuning.h"
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/cpu_host.h"
@@ -295,6 +296,11 @@ static void preview_note_forwarding(const struct preview *p)
     runtime_dir_close(&dir);
 }
 
+static int preview_check_tuning(struct preview *p, struct error *err)
+{
+    return tuning_check_host(&p->source, err);
+}
+
 // Completes the description as the receiver will.
 static int preview_complete(struct preview *p, struct error *err)
 {
@@ -316,8 +322,8 @@ static int preview_complete(struct preview *p, struct error *err)
 static int preview_run(struct preview *p, const json_t *preview, struct error *err)
 {
     static int (*const checks[])(struct preview *, struct error *) = {
-        preview_check_name, preview_check_memory, preview_check_processor, preview_check_directory,
-        preview_check_disks};
+        preview_check_name,      preview_check_memory,    preview_check_tuning,
+        preview_check_processor, preview_check_directory, preview_check_disks};
     struct machine_config *config = &p->description.config;
     if (machine_config_init(&p->source) != 0)
         return error_set(err, ENOMEM, "out of memory");

@@ -284,6 +284,7 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
     if (request->record && record < 0)
         error_set_errno(&d->err, errno, "passing on the machine's record");
     spawn_set(d, d->object, "record", json_integer(record < 0 ? 0 : record));
+    spawn_set(d, d->object, "observer", json_integer(request->observer));
     if (d->err.code)
         *err = d->err;
     auto_close int fd = d->err.code ? -1 : spawn_write_request(d->object, err);

@@ -52,6 +52,9 @@ struct start_request {
     // source and target.
     bool offline;
     int record; // the migration record from saved_migration_open(); 0: the process opens it
+    // An inheritable socket to the process that writes --report, or 0. The machine sends its name
+    // at its start. At its end, it waits for an error message, which is empty after a success.
+    int observer;
     // For a machine that a cluster manages. NULL otherwise.
     const struct machine_lease_params *lease;
     // With `lease`, in the machine's process: what the cluster knows about the machine's disks.

@@ -68,7 +68,7 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
                    {"memory", config->memory != 0},
                    {"append", *config->append || !config->kernel},
                    {"screen", config->screen || machine->options.no_screen},
-                   {"balloon", config->balloon},
+                   {"balloon", config->balloon || config->tuning.prealloc},
                    {"debug_exit", config->debug_exit},
                    {"cpu", chosen->cpu},
                    {"on_reboot", chosen->on_reboot},

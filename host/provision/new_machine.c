@@ -220,7 +220,7 @@ static int new_machine_prepare_image(struct new_machine *machine, struct machine
     machine->imported = image_read_machine(&machine->image);
     machine->from_export = json_object_get(machine->imported, "export") != NULL;
     // Memory that the guest doesn't use returns to the host.
-    config->balloon |= !machine->from_export;
+    config->balloon |= !machine->from_export && !config->tuning.prealloc;
     const bool allows_program = machine->options.agent != AGENT_OFF;
     r = machine->imported ? imported_machine_describe(machine, config, err) : 0;
     config->guest_program = allows_program && (config->guest_program || !machine->from_export);

@@ -143,6 +143,7 @@ void snapshot_export_list_host_settings(const struct machine_config *then,
                                     caches ? "cache modes" : NULL,
                                     json_object_get(description, "cpu_time") ? "CPU time settings"
                                                                              : NULL,
+                                    host_tuning_is_set(&then->tuning) ? "tuning" : NULL,
                                     then->share_count ? "shared folders" : NULL,
                                     then->vsock.socket ? "the vsock device" : NULL,
                                     then->restart != RESTART_NO ? "the restart policy" : NULL};

@@ -98,7 +98,7 @@ static int receive_coming(struct stream *t, uint32_t length, struct error *err)
     uint8_t *hva = find_pages(t->receiver, bytes_get_u64(range), pages);
     if (!hva || pages > MIGRATE_COMING_LIMIT)
         return bad(err, "announced pages lie outside of RAM or are too many");
-    if (t->later)
+    if (t->later || t->receiver->memory->is_preallocated)
         return 0;
     if (!t->prefault)
         t->prefault = ram_prefault_start();
@@ -120,7 +120,8 @@ static int receive_zero(struct stream *t, uint32_t length, struct error *err)
     if (!hva)
         return bad(err, "a run of zero pages lies outside of RAM");
     // The memory is private and anonymous: discarded pages read as zero.
-    if (madvise(hva, pages * GUEST_PAGE_SIZE, MADV_DONTNEED) < 0)
+    if (t->receiver->memory->is_preallocated ||
+        madvise(hva, pages * GUEST_PAGE_SIZE, MADV_DONTNEED) < 0)
         memset(hva, 0, pages * GUEST_PAGE_SIZE);
     return 0;
 }

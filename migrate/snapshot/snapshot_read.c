@@ -251,6 +251,8 @@ int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole,
 {
     const struct machine_gap gap = {.kind = clock};
     struct guest_memory *memory = machine_memory(machine);
+    // A mapping of the file would replace the tuned RAM by pages of the host's page cache.
+    whole |= memory->is_preallocated || machine_config(machine)->tuning.has_numa_node;
     if (memory->count != f->layout.region_count)
         return error_set(err, EPROTO,
                          "the snapshot's RAM layout differs from that of this version of ferry");

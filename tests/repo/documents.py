@@ -97,7 +97,7 @@ def check_options():
                 command = words[:3] if words[1] in ("cluster", "vm", "device", "store", "image", "net", "disk") and len(words) > 2 else words[:2]
                 if command[2:] and command[2] in ("device", "tenant", "token") and re.match("[a-z]", " ".join(words[3:4])):
                     command = words[:4]
-                if words[1:3] == ["snapshot", "rm"] or words[1] == "backup":
+                if words[1:3] in (["snapshot", "rm"], ["bench", "compare"]) or words[1] == "backup":
                     command = words[:3]
             text = help_of(*command)
             if not text:

@@ -61,6 +61,7 @@ STARTS_PROGRAMS = {
     "api/ask_worker.c": "WORKER_PROGRAM",
     "api/streams/stream_process.c": "STREAM_PROGRAM",
     "cli/access/ssh_target.c": "ssh",
+    "cli/bench.c": "python3",
     "cli/host/cpu_model.c": "ssh",
     "cli/host/disk_server.c": "nbdkit",
     "cli/screen.c": "xtigervncviewer",
@@ -96,6 +97,7 @@ FINDS_OWN_PROGRAM = {
     "base/process/own_program.c": "the other programs are beside it",
     "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
     "cli/access/ssh_target.c": "ssh starts it on another host",
+    "cli/bench.c": "ferry-bench is a client of the commands, like a user's script",
     "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
 # A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
@@ -108,6 +110,7 @@ FORKS = {
     "base/sandbox/sandbox_namespaces.c": (1, "tries namespaces, and ends"),
     "cli/clone.c": (1, "the command itself, for one clone"),
     "cli/host/serve_disks.c": (1, "the server itself, for one connection: it needs the only key that its parent has"),
+    "cli/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
     "cli/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),
     "cli/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/agent/local_machines.c": (1, "executes a program"),

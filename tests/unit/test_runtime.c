@@ -267,7 +267,7 @@ START_TEST(huge_exit_status_is_not_read)
     runtime_machine_claim(&dir, "web", &machine, &err);
     int fd = runtime_machine_open(&machine, "exit.json", O_WRONLY | O_CREAT, &err);
     ck_assert_int_ge(fd, 0);
-    ck_assert_int_eq(dprintf(fd, "{\"reason\": \"%200000s\"}", "x"), 200000 + 14);
+    ck_assert_int_eq(dprintf(fd, "{\"reason\": \"%300000s\"}", "x"), 300000 + 14);
     close(fd);
     runtime_machine_release(&dir, &machine, false);
     ck_assert_ptr_null(runtime_dir_read_exit(&dir, "web"));

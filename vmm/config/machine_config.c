@@ -333,7 +333,8 @@ int machine_config_check(const struct machine_config *config, struct error *err)
     if (config->vsock.socket && strlen(config->vsock.socket) > SOCKET_PATH_LIMIT)
         return error_set(err, EINVAL, "the vsock's path is longer than %d bytes",
                          SOCKET_PATH_LIMIT);
-    if (cpu_settings_check(&config->cpu_time, config->cpus, err) != 0)
+    if (cpu_settings_check(&config->cpu_time, config->cpus, err) != 0 ||
+        host_tuning_check(config, err) != 0)
         return -EINVAL;
     r = check_disks(config, err);
     if (!r)

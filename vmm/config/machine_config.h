@@ -15,6 +15,7 @@
 #include "devices/rate_limiter.h"
 #include "vmm/config/card_rules.h"
 #include "vmm/config/disk_identity.h"
+#include "vmm/config/host_tuning.h"
 #include "vmm/firmware.h"
 #include "vmm/sched/cpu_settings.h"
 
@@ -144,6 +145,7 @@ struct machine_config {
     uint64_t memory; // bytes
     char *cpu_model; // "host", "x86-64-v2", ... and optionally ",+feature,-feature"
     struct cpu_settings cpu_time;
+    struct host_tuning tuning;
     struct disk_config disks[MACHINE_DISKS_LIMIT];
     unsigned disk_count;
     struct net_config nets[MACHINE_NETS_LIMIT];

@@ -666,6 +666,7 @@ static const struct config_field config_fields[] = {
     {"memory", FIELD_OWN, 0, NULL, config_json_read_memory, config_json_write_memory, false},
     {"cpu", FIELD_TEXT, MEMBER(cpu_model), NULL, NULL, NULL, false},
     {"cpu_time", FIELD_OWN, 0, NULL, read_cpu_time, write_cpu_time, true},
+    {"tuning", FIELD_OWN, 0, NULL, host_tuning_read, host_tuning_write, true},
     {"disks", FIELD_OWN, 0, NULL, read_disks, write_disks, false},
     {"nets", FIELD_OWN, 0, NULL, read_nets, write_nets, false},
     {"virtio_console", FIELD_BOOL, MEMBER(virtio_console), NULL, NULL, NULL, false},

@@ -38,7 +38,7 @@ struct control {
 
 // ---- a machine's state as JSON ----
 
-json_t *control_exit_status(const struct machine *machine)
+json_t *control_exit_status(struct machine *machine)
 {
     enum machine_stop_reason reason = machine_stop_reason(machine);
     json_t *status = json_pack("{s:s}", "reason", machine_stop_reason_name(reason));
@@ -54,6 +54,7 @@ json_t *control_exit_status(const struct machine *machine)
     const char *report = machine_crash_report(machine);
     if (status && report)
         json_object_set_new(status, "crash_report", json_string(report));
+    json_object_set_new(status, "stats", machine_stats(machine));
     return status;
 }
 

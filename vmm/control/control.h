@@ -43,4 +43,4 @@ int control_check_epoch(const struct machine *machine, const json_t *params, str
 bool control_was_asked_to_end(const struct control *control);
 // Returns a new object that describes why and how a machine ended, for the event "stopped" and
 // exit.json.
-json_t *control_exit_status(const struct machine *machine);
+json_t *control_exit_status(struct machine *machine);

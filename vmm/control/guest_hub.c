@@ -390,6 +390,12 @@ void guest_hub_announce(struct guest_hub *hub, uint8_t type)
     hub_flush(hub);
 }
 
+void guest_hub_send_last_stats(struct guest_hub *hub)
+{
+    for (unsigned i = 0; hub->machine && i < hub->client_count; i++)
+        hub_answer(hub, hub->clients[i], (struct guest_frame){.type = GUEST_FRAME_STATS});
+}
+
 void guest_hub_set_guest_clock(struct guest_hub *hub)
 {
     hub_check_port(hub);

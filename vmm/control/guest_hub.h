@@ -36,6 +36,8 @@ bool guest_hub_add_client(struct guest_hub *hub, int fd, const uint8_t *key);
 bool guest_hub_has_had_client(const struct guest_hub *hub);
 // Sends a frame without contents to all clients.
 void guest_hub_announce(struct guest_hub *hub, uint8_t type);
+// Sends the counters with the request number 0, for clients that ask after the machine's end.
+void guest_hub_send_last_stats(struct guest_hub *hub);
 void guest_hub_set_guest_clock(struct guest_hub *hub);
 
 // For the target of a migration: the guest's sessions wait for their clients.

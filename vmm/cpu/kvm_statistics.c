@@ -5,6 +5,8 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
+
 enum { STATS_NAME_LIMIT = 256, STATS_LIMIT = 1024 };
 
 uint64_t kvm_statistic(int fd, const char *name)
@@ -14,21 +16,17 @@ uint64_t kvm_statistic(int fd, const char *name)
         header.name_size > STATS_NAME_LIMIT || header.num_desc > STATS_LIMIT)
         return 0;
     size_t size = sizeof(struct kvm_stats_desc) + header.name_size;
-    struct kvm_stats_desc *desc = malloc(size);
-    if (!desc)
+    // One read for all descriptors, because a migration asks while the guest is paused.
+    auto_free char *all = calloc(header.num_desc + 1, size);
+    if (!all || pread(fd, all, header.num_desc * size, header.desc_offset) < 0)
         return 0;
-    uint64_t value = 0;
     for (uint32_t i = 0; i < header.num_desc; i++) {
-        off_t at = (off_t)(header.desc_offset + i * size);
-        if (pread(fd, desc, size, at) != (ssize_t)size)
-            break;
-        if (strncmp(desc->name, name, header.name_size) != 0)
-            continue;
-        if (pread(fd, &value, sizeof(value), (off_t)(header.data_offset + desc->offset)) !=
-            (ssize_t)sizeof(value))
-            value = 0;
-        break;
+        const struct kvm_stats_desc *desc = (const void *)(all + i * size);
+        uint64_t value;
+        if (strncmp(desc->name, name, header.name_size) == 0 &&
+            pread(fd, &value, sizeof(value), (off_t)header.data_offset + desc->offset) ==
+                (ssize_t)sizeof(value))
+            return value;
     }
-    free(desc);
-    return value;
+    return 0;
 }

@@ -21,6 +21,7 @@
 #include "base/sandbox/sandbox_namespaces.h"
 #include "base/units.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/doctor/doctor_noise.h"
 #include "vmm/sched/cpu_cgroup.h"
 
 // The landlock versions that introduced these features.
@@ -475,4 +476,6 @@ void doctor_examine(const struct runtime_dir *dir,
     examine_screens(&e);
     examine_shared_disks(&e);
     examine_runtime_dir(&e);
+    if (doctor_noise_examine("", report, opaque) == 0)
+        doctor_find(&e, DOCTOR_GOOD, "noise", "", "nothing was found that disturbs benchmarks");
 }

@@ -46,11 +46,11 @@ CHANGING = {
     "plug": ["device add web --disk second,size=64K", "device set web disk1 iops=70", "device resize web disk1 128K",
              "device remove web disk1 --force --timeout 10ms"],
     "migrate": ["migrate web b --downtime 10s", "migrate web --status"],
-    "end": ["&events web", "&console web", "&wait web", "restart web --timeout 10ms", "stop web --timeout 10ms",
+    "end": ["&events web", "&console web", "&wait web", "&wait web --report report.json", "restart web --timeout 10ms", "stop web --timeout 10ms",
             "rm web --yes"],
 }
 # These commands call no machine of this host, or only through ferryd.
-OTHERS = set("run image receive net doctor cpu-model version cluster vm usage api store serve-disks".split())
+OTHERS = set("run image receive net doctor bench cpu-model version cluster vm usage api store serve-disks".split())
 OTHERS.add("libvirt")  # a server, which only calls machines for its clients
 
 

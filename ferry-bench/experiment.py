@@ -1,0 +1,157 @@
+"""Carries out a plan in a directory. Each finished step is on the disk, so an interrupted benchmark can continue."""
+
+import fcntl
+import json
+import os
+import shlex
+import shutil
+import statistics
+import sys
+import time
+
+import one_run
+import results
+from errors import Failure, UsageError
+from machines import Machines
+from measuring.rounds import interleave
+from tables import label_of, printable
+
+OWN_FILES = ("results.json", "report.html", "summary.csv", "runs.csv", "runs")
+
+
+def write_whole(path, text):
+    partial = path.with_name(path.name + ".partial")
+    with open(partial, "w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    partial.replace(path)
+
+
+def show_progress(text, stays=False):
+    """A terminal gets one line that changes."""
+    text = printable(text)
+    if sys.stderr.isatty():
+        width = os.get_terminal_size(sys.stderr.fileno()).columns or 80
+        print("\r\033[K" + (text + "\n" if stays else text[:width - 1]), end="", file=sys.stderr, flush=True)
+    elif text:
+        print(text, file=sys.stderr, flush=True)
+
+
+def remaining_time(durations, pending):
+    """`durations` has the seconds of each combination's runs so far."""
+    if not durations:
+        return ""
+    means = {index: statistics.fmean(seconds) for index, seconds in durations.items()}
+    usual = statistics.fmean(means.values())
+    minutes, seconds = divmod(round(sum(means.get(index, usual) for _, index in pending)), 60)
+    return f", {minutes}:{seconds:02} left"
+
+
+class Experiment:
+    def __init__(self, request, plan, directory):
+        self.request, self.plan, self.directory = request, plan, directory.absolute()
+        directory.mkdir(parents=True, exist_ok=True)
+        try:
+            fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Failure(f"another benchmark is writing to '{directory}'") from None
+        self.state = self.read_state()
+        self.machines = Machines(request["ferry"], f"bench-{self.state['id']:06x}-", self.directory, show_progress)
+        self.templates = [self.machines.template_name(each, plan["warmup"]) for each in plan["combinations"]]
+        if request["overwrite"] or "plan" not in self.state:
+            self.begin()
+        elif self.state["plan"] != plan:
+            raise UsageError(f"'{directory}' has a benchmark with other arguments or input files: choose another --out, or add --overwrite")
+        elif self.state["finished_runs"] >= request["runs"]:
+            raise UsageError(f"'{directory}' has the finished benchmark: choose another --out, more --runs, or add --overwrite")
+
+    def read_state(self):
+        path = self.directory / "state.json"
+        if path.exists():
+            return results.read_document(path, "state")
+        for name in OWN_FILES:
+            if os.path.lexists(self.directory / name):
+                raise UsageError(f"'{self.directory / name}' exists, and isn't from `ferry bench`: choose another --out")
+        return {"id": int(os.urandom(3).hex(), 16)}
+
+    def save_state(self, **changes):
+        self.state.update(changes)
+        write_whole(self.directory / "state.json", json.dumps(self.state, indent=1))
+
+    def begin(self):
+        """Until the first run, the state has no plan. So a command with a mistake can be corrected without --overwrite."""
+        self.state = {"kind": "state", "format": results.FORMAT, "id": self.state["id"], "templates": {}, "finished_runs": 0}
+        self.save_state()
+        for path in (self.directory / name for name in OWN_FILES):
+            if path.is_dir():
+                shutil.rmtree(path)
+            path.unlink(missing_ok=True)
+
+    def folder_of(self, number, index):
+        return self.directory / f"runs/{index + 1}.{number + 1}"
+
+    def make_templates(self, indexes):
+        existing, _ = self.machines.clean_up(keep=self.state["templates"])
+        earlier = {key: value for each in self.state["templates"].values() for key, value in each["digests"].items()}
+        self.save_state(templates={name: each for name, each in self.state["templates"].items()
+                                   if name in existing or name not in [self.templates[index] for index in indexes]})
+        for index in indexes:
+            name, combination = self.templates[index], self.plan["combinations"][index]
+            if name in self.state["templates"]:
+                continue
+            made = self.machines.make_template(name, label_of(combination), combination, self.plan)
+            image = combination["image"]
+            if image in earlier and made["digests"].get(image, earlier[image]) != earlier[image]:
+                raise Failure(f"the image '{image}' has changed since the earlier runs: add --overwrite")
+            self.save_state(templates={**self.state["templates"], name: made})
+
+    def measure(self, number, index):
+        folder, combination = self.folder_of(number, index), self.plan["combinations"][index]
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        record = one_run.measure(self.machines, self.templates[index], combination, self.plan, folder)
+        write_whole(folder / "run.json", json.dumps({"round": number + 1, "folder": f"runs/{folder.name}", **record}))
+        for name in ("stdout", "stderr") * (self.request["show-output"] and record["exit_status"] is not None):
+            with open(folder / name, encoding="utf-8", errors="replace") as output:
+                for line in output:
+                    show_progress(line.rstrip().expandtabs(), stays=True)
+        if "error" in record:
+            show_progress(f"run {number + 1} of {label_of(combination)} has failed: {record['error']}", stays=True)
+
+    def run(self):
+        schedule = list(interleave(range(len(self.templates)), self.request["runs"]))
+        pending = [turn for turn in schedule if not (self.folder_of(*turn) / "run.json").exists()]
+        self.make_templates(sorted({index for _, index in pending}))
+        self.save_state(plan=self.plan)
+        durations = {}
+        for position, (number, index) in enumerate(pending):
+            show_progress(f"run {len(schedule) - len(pending) + position + 1} of {len(schedule)}"
+                          f"{remaining_time(durations, pending[position:])}: {label_of(self.plan['combinations'][index])}")
+            begin = time.monotonic()
+            self.measure(number, index)
+            durations.setdefault(index, []).append(time.monotonic() - begin)
+
+    def end(self, may_continue):
+        """The templates stay for a benchmark that may continue, so that its other runs start from the same memory."""
+        may_continue &= "plan" in self.state
+        machines, images = self.machines.clean_up(keep=self.state["templates"] if may_continue else ())
+        show_progress("")
+        if may_continue:
+            show_progress(f"To continue, repeat the command with --out {shlex.quote(str(self.directory))}", stays=True)
+        commands = [f"ferry {command} {' '.join(names)}" for command, names in (("rm --yes", machines), ("image rm", images)) if names]
+        if commands:
+            show_progress(f"To remove the benchmark's templates: {'; '.join(commands)}", stays=True)
+
+    def collect(self):
+        """Returns the contents of results.json."""
+        combinations, report = [], {}
+        for index, combination in enumerate(self.plan["combinations"]):
+            folders = [self.folder_of(number, index) for number in range(self.request["runs"])]
+            own = next(filter(None, map(results.read_report, folders)), {})
+            report = report or own
+            combinations.append({**combination, **self.state["templates"][self.templates[index]], "machine": own.get("machine"),
+                                 "runs": [json.loads((folder / "run.json").read_text()) for folder in folders]})
+        return results.analyse({**self.plan, "kind": "results", "format": results.FORMAT, "combinations": combinations,
+                                "command": self.request["command"], "command_line": shlex.join(["ferry", *self.request["line"]]),
+                                "version": report.get("version", ""), "started": report.get("started", ""), "host": report.get("host", {})})

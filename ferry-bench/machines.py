@@ -1,0 +1,133 @@
+"""The machines of one benchmark, made with ferry's commands: one for the set-up, the templates, and a clone for each run."""
+
+import hashlib
+import json
+import os
+import subprocess
+from pathlib import Path
+
+from errors import Failure
+
+SNAPSHOT = "ready"
+BOOT_TIMEOUT = "30m"
+END_SECONDS = 30
+
+
+def last_words(text):
+    return " / ".join(text.strip().splitlines()[-3:])[-500:]
+
+
+def end_process(process):
+    """Lets a command undo what it has begun."""
+    process.terminate()
+    try:
+        process.wait(END_SECONDS)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+
+
+class Machines:
+    """The names of all machines and images begin with `prefix`. So a later process finds what a killed one has left."""
+
+    def __init__(self, program, prefix, directory, announce):
+        self.program, self.prefix, self.directory, self.announce = program, prefix, directory, announce
+
+    def start(self, words, stdout, stderr, pass_fds=()):
+        return subprocess.Popen([self.program, *words], stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True,
+                                errors="replace", pass_fds=pass_fds, env={**os.environ, "FERRY_CLUSTER": "none"})
+
+    def call(self, *words, what=None, check=True):
+        """Returns the standard output of a ferry command."""
+        with self.start(words, subprocess.PIPE, subprocess.PIPE) as process:
+            try:
+                output, errors = process.communicate()
+            finally:
+                end_process(process)
+        if process.returncode and check:
+            raise Failure(f"{what or f'`ferry {words[0]}`'} has failed with status {process.returncode}: "
+                          + (last_words(errors or output) or "it has printed nothing"))
+        return output
+
+    def ask(self, *words):
+        return json.loads(self.call(*words, "--format=json"))
+
+    def own_names(self, *listing):
+        return [each["name"] for each in self.ask(*listing) if each["name"].startswith(self.prefix)]
+
+    def name_for(self, kind, *contents):
+        return f"{self.prefix}{kind}{hashlib.sha256(json.dumps(contents).encode()).hexdigest()[:8]}"
+
+    def remove(self, name):
+        self.call("kill", name, check=False)
+        self.call("rm", "--yes", name, check=False)
+
+    def clean_up(self, keep=()):
+        """Returns the names of the machines and of the images that are left."""
+        for name in self.own_names("ps", "--all"):
+            if name not in keep:
+                self.remove(name)
+        for name in self.own_names("image", "ls"):
+            self.call("image", "rm", name, check=False)  # refused while a template needs the image
+        return self.own_names("ps", "--all"), self.own_names("image", "ls")
+
+    def run_scripts(self, name, combination, kind):
+        for script in combination[kind]:
+            self.call("exec", *combination["environment"], name, "--", "sh", "-c", script, what=f"--{kind}")
+
+    def boot(self, name, image, combination, inputs):
+        """Returns the path of the image's disk."""
+        self.call("run", f"--name={name}", "--detach", "--no-wait", *combination["machine_options"], image)
+        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what="the boot")
+        for option, _, directory in (word.partition("=") for word in combination["environment"]):
+            if option == "--workdir":
+                self.call("exec", name, "--", "mkdir", "-p", "--", directory)
+        self.call("exec", *combination["environment"], *(f"--in={path}" for path in inputs), name, "--", "true")
+        return Path(self.ask("inspect", name)["disks"][0].get("base", ""))
+
+    def set_up(self, combination, digests):
+        """Returns an image of the disk after --setup. Only an image can boot with any options of `ferry run`."""
+        name = self.name_for("s", *(combination[key] for key in ("image", "inputs", "setup")))
+        if name in self.own_names("image", "ls"):
+            return name
+        self.announce("running the set-up")
+        disk = self.directory / f"{name}.raw"
+        disk.unlink(missing_ok=True)
+        try:
+            digests[combination["image"]] = self.boot(name, combination["image"], combination, combination["inputs"]).parent.name
+            self.run_scripts(name, combination, "setup")
+            self.call("snapshot", "--disks-only", "--freeze=on", name, SNAPSHOT)
+            self.call("kill", name)
+            self.call("disk", "export", f"--snapshot={SNAPSHOT}", f"{name}/disk0", disk)
+            self.call("image", "import", "--quiet", f"--name={name}", f"--max-size={disk.stat().st_size}", disk)
+        finally:
+            disk.unlink(missing_ok=True)
+        self.remove(name)
+        return name
+
+    def template_name(self, combination, warmup):
+        """Combinations that differ only in what happens after the template have the same one."""
+        keys = ["image", "machine_options", "inputs", "setup", "environment", *["prepare", "command"] * bool(warmup)]
+        return self.name_for("t", *(combination[key] for key in keys))
+
+    def make_template(self, name, label, combination, plan):
+        """Leaves a stopped machine with a snapshot. Returns what the report says about the machine."""
+        digests = {}
+        image = self.set_up(combination, digests) if combination["setup"] else combination["image"]
+        self.announce(f"booting {label}")
+        base = self.boot(name, image, combination, [] if combination["setup"] else combination["inputs"])
+        digests[combination["image"] + " after the set-up" * bool(combination["setup"])] = base.parent.name
+        for _ in range(plan["warmup"]):
+            self.run_scripts(name, combination, "prepare")
+            self.call("exec", *combination["environment"], *combination["timeout"], name, "--", *combination["command"],
+                      what="a warmup run", check=not plan["ignore_failure"])
+        # Without sync, each clone would write the boot's dirty pages while it is measured.
+        kernel = self.call("exec", name, "--", "sh", "-c", "sync; uname -r").strip()[:100]
+        self.call("snapshot", "--freeze=off", name, SNAPSHOT)
+        self.call("kill", name)
+        return {"digests": digests, "guest_kernel": kernel}
+
+    def clone(self, template):
+        name = f"{self.prefix}r{os.urandom(4).hex()}"  # never used before, also on the target of a migration
+        self.call("clone", f"{template}/{SNAPSHOT}", f"--name={name}", "--preload", "--rm")
+        return name

@@ -1,0 +1,105 @@
+"""Plots, which gnuplot draws. Each kind of panel is a function that returns lines of a script, and svg() runs them."""
+
+import re
+import subprocess
+
+from .stats import number, summary
+
+COLOURS = ("2b6cb0", "dd6b20", "2f855a", "805ad5", "c53030", "0987a0", "b7791f", "b83280")
+GREY = "a0aec0"
+STYLE = ["set key off; set border 3 linecolor '#a0aec0'; set tics nomirror out scale 0.5 textcolor '#4a5568'",
+         "set style line 9 linecolor '#e2e8f0'; unset grid; unset object; unset label; unset arrow",
+         "set autoscale; set xtics autofreq; set ytics autofreq; set format '%g'"]
+
+
+def colour_of(index):
+    return COLOURS[index % len(COLOURS)]
+
+
+def quoted(text):
+    """Between single quotes, gnuplot substitutes nothing. The space keeps a quote from the start, where it can't be doubled."""
+    text = re.sub(r"[\x00-\x1f]", " ", text)
+    return "'" + " " * text.startswith("'") + text.replace("'", "''") + "'"
+
+
+def data(name, rows):
+    return [f"${name} << END", *(" ".join(map(str, row)) for row in rows), "END"]
+
+
+def tics(axis, labels):
+    """gnuplot takes each label for a format."""
+    entries = ", ".join(f"{quoted(text.replace('%', '%%'))} {i}" for i, text in enumerate(labels))
+    return f"set {axis}tics ({entries}) scale 0"
+
+
+def bars(title, unit, values):
+    """A bar for each entry of {label: value}. The first one stands out."""
+    return [f"set title {quoted(title)}; set ylabel {quoted(unit)}", tics("x", values),
+            f"set xrange [-0.6:{len(values) - 0.4}]; set yrange [*<0:{1.25 * max(0, *values.values()) or 1}]",
+            *data("bars", [(i, value, int(GREY if i else COLOURS[0], 16), f'"{number(value)}"')
+                           for i, value in enumerate(values.values())]),
+            "plot $bars using 1:2:(0.5):3 with boxes fill solid linecolor rgb variable, '' using 1:2:4 with labels offset 0,0.7"]
+
+
+def distribution(axis, rows):
+    """For each (label, colour, values): the values as dots, their median as a line, and its interval as a band."""
+    everything = [value for _, _, values in rows for value in values]
+    margin = (max(everything) - min(everything) or abs(everything[0]) or 1) * 0.06
+    labels = [label if len(label) <= 48 else f"{label[:23]}…{label[-24:]}" for label, _, _ in rows]
+    script = [f"set xlabel {quoted(axis)}; set grid x linestyle 9; set border 1", tics("y", labels),
+              f"set lmargin {max(map(len, labels)) * 0.9 + 3}; set rmargin 4",
+              f"set yrange [{len(rows) - 0.4}:-0.6]; set xrange [{min(everything) - margin}:{max(everything) + margin}]"]
+    dots = []
+    for y, (_, colour, values) in enumerate(rows):
+        s = summary(values)
+        script += [f"set object rectangle from {s['ci_low']},{y - 0.3} to {s['ci_high']},{y + 0.3} "
+                   f"fillcolor '#{colour}' fillstyle transparent solid 0.16 noborder",
+                   f"set arrow from {s['median']},{y - 0.38} to {s['median']},{y + 0.38} nohead linewidth 2.5 linecolor '#{colour}'"]
+        dots += [(value, y - 0.22 + 0.44 * (i + 0.5) / len(values), int(colour, 16)) for i, value in enumerate(values)]
+    return [*script, *data("dots", dots), "plot $dots using 1:2:3 with points pointtype 7 pointsize 0.55 linecolor rgb variable"]
+
+
+def timeline(title, lines, marks=(), end=0):
+    """`lines` are (label, colour, [(seconds, value)]); a line without a label is faint. `marks` are (label, begin, end)."""
+    points = [point for _, _, line in lines for point in line]
+    values = [0, *(value for _, value in points)]
+    top = max(values) * 1.25 or 1
+    script = [f"set label {quoted(title)} at graph 0,1 offset 0,1; set grid y linestyle 9",
+              "set lmargin 9; set rmargin 4; set tmargin 2.2; set format x '%g s'",
+              "set key at graph 1,1 bottom right horizontal samplen 1.5 reverse Left",
+              f"set xrange [0:{max(end, *(time for time, _ in points)) or 1}]; set yrange [{min(values)}:{top}]",
+              f"set ytics {float(f'{(top - min(values)) / 4:.0e}')}"]
+    for label, begin, until in marks:
+        script += [f"set object rectangle from {begin},graph 0 to {until},graph 1 "
+                   "fillcolor '#ecc94b' fillstyle transparent solid 0.22 noborder",
+                   f"set arrow from {begin},graph 0 to {begin},graph 1 nohead linecolor '#b7791f'",
+                   f"set label {quoted(label)} at {begin},graph 1 offset 0.4,-0.6 textcolor '#744210' font ',11' front"]
+    plots = []
+    for i, (label, colour, line) in enumerate(lines):
+        script += data(f"line{i}", line)
+        plots.append(f"$line{i} with {'lines' if len(line) > 1 else 'points pointtype 7'} title {quoted(label)} "
+                     + (f"linewidth 2 linecolor '#{colour}'" if label else f"linecolor '#b8{colour}'"))
+    return [*script, "plot " + ", ".join(plots)]
+
+
+def rates(samples, time, counter, scale=1):
+    """The steps of a line that shows how fast a cumulative counter has grown."""
+    line = []
+    for before, after in zip(samples, samples[1:]):
+        if counter in before and counter in after and after[time] > before[time]:
+            rate = max(0, after[counter] - before[counter]) / (after[time] - before[time]) * scale
+            line += [(before[time], rate), (after[time], rate)]
+    return line
+
+
+def svg(panels, width, height, columns=1, title=""):
+    """Returns the text of a picture. Each panel has `width` by `height` pixels."""
+    rows = -(-len(panels) // columns)
+    script = ["set encoding utf8",
+              f"set terminal svg size {width * columns},{height * rows + 30 * bool(title)} font 'sans-serif,12' noenhanced background 'white'",
+              f"set multiplot layout {rows},{columns}" + (f" title {quoted(title)}" if title else ""),
+              *(line for panel in panels for line in [*STYLE, *panel]), "unset multiplot", ""]
+    result = subprocess.run(["gnuplot", "--default-settings"], input="\n".join(script), encoding="utf-8", capture_output=True, check=False)
+    if result.returncode:
+        raise OSError(f"gnuplot has failed: {result.stderr.strip()[-300:]}")
+    return result.stdout

@@ -1,0 +1,83 @@
+"""Statistics that assume no distribution, because run times are skewed and have outliers (docs/internals/measuring.md)."""
+
+import math
+import statistics
+from dataclasses import dataclass
+
+ALPHA = 0.05
+
+
+def number(value):
+    """Three significant digits, or all before the point."""
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
+
+
+def relative(difference, base):
+    """A fraction of `base`, or None if there is none."""
+    return difference / abs(base) if base else None if difference else 0.0
+
+
+def median_interval(ordered):
+    """(low, high, confidence): the narrowest pair of ranks that encloses the true median with 95 %. Fewer than six values
+    only give their range, with a lower confidence."""
+    count, rank, outside = len(ordered), 0, 2
+    while (wider := outside + 2 * math.comb(count, rank + 1)) / 2**count <= ALPHA:
+        rank, outside = rank + 1, wider
+    return ordered[rank], ordered[-1 - rank], 1 - outside / 2**count
+
+
+def summary(values):
+    """Of one value or more. `noise` is the interquartile range as a fraction of the median."""
+    ordered = sorted(values)
+    q1, median, q3 = statistics.quantiles(ordered, n=4, method="inclusive") if len(ordered) > 1 else ordered * 3
+    low, high, confidence = median_interval(ordered)
+    return {"count": len(ordered), "median": median, "ci_low": low, "ci_high": high, "confidence": confidence,
+            "q1": q1, "q3": q3, "min": ordered[0], "max": ordered[-1], "noise": relative(q3 - q1, median)}
+
+
+@dataclass
+class Difference:
+    change: float  # of the median, as a fraction; None if the median was 0 before
+    is_higher: bool
+    p: float  # corrected for the number of comparisons
+    is_significant: bool
+    has_enough_runs: bool  # without them, not even the clearest difference would be significant
+    noise: float  # the larger interquartile range, as a fraction like `change`
+    is_within_noise: bool
+
+
+def holm(p_values):
+    """Holm's correction: the chance of any false finding among all the tests stays below the level."""
+    corrected, largest = list(p_values), 0
+    for rank, index in enumerate(sorted(range(len(p_values)), key=p_values.__getitem__)):
+        corrected[index] = largest = max(largest, min(1.0, (len(p_values) - rank) * p_values[index]))
+    return corrected
+
+
+def mann_whitney(before, after):
+    """The two-sided p-value, and whether `after` tends to be higher."""
+    from scipy.stats import mannwhitneyu  # takes a second, and only comparisons need it
+    if len({*before, *after}) == 1:
+        return 1.0, False
+    result = mannwhitneyu(after, before, alternative="two-sided")
+    # With ties SciPy approximates, and can fall below what so few values can prove.
+    return max(float(result.pvalue), least_p(len(before), len(after))), bool(result.statistic > len(before) * len(after) / 2)
+
+
+def least_p(count_before, count_after):
+    return 2 / math.comb(count_before + count_after, count_before)
+
+
+def compare(pairs, alpha=ALPHA):
+    """A Difference for each (values before, values after). `alpha` is the level of all pairs together."""
+    tests = [mann_whitney(*pair) if least_p(*map(len, pair)) <= alpha else (1.0, False) for pair in pairs]
+    differences = []
+    for pair, (_, is_higher), p in zip(pairs, tests, holm([p for p, _ in tests])):
+        before, after = map(summary, pair)
+        shift = after["median"] - before["median"]
+        spread = max(side["q3"] - side["q1"] for side in (before, after))
+        differences.append(Difference(
+            change=relative(shift, before["median"]), is_higher=is_higher, p=p, is_significant=p <= alpha,
+            has_enough_runs=p <= alpha or least_p(*map(len, pair)) * len(pairs) <= alpha,
+            noise=relative(spread, before["median"]), is_within_noise=spread > abs(shift)))
+    return differences

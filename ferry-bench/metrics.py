@@ -1,0 +1,96 @@
+"""Reads the numbers of --metric and --series from a command's output."""
+
+import json
+import re
+import shutil
+import subprocess
+
+from errors import Failure, UsageError
+
+TIME = {"name": "time", "better": "lower", "unit": "s"}
+COST_WORDS = re.compile(r"(^|[_.-])(\w*time|[cs]?lat|latency|delay|duration|elapsed|rtt|seconds|secs?|[mun]?s|p\d+|errors|rss)($|[_.-])", re.I)
+OUTPUT_LIMIT = 256 << 20
+JQ_SECONDS = 120
+JQ_COMPILE_ERROR = 3
+
+
+def is_number(value):
+    return type(value) in (int, float) and abs(value) < 1e100
+
+
+def pattern_of(text):
+    return re.compile(text[1:-1], re.M) if len(text) > 2 and text[0] == text[-1] == "/" else None
+
+
+def jq(text, output):
+    try:
+        return subprocess.run(["jq", "-c", f" {text}"], input=output, capture_output=True, text=True, errors="replace",
+                              timeout=JQ_SECONDS, check=False)
+    except subprocess.TimeoutExpired:
+        raise Failure(f"jq needs more than {JQ_SECONDS} s for the filter {text}") from None
+
+
+def parse(option, text):
+    """Checks the value of the option "metric" or "series"."""
+    found = re.fullmatch(r"(\w[\w.-]*)(?::(lower|higher))?=(.+)", text, re.S)
+    if not found:
+        raise UsageError(f"--{option}: '{text}' is not NAME=FILTER, such as iops=.jobs[0].read.iops or 'tps=/tps = ([0-9.]+)/'")
+    name, better, source = found.groups()
+    try:
+        pattern = pattern_of(source)
+    except re.error as why:
+        raise UsageError(f"--{option} {name}: {why}") from None
+    if pattern and pattern.groups != (1 if option == "metric" else 2):
+        raise UsageError(f"--{option} {name}: put " + ("the number in one pair" if option == "metric" else
+                                                      "the seconds and the value in two pairs") + " of parentheses")
+    if not pattern and not shutil.which("jq"):
+        raise Failure(f"--{option} needs jq (Debian: apt-get install jq)")
+    if not pattern and (trial := jq(source, "")).returncode == JQ_COMPILE_ERROR:
+        raise UsageError(f"--{option} {name}: {trial.stderr.splitlines()[0]}")
+    is_cost = COST_WORDS.search(name) and not re.search(r"(per|ops|req|[kmg]i?b)[_.-]s", name, re.I)
+    return {"name": name, "better": better or ("lower" if is_cost else "higher"), "unit": "", "filter": source}
+
+
+def read_output(path):
+    if path.stat().st_size > OUTPUT_LIMIT:
+        raise Failure(f"the command's output has more than {OUTPUT_LIMIT >> 20} MiB")
+    return path.read_text(errors="replace")
+
+
+def find_all(metric, folder):
+    """Everything that the filter finds in the output of the run in `folder`."""
+    output = read_output(folder / "stdout")
+    try:
+        if pattern := pattern_of(metric["filter"]):
+            matches = pattern.findall(output) or pattern.findall(read_output(folder / "stderr"))
+            return [float(match) if pattern.groups == 1 else list(map(float, match)) for match in matches]
+        result = jq(metric["filter"], output)
+        # Programs such as fio print notes before their JSON.
+        if result.returncode and (start := re.search(r"^\{", output, re.M)):
+            result = jq(metric["filter"], output[start.start():])
+        if result.returncode:
+            raise ValueError(result.stderr.strip()[:200])
+        return [json.loads(line) for line in result.stdout.split("\n") if line not in ("", "null")]
+    except (ValueError, RecursionError) as why:
+        raise Failure(f"reading {metric['name']} from the command's output: {why}") from None
+
+
+def read_value(metric, folder):
+    found = find_all(metric, folder)
+    if len(found) != 1 or not is_number(found[0]):
+        raise Failure(f"--metric {metric['name']} must find one number in the command's output, but finds "
+                      + (json.dumps(found)[1:-1][:60] or "nothing"))
+    return found[0]
+
+
+def is_point(value):
+    return isinstance(value, list) and len(value) == 2 and all(map(is_number, value))
+
+
+def read_series(series, folder):
+    found = find_all(series, folder)
+    if len(found) == 1 and isinstance(found[0], list) and not is_point(found[0]):
+        found = found[0]
+    if not found or not all(map(is_point, found)):
+        raise Failure(f"--series {series['name']} must find pairs of [seconds, value] in the command's output")
+    return sorted(found)

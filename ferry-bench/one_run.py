@@ -1,0 +1,96 @@
+"""One measurement: a new clone, the command, and the actions of --at."""
+
+import datetime
+import json
+import os
+import threading
+import time
+
+import metrics
+from errors import Failure
+from machines import end_process, last_words
+
+STATUSES = {123: "the guest has crashed", 124: "the command has timed out", 125: "ferry has failed"}
+POINTS_LIMIT = 600
+
+
+class Action(threading.Timer):
+    def __init__(self, machines, name, action):
+        super().__init__(action["at_s"], self.act)
+        self.daemon, self.machines, self.machine, self.label = True, machines, name, action["label"]
+        self.words = [word.replace("{machine}", name) for word in action["words"]]
+        self.begin = self.end = None
+        self.error = f"the command has ended before --at {action['at_s']:g}s '{self.label}'"
+
+    def act(self):
+        self.begin = time.time()
+        try:
+            self.output = last_words(self.machines.call(*self.words, what=f"--at '{self.label}'")).removeprefix(self.machine).strip()
+            self.error = None
+        except (Failure, OSError) as why:
+            self.error = str(why)
+        self.end = time.time()
+
+
+def execute(machines, name, combination, actions, folder):
+    """Returns the exit status. With --kill, the clone also ends on the target of a migration."""
+    started, theirs = os.pipe()
+    words = ["exec", "--kill", f"--report={folder / 'report.json'}", *combination["environment"], *combination["timeout"],
+             f"--started-fd={theirs}", name, "--", *combination["command"]]
+    with open(folder / "stdout", "wb") as stdout, open(folder / "stderr", "wb") as stderr:
+        process = machines.start(words, stdout, stderr, [theirs])
+    os.close(theirs)
+    try:
+        os.read(started, 1)
+        for action in actions:
+            action.start()
+        process.wait()
+    finally:
+        os.close(started)
+        for action in actions:
+            action.cancel()
+        end_process(process)
+    for action in actions:
+        action.join()
+    return process.returncode
+
+
+def thin_out(points):
+    """Keeps the lowest and the highest of neighbouring points, so that a plot loses no spike."""
+    size = -(-2 * len(points) // POINTS_LIMIT)
+    groups = [points[i:i + size] for i in range(0, len(points), size)]
+    return sorted({tuple(pick(group, key=lambda point: point[1])) for group in groups for pick in (min, max)})
+
+
+def evaluate(plan, status, actions, folder):
+    if status and not (plan["ignore_failure"] and 0 < status < min(STATUSES)):
+        raise Failure(": ".join(filter(None, [STATUSES.get(status, f"the command has exited with {status}"),
+                                              last_words(metrics.read_output(folder / "stderr"))])))
+    report = json.loads((folder / "report.json").read_text())
+    started = datetime.datetime.fromisoformat(report["started"].replace("Z", "+00:00")).timestamp()
+    for action in actions:
+        if action.error and action.begin and action.end > started + report["elapsed_s"]:
+            raise Failure(f"the command has ended before --at '{action.label}' was done: let the command run longer")
+        if action.error:
+            raise Failure(action.error)
+    return {"values": {metric["name"]: metrics.read_value(metric, folder) if "filter" in metric else report["guest"]["elapsed_s"]
+                       for metric in plan["metrics"]},
+            "series": {series["name"]: thin_out(metrics.read_series(series, folder)) for series in plan["series"]},
+            "events": [{"label": action.label, "begin_s": max(0, action.begin - started), "end_s": action.end - started,
+                        "output": action.output} for action in actions],
+            "started": report["started"], "totals": report["totals"]}
+
+
+def measure(machines, template, combination, plan, folder):
+    """Returns the run's record, which has "error" or "values"."""
+    name = machines.clone(template)
+    actions = [Action(machines, name, action) for action in combination["actions"]]
+    status = None
+    try:
+        machines.run_scripts(name, combination, "prepare")
+        status = execute(machines, name, combination, actions, folder)
+        return {"exit_status": status, **evaluate(plan, status, actions, folder)}
+    except Failure as why:
+        return {"exit_status": status, "error": str(why)}
+    finally:
+        machines.remove(name)

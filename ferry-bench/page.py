@@ -1,0 +1,167 @@
+"""One HTML file with everything in it. It has no scripts, and loads nothing."""
+
+import base64
+import json
+import shlex
+import statistics
+from html import escape
+from pathlib import Path
+
+import tables
+from measuring import plots
+from results import good_runs, read_report
+from tables import label_of, number, percent
+
+WIDTH = 960
+FAINT_LINES_LIMIT = 9
+STEPS_LIMIT = 300
+# Counters of a run's report: key, title, factor.
+COSTS = [("vcpu_ns", "vCPUs, s", 1e-9), ("ferry_ns", "ferry's threads, s", 1e-9), ("steal_ns", "steal time, s", 1e-9),
+         ("kvm_exits", "KVM exits", 1), ("page_faults", "page faults", 1), ("disk_bytes", "disk, MB", 1e-6),
+         ("net_received_bytes", "received, MB", 1e-6), ("net_sent_bytes", "sent, MB", 1e-6)]
+RATES = [("CPU time, % of one CPU", 1e-7, {"vcpu_ns": "vCPUs", "ferry_ns": "ferry's threads", "steal_ns": "steal time"}),
+         ("Disk requests per second", 1, {"disk_reads": "reads", "disk_writes": "writes"}),
+         ("Network, MB/s", 1e-6, {"net_received_bytes": "received", "net_sent_bytes": "sent"})]
+
+
+def tag(name, text, kind=""):
+    """All text enters the page here, escaped."""
+    return f"<{name}{f' class={kind}' if kind else ''}>{escape(str(text))}</{name}>"
+
+
+def data_url(media_type, text):
+    return f"data:{media_type};base64,{base64.b64encode(text.encode()).decode()}"
+
+
+def figure(panels, height, caption):
+    return (f'<figure><img alt="plot" src="{data_url("image/svg+xml", plots.svg(panels, WIDTH, height))}">'
+            f"{tag('figcaption', caption)}</figure>")
+
+
+def table(heading, *rows, kind="numbers"):
+    lines = ["".join(tag("th", cell) for cell in heading)] * any(heading)
+    lines += ["".join(tag("td", cell, cell if cell in ("better", "worse") else "") for cell in row) for row in rows]
+    return f"<div class=scroll><table class={kind}>{''.join(f'<tr>{line}</tr>' for line in lines)}</table></div>"
+
+
+def details(title, body, is_open=False):
+    return f"<details{' open' * is_open}>{tag('summary', title)}{body}</details>"
+
+
+def card(document, metric):
+    """The largest proven change of a metric, or else its median."""
+    rows = [row for row in tables.rows_of(document, metric) if row["summary"]]
+    proven = [row for row in rows if row["verdict"] in ("better", "worse")]
+    headline, kind, note = "no result", "", "All runs have failed."
+    if proven:
+        row = max(proven, key=lambda row: abs(row["difference"]["change"] or 0))
+        headline, kind = percent(row["difference"]["change"], "+"), row["verdict"]
+        note = (f"{row['label']} is {kind} than {'before' if document['kind'] == 'comparison' else rows[0]['label']}: "
+                f"{number(row['baseline']['median'])} → {number(row['summary']['median'])} {metric['unit']}")
+    elif rows:
+        medians = sorted(row["summary"]["median"] for row in rows)
+        headline = f"{' to '.join(dict.fromkeys(map(number, (medians[0], medians[-1]))))} {metric['unit']}"
+        note = rows[-1]["verdict"] if "difference" in rows[-1] else f"median of {len(rows[-1]['values'])} runs"
+    return f"<div>{tag('small', metric['name'])}{tag('strong', headline, kind)}{tag('span', note)}</div>"
+
+
+def metric_section(document, metric):
+    strips = []
+    for i, row in enumerate(tables.rows_of(document, metric)):
+        if document["kind"] == "comparison":
+            strips += [(f"{row['label']}, before", plots.GREY, row["baseline_values"]), ("after", plots.colour_of(i), row["values"])]
+        else:
+            strips.append((row["label"], plots.colour_of(i), row["values"]))
+    strips = [strip for strip in strips if strip[2]]
+    caption = "Each dot is a run. The line is the median, and the band is its confidence interval. The axis may not begin at zero."
+    return (tag("h2", metric["name"]) + table(*tables.cells_of(document, metric))
+            + (figure([plots.distribution(tables.title_of(metric), strips)], 75 + 38 * len(strips), caption) if strips else ""))
+
+
+def timelines(results, combination, directory):
+    """Shows a real run, because an average of runs would blur each spike."""
+    name = results["metrics"][0]["name"]
+    others = sorted(good_runs(combination), key=lambda run: run["values"][name])
+    typical = others.pop((len(others) - 1) // 2)
+    samples = read_report(directory / typical["folder"]).get("samples", [])
+    marks = [(event["label"], event["begin_s"], event["end_s"]) for event in typical["events"]]
+    marks = marks or [("migration", before["elapsed_s"], after["elapsed_s"]) for before, after in zip(samples, samples[1:])
+                      if after.get("migrations") != before.get("migrations")]
+    samples = samples[:-1:len(samples) // STEPS_LIMIT + 1] + samples[-1:]
+    end = samples[-1]["elapsed_s"] if samples else 0
+    panels = [plots.timeline(series, [*(("", plots.COLOURS[0], run["series"][series]) for run in others[:FAINT_LINES_LIMIT]),
+                                      (f"run {typical['round']}", plots.COLOURS[0], points)], marks, end)
+              for series, points in typical["series"].items()]
+    for title, scale, counters in RATES:
+        lines = [(label, plots.colour_of(i), plots.rates(samples, "elapsed_s", key, scale)) for i, (key, label) in enumerate(counters.items())]
+        if lines := [line for line in lines if any(value for _, value in line[2])]:
+            panels.append(plots.timeline(title, lines, marks, end))
+    caption = f"Run {typical['round']}, which has the median {name}." + " Faint lines are other runs." * bool(typical["series"] and others)
+    events = [[run["round"], event["label"], f"{event['begin_s']:.2f} to {event['end_s']:.2f} s", event["output"]]
+              for run in good_runs(combination) for event in run["events"]]
+    return ((figure(panels, 210, caption) if panels else "")
+            + (table(["run", "event", "time", "ferry's output"], *events, kind="facts") if events else ""))
+
+
+def costs(combinations):
+    medians = [{key: statistics.median(run["totals"].get(key, 0) for run in good_runs(each)) for key, _, _ in COSTS} for each in combinations]
+    shown = [cost for cost in COSTS if any(each[cost[0]] for each in medians)]
+    return table(["median per run", *(title for _, title, _ in shown)],
+                 *([label_of(combination), *(number(each[key] * factor) for key, _, factor in shown)]
+                   for combination, each in zip(combinations, medians)))
+
+
+def all_runs(results):
+    names = [metric["name"] for metric in results["metrics"]]
+    return table(["", "run", *names, "files"],
+                 *([label_of(each), run["round"], *(number(run["values"][name]) for name in names), run["folder"]]
+                   for each in results["combinations"] for run in good_runs(each)))
+
+
+def conditions(results):
+    facts = {"started": results["started"][:19].replace("T", " ") + " UTC", "ferry": results["version"],
+             **{f"host: {key.replace('_', ' ')}": "; ".join(value) if key == "noise" else value for key, value in results["host"].items()},
+             "guest kernel": ", ".join(dict.fromkeys(each["guest_kernel"] for each in results["combinations"]))}
+    for each in [*results["combinations"], results]:
+        facts.update({name: f"sha256:{digest}" for name, digest in each["digests"].items()})
+    return tag("pre", results["command_line"]) + table([], *(fact for fact in facts.items() if fact[1]), kind="facts")
+
+
+def whole_page(document, title, subtitle, sections):
+    method = ("Each run starts in a new clone of a booted machine, and the combinations of a benchmark take turns. Intervals are "
+              "distribution-free. Noise is the interquartile range as a share of the median. p is from the two-sided Mann-Whitney U test "
+              f"with Holm's correction, at a level of {document['alpha'] * 100:g}% for all comparisons on this page together. "
+              "“No difference found” doesn't prove that there is none.")
+    warnings = "".join(tag("li", warning) for warning in document["warnings"])
+    return "\n".join([
+        '<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content="width=device-width,initial-scale=1">',
+        "<meta http-equiv=Content-Security-Policy content=\"default-src 'none'; img-src data:; style-src 'unsafe-inline'\">",
+        tag("title", f"ferry bench: {title}"), f"<style>{Path(__file__).with_name('page.css').read_text()}</style>",
+        f"<header>{tag('small', 'ferry bench')}{tag('h1', title if len(title) < 140 else title[:139] + '…')}{tag('p', subtitle)}</header>",
+        f"<section class=cards>{''.join(card(document, metric) for metric in document['metrics'])}</section>",
+        f"<ul class=warnings>{warnings}</ul>" * bool(warnings),
+        *(metric_section(document, metric) for metric in document["metrics"]), *sections, tag("footer", method), "</html>\n"])
+
+
+def of_results(results, directory):
+    combinations = results["combinations"]
+    measured = list(filter(good_runs, combinations))
+    failures = [[label_of(each), run["folder"], run["error"]] for each in combinations for run in each["runs"] if "error" in run]
+    sections = [tag("h2", "Failed runs"), table([], *failures, kind="facts")] * bool(failures)
+    if measured:
+        sections += [tag("h2", "Over time"),
+                     *(details(label_of(each), timelines(results, each, directory), each is measured[0] or bool(each["actions"]))
+                       for each in measured), tag("h2", "Cost on the host"), costs(measured)]
+    files = {"summary.csv": tables.summary_csv(results), "runs.csv": tables.runs_csv(results)}
+    sections += [tag("h2", "Conditions"), conditions(results), tag("h2", "Data"), details("All runs", all_runs(results)),
+                 details("Machines", tag("pre", json.dumps({label_of(each): each["machine"] for each in combinations}, indent=2))),
+                 "<p>" + " · ".join(f'<a download={name} href="{data_url("text/csv", text)}">{name}</a>' for name, text in files.items())]
+    subtitle = [", ".join(dict.fromkeys(each["image"] for each in combinations)),
+                f"{len(combinations)} × " * (len(combinations) > 1) + f"{len(combinations[0]['runs'])} runs",
+                results["host"].get("processor"), results["started"][:10]]
+    return whole_page(results, shlex.join(results["command"]), " · ".join(filter(None, subtitle)), sections)
+
+
+def of_comparison(comparison, before, after, names):
+    return whole_page(comparison, shlex.join(after["command"]), " → ".join(names),
+                      [tag("h2", "Conditions before"), conditions(before), tag("h2", "Conditions after"), conditions(after)])

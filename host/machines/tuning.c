@@ -1,0 +1,121 @@
+#include "host/machines/tuning.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <linux/mempolicy.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "base/files/bounded_read.h"
+#include "vmm/sched/sched_attributes.h"
+
+#define NODE_DIRECTORY "/sys/devices/system/node/node%u"
+#define HUGE_PAGE_POOL "/hugepages/hugepages-2048kB"
+
+// Returns the number that follows `key` in a file, or 0.
+static uint64_t tuning_read_number(const char *directory, const char *file, const char *key)
+{
+    char text[4096];
+    bounded_read_file(text, sizeof(text), "%s/%s", directory, file);
+    const char *found = strstr(text, key);
+    return found ? strtoull(found + strlen(key), NULL, 10) : 0;
+}
+
+// Removes the CPUs that this process may not use. Returns whether any is left.
+static bool tuning_keep_allowed(struct sched_cpus *cpus)
+{
+    struct sched_cpus allowed;
+    uint64_t any = 0;
+    cpu_list_allowed(&allowed);
+    for (unsigned word = 0; word < SCHED_CPUS_LIMIT / 64; word++) {
+        cpus->bits[word] &= allowed.bits[word];
+        any |= cpus->bits[word];
+    }
+    return any;
+}
+
+static int tuning_check_huge_pages(const struct machine_config *config, struct error *err)
+{
+    char pool[100] = "/sys/kernel/mm" HUGE_PAGE_POOL;
+    // The kernel may add surplus pages on demand, so only an attempt can tell.
+    if (tuning_read_number(pool, "nr_overcommit_hugepages", ""))
+        return 0;
+    if (config->tuning.has_numa_node)
+        snprintf(pool, sizeof(pool), NODE_DIRECTORY HUGE_PAGE_POOL, config->tuning.numa_node);
+    const uint64_t needed = config->memory / HUGE_PAGE_SIZE;
+    const uint64_t unused = tuning_read_number(pool, "free_hugepages", "");
+    if (unused >= needed)
+        return 0;
+    return error_set(err, ENOMEM,
+                     "--hugepages: the machine needs %" PRIu64 " huge pages of 2 MiB, and %" PRIu64
+                     " are free. Reserve more as root: echo %" PRIu64 " >%s/nr_hugepages",
+                     needed, unused, tuning_read_number(pool, "nr_hugepages", "") + needed - unused,
+                     pool);
+}
+
+// Allocating more than is available would call the OOM killer, which may choose another machine.
+static int tuning_check_free_memory(const struct machine_config *config, const char *node,
+                                    struct error *err)
+{
+    const uint64_t kib = config->tuning.has_numa_node
+                             ? tuning_read_number(node, "meminfo", "MemFree:") +
+                                   tuning_read_number(node, "meminfo", " Active(file):") +
+                                   tuning_read_number(node, "meminfo", " Inactive(file):")
+                             : tuning_read_number("/proc", "meminfo", "MemAvailable:");
+    if (kib >= config->memory >> 10)
+        return 0;
+    return error_set(err, ENOMEM,
+                     "--prealloc: the machine needs %" PRIu64 " MiB, and only %" PRIu64
+                     " MiB are available: free some memory, or choose less with --memory",
+                     config->memory >> 20, kib >> 10);
+}
+
+int tuning_check_host(const struct machine_config *config, struct error *err)
+{
+    const struct host_tuning *t = &config->tuning;
+    struct sched_cpus cpus = t->io_affinity;
+    char node[64], list[1024];
+    snprintf(node, sizeof(node), NODE_DIRECTORY, t->numa_node);
+    if (t->has_numa_node && !tuning_read_number(node, "meminfo", "MemTotal:"))
+        return error_set(
+            err, ENODEV,
+            "--numa-node: the host has no NUMA node %u with memory (lscpu lists the nodes)",
+            t->numa_node);
+    if (t->has_io_affinity && !tuning_keep_allowed(&cpus))
+        return error_set(
+            err, ENODEV,
+            "--io-affinity: this process may use none of the CPUs %s (lscpu lists the CPUs)",
+            cpu_list_format(&t->io_affinity, list, sizeof(list)));
+    if (t->hugepages)
+        return tuning_check_huge_pages(config, err);
+    return t->prealloc ? tuning_check_free_memory(config, node, err) : 0;
+}
+
+int tuning_bind_process(const struct machine_config *config, struct error *err)
+{
+    const unsigned node = config->tuning.numa_node;
+    if (!config->tuning.has_numa_node)
+        return 0;
+    uint64_t nodes[NUMA_NODES_LIMIT / 64] = {0};
+    nodes[node / 64] = UINT64_C(1) << node % 64;
+    // The kernel reads one bit less than it is told.
+    if (syscall(SYS_set_mempolicy, MPOL_BIND, nodes, NUMA_NODES_LIMIT + 1UL) != 0)
+        return error_set_errno(err, errno, "--numa-node: binding the memory to node %u", node);
+    char list[1024];
+    struct sched_cpus cpus;
+    bounded_read_file(list, sizeof(list), NODE_DIRECTORY "/cpulist", node);
+    list[strcspn(list, "\n")] = 0;
+    // A CPU backend places the vCPUs itself, and a node may have only memory.
+    if (cpu_settings_any(&config->cpu_time) || !*list)
+        return 0;
+    cpu_list_parse(list, &cpus); // stops at the first range beyond SCHED_CPUS_LIMIT
+    int r = tuning_keep_allowed(&cpus) ? sched_attributes_set_affinity(gettid(), &cpus) : -EPERM;
+    return r ? error_set_errno(
+                   err, -r,
+                   "--numa-node: using the CPUs %s of node %u (--cpu-affinity chooses others)",
+                   list, node)
+             : 0;
+}

@@ -1,0 +1,71 @@
+#!/bin/sh
+# test: check kvm
+# ferry bench, and the report of a command.
+# shellcheck disable=SC2086 # $command_image has several words
+. tests/lib/migration.sh
+. tests/lib/guest_program.sh
+use_fake_ssh
+FERRY_RUNTIME_DIR=$work/a
+start_guest_programs "$work/a" "$work/b"
+cd "$work" || exit
+has() { jq -e "$2" "$1" >/dev/null || { head -c 3000 "$1" && false; }; }
+bench() { ferry bench $command_image "$@"; }
+is_clean() {
+    [ "$(ferry ps -aq; at b ferry ps -aq; ferry template ls --format json | jq '.[]'; ferry image ls --format json | jq -r '.[].name')" = tiny ]
+}
+
+says "a parameter without effect is refused" 2 "*'cpu_s' has no effect*" bench -L cpu_s 1,2 -- true
+says "so is one without values" 2 "*-L needs NAME VALUES*" bench -L cpus -- true
+says "and a broken filter" 2 "*--metric n*" bench --metric 'n=.[' -- true
+says "a failed set-up says why" 125 "*--setup has failed with status 3: no luck*" bench --out one --setup 'echo no luck; exit 3' -- true
+check "and leaves nothing" is_clean
+
+echo 'echo "$1" >>log; echo "{\"n\": $1, \"points\": [[0, 1], [0.1, 5]]}"; echo "took 7.5 ms" >&2' >job
+first() {
+    bench --out one --setup 'echo setup >>log' --in job -L cpus 1,2 --metric n=.n --metric 'took_ms=/took (\S+)/' \
+        --series curve=.points "$@" -- sh job '{cpus}'
+}
+says "a benchmark shows progress and tables" 0 "*run 4 of 4, *left*n, higher is better*cpus=2*+100.0%*too few runs*took_ms, lower*" first -r 2
+says "the set-up has run once, and the combinations in turns" 0 "setup 1 2 2 1" xargs -a "$guest_home/log"
+check "each clone had its parameter, and all its memory" has one/results.json \
+    '[.combinations[] | .machine.cpus, .machine.tuning.prealloc, .runs[1].values.n] == [1, true, 1, 2, true, 2]'
+says "the CSV has the medians" 0 "*2,took_ms,2,7.5,*" cat one/summary.csv
+check "the page has plots" grep -q 'src="data:image/svg' one/report.html
+check "nothing is left" is_clean
+says "finished results aren't replaced" 2 "*has the finished benchmark*" first -r 2
+echo >>job
+says "nor continued with a changed file" 2 "*other arguments or input files*" first -r 3
+says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3%
+
+says "failed runs are recorded" 1 "*all runs failed*" bench --out failed -r 1 --metric n=. -L how 'echo 1,echo \<b\> >&2; exit 3,true' -- sh -c '{how}'
+check "with their reasons" has failed/results.json '[.combinations[].runs[0].error] |
+    .[0] == null and (.[1] | test("exited with 3: <b>")) and (.[2] | test("finds nothing"))'
+check "which can't add HTML to the page" not grep -q '<b>' failed/report.html
+
+# The second and the third start of the command never end.
+script='echo >>count; n=$(wc -l <count); touch started$n; [ $n = 1 ] || [ $n = 4 ] || sleep 1000'
+for turn in TERM:2 KILL:3; do
+    ferry bench $command_image --out continued -r 2 -- sh -c "$script" >/dev/null 2>&1 &
+    await test -e "$guest_home/started${turn#*:}"
+    kill -"${turn%:*}" $!
+    wait $!
+done
+says "after SIGTERM and SIGKILL it continues, without a boot" 0 "run 2 of 2*" bench --out continued -r 2 -- sh -c "$script"
+check "and cleans up" is_clean
+
+(await eval 'grep -qs migrated a/bench-*/exit.json && ! pgrep -f "ferry migrate bench-.* --downtime $$s"'; touch "$guest_home/go") >/dev/null &
+check "a run migrates" bench --out migrated -r 1 --at 0s "migrate b --downtime $$s" -- sh -c 'until [ -e go ]; do sleep 0.1; done'
+check "its counters follow, and the event is recorded" has migrated/results.json \
+    '.combinations[0].runs[0] | .totals.migrations == 1 and .events[0].end_s > .events[0].begin_s'
+check "neither host keeps anything" await is_clean
+says "an action that comes too late fails the run" 1 "*has ended before --at*" bench --out late -r 1 --at 1h pause -- true
+
+says "ferry run keeps the command's status" 3 "" ferry run $command_image --rm --report run.json -e KEY=secret -- sh -c 'exit 3'
+check "and reports the command" has run.json '.exit_status == 3 and .complete and .command[0] == "sh" and .environment == ["KEY"] and
+    .guest.elapsed_s > 0 and .samples[0].vcpu_ns == 0 and .totals.vcpu_ns > 0 and (.digests.image | length) == 64'
+ferry run $command_image --rm --name job --report run.json -- sh -c 'touch running; sleep 1000' 2>/dev/null &
+await test -e "$guest_home/running"
+ferry kill job >/dev/null
+wait $!
+check "the counters outlast a machine that ends under its command" has run.json '.exit_status == 125 and .complete and .stats.state == "stopped"'
+finish
