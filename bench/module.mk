@@ -43,7 +43,8 @@ BENCH_cluster := cluster-tests $(B)/bench/store_load
 BENCH_store := cluster-tests $(B)/bench/store_load
 BENCH_migrate := $(B)/bench/libvirt/libvirt_machine
 BENCH_image := linux
-BENCH_GROUPS := image simulator placement cluster store migrate
+BENCH_backup := stand-in
+BENCH_GROUPS := backup image simulator placement cluster store migrate
 bench: setup-bench
 	@$(MAKE) $(PARALLEL) all $(foreach group,$(BENCH_GROUPS),$(if $(or $(if $(CASE),,all),$(filter $(group)%,$(CASE))),$(BENCH_$(group))))
 	@bench/run $(if $(CASE),--only '$(CASE)')

@@ -9,7 +9,7 @@
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
 
-enum { FIRST_PROGRESS_MS = 1000, PROGRESS_MS = 200 };
+enum { FIRST_PROGRESS_MS = 1000, PROGRESS_MS = 200, CLEANUP_SECONDS = 30 };
 
 int backups_option_at(void *options, const char *text, struct error *err)
 {
@@ -49,35 +49,43 @@ static void backup_display_note(void *display, const char *text)
     image_progress_note(text, &((struct backup_display *)display)->progress);
 }
 
+static const int end_signals[BACKUP_END_SIGNALS] = {SIGINT, SIGTERM, SIGHUP};
+static volatile sig_atomic_t caught_signal;
+
+// The cleanup may hang on dead storage. Then a second signal, or the alarm, ends the process.
+static void backup_display_catch(int number)
+{
+    caught_signal = number;
+    alarm(CLEANUP_SECONDS);
+}
+
 static bool backup_display_is_cancelled(void *opaque)
 {
-    const struct backup_display *display = opaque;
-    sigset_t pending;
-    sigpending(&pending);
-    sigandset(&pending, &pending, &display->deferred);
-    return !sigisemptyset(&pending);
+    return caught_signal != 0;
 }
 
 void backup_display_begin(struct backup_display *display, enum image_step step)
 {
-    static const int signals[] = {SIGINT, SIGTERM, SIGHUP};
+    const struct sigaction action = {.sa_handler = backup_display_catch,
+                                     .sa_flags = SA_RESTART | SA_RESETHAND};
     *display = (struct backup_display){.observer = {backup_display_progress, backup_display_note,
                                                     backup_display_is_cancelled, display},
                                        .step = step};
-    sigemptyset(&display->deferred);
-    for (size_t i = 0; i < sizeof(signals) / sizeof(signals[0]); i++) {
-        struct sigaction action;
-        if (sigaction(signals[i], NULL, &action) == 0 && action.sa_handler != SIG_IGN) // nohup
-            sigaddset(&display->deferred, signals[i]);
+    for (unsigned i = 0; i < BACKUP_END_SIGNALS; i++) {
+        sigaction(end_signals[i], NULL, &display->actions[i]);
+        if (display->actions[i].sa_handler != SIG_IGN) // as with nohup
+            sigaction(end_signals[i], &action, NULL);
     }
-    sigprocmask(SIG_BLOCK, &display->deferred, &display->mask);
 }
 
 void backup_display_end(struct backup_display *display)
 {
     image_progress_end(&display->progress);
     fflush(stdout);
-    sigprocmask(SIG_SETMASK, &display->mask, NULL);
+    for (unsigned i = 0; i < BACKUP_END_SIGNALS; i++)
+        sigaction(end_signals[i], &display->actions[i], NULL);
+    if (caught_signal)
+        raise(caught_signal);
 }
 
 void backups_print(const json_t *summary, const char *outcome, int format)

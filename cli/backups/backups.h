@@ -41,6 +41,7 @@ int backups_option_keep(void *options, const char *text, struct error *err);
 extern const struct subcommand backup_ls_command, backup_prune_command, backup_restore_command,
     backup_verify_command;
 
+enum { BACKUP_END_SIGNALS = 3 };
 // Shows progress and notes on standard error. Meanwhile, SIGINT, SIGTERM and SIGHUP only cancel the
 // operation, so that it can clean up. They end the process in backup_display_end().
 struct backup_display {
@@ -49,7 +50,7 @@ struct backup_display {
     enum image_step step;
     char what[2 * NAME_LIMIT + 2];
     uint64_t next_ns;
-    sigset_t mask, deferred;
+    struct sigaction actions[BACKUP_END_SIGNALS]; // from before
     struct guest_freeze freeze;
 };
 #define auto_display __attribute__((cleanup(backup_display_end)))

@@ -265,7 +265,8 @@ static int making_commit(struct making *m, const char *kind, const char *name,
         m->time_ns = last_ns + 1;
         backup_observer_note(&m->last.observer,
                              "the last backup is dated %.19s UTC, which is in the future, so this "
-                             "one gets that date, too: check the hosts' clocks",
+                             "one gets that date, too: check the hosts' clocks, and remove such "
+                             "backups with `restic forget ID`",
                              json_field_text(m->last.summary, "time"));
     }
     json_auto_t *summary =

@@ -64,7 +64,7 @@ environment_add(struct program_environment *environment, const char *format, ...
 static void environment_inherit(struct program_environment *environment)
 {
     static const char names[] = "@(PATH|HOME|USER|TMPDIR|TZ|XDG_CONFIG_HOME|SSH_AUTH_SOCK|SSL_CERT_"
-                                "FILE|*_proxy|*_PROXY|AWS_*|RCLONE_*|FERRY_RUNTIME_DIR)";
+                                "FILE|*_proxy|*_PROXY|RCLONE_*|FERRY_RUNTIME_DIR)";
     for (char **variable = environ; *variable; variable++) {
         char name[100];
         snprintf(name, sizeof(name), "%.*s", (int)strcspn(*variable, "="), *variable);
@@ -197,8 +197,7 @@ static int rclone_describe_sftp(struct program_environment *environment, const c
 }
 
 // `address` is [SCHEME://]HOST/BUCKET[/PATH].
-static void rclone_describe_s3(struct program_environment *environment,
-                               const struct backup_target *target, const char *address,
+static void rclone_describe_s3(struct program_environment *environment, const char *address,
                                char remote[PATH_MAX])
 {
     char region[64];
@@ -206,10 +205,8 @@ static void rclone_describe_s3(struct program_environment *environment,
     const char *end = strchrnul(host, '/');
     const bool is_amazon = memmem(host, (size_t)(end - host), ".amazonaws.com", 14);
     snprintf(remote, PATH_MAX, ":s3:%s", end + (*end != 0));
-    environment_add(environment, "RCLONE_S3_ENV_AUTH=true");
     environment_add(environment, "RCLONE_S3_PROVIDER=%s", is_amazon ? "AWS" : "Other");
-    if (backup_target_get(target, "AWS_DEFAULT_REGION", region, sizeof(region)) ||
-        (is_amazon && sscanf(host, "s3%*[.-]%63[^.]", region) == 1 && strchr(region, '-')))
+    if (is_amazon && sscanf(host, "s3%*[.-]%63[^.]", region) == 1 && strchr(region, '-'))
         environment_add(environment, "RCLONE_S3_REGION=%s", region);
     if (!is_amazon) // Amazon's endpoint follows from the region
         environment_add(environment, "RCLONE_S3_ENDPOINT=%s%.*s", scheme_end ? "" : "https://",
@@ -256,13 +253,17 @@ static int rclone_start(struct backup_route *route, struct error *err)
     environment_add(&environment, "RCLONE_PASS=%s",
                     hex_format(secret, sizeof(secret), route->server.password));
     for (const struct backup_login_variable *v = backup_login_variables; v->name; v++)
-        if (backup_target_get(route->target, v->name, value, sizeof(value)))
-            environment_add(&environment, "%s=%s", v->name, value);
+        if (v->for_rclone && backup_target_get(route->target, v->name, value, sizeof(value)))
+            environment_add(&environment, "%s=%s", v->for_rclone, value);
     environment_inherit(&environment);
     environment_add(&environment, "RCLONE_LOW_LEVEL_RETRIES=2"); // the helper tries again, too
     snprintf(remote, sizeof(remote), "%s", address);
-    if (strncmp(location, "s3:", 3) == 0)
-        rclone_describe_s3(&environment, route->target, address, remote);
+    // Only the target's own key is used, and never other credentials that this host may have.
+    const bool is_s3 = strncmp(location, "s3:", 3) == 0;
+    if (is_s3 && !backup_target_get(route->target, "AWS_SECRET_ACCESS_KEY", value, sizeof(value)))
+        return error_set(err, EACCES, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+    if (is_s3)
+        rclone_describe_s3(&environment, address, remote);
     if (strncmp(location, "sftp:", 5) == 0 &&
         rclone_describe_sftp(&environment, address, remote, err))
         return -err->code;

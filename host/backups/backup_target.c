@@ -23,10 +23,14 @@
 #define REPOSITORIES "repositories"
 
 const struct backup_login_variable backup_login_variables[] = {
-    {"rest:", "RESTIC_REST_USERNAME"}, {"rest:", "RESTIC_REST_PASSWORD"},
-    {"s3:", "AWS_ACCESS_KEY_ID"},      {"s3:", "AWS_SECRET_ACCESS_KEY"},
-    {"s3:", "AWS_SESSION_TOKEN"},      {"s3:", "AWS_DEFAULT_REGION"},
-    {"rclone:", "RCLONE_CONFIG_PASS"}, {0},
+    {"rest:", "RESTIC_REST_USERNAME", NULL},
+    {"rest:", "RESTIC_REST_PASSWORD", NULL},
+    {"s3:", "AWS_ACCESS_KEY_ID", "RCLONE_S3_ACCESS_KEY_ID"},
+    {"s3:", "AWS_SECRET_ACCESS_KEY", "RCLONE_S3_SECRET_ACCESS_KEY"},
+    {"s3:", "AWS_SESSION_TOKEN", "RCLONE_S3_SESSION_TOKEN"},
+    {"s3:", "AWS_DEFAULT_REGION", "RCLONE_S3_REGION"},
+    {"rclone:", "RCLONE_CONFIG_PASS", "RCLONE_CONFIG_PASS"},
+    {0},
 };
 
 // ---- locations ----

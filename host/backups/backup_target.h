@@ -35,6 +35,7 @@ struct backup_target {
 // The variables of backup_target.environment that have an effect. The list ends with {0}.
 struct backup_login_variable {
     const char *scheme, *name;
+    const char *for_rclone; // its name there, or NULL
 };
 extern const struct backup_login_variable backup_login_variables[];
 

@@ -277,7 +277,8 @@ static int lock_record(int fd, const char *name, struct error *err)
         return 0; // some network file systems have no locks
     return error_set(
         err, EBUSY,
-        "'%s' is just being created, or running with another runtime directory (see --runtime-dir; "
+        "'%s' is just being created, backed up or restored, or running with another runtime "
+        "directory (see --runtime-dir; "
         "each needs a FERRY_DATA_DIR of its own): wait, or stop the machine there first",
         name);
 }

@@ -4,7 +4,7 @@
 repository=$work/repository
 machines=$FERRY_RUNTIME_DIR/.machines
 export RESTIC_PASSWORD=open-sesame RESTIC_REPOSITORY="$repository" RESTIC_CACHE_DIR="$work/cache"
-unset RESTIC_PASSWORD_FILE
+unset RESTIC_PASSWORD_FILE RESTIC_REST_USERNAME RESTIC_REST_PASSWORD AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN
 require "an empty repository is made" tests/lib/restic_repository.py "$repository" $RESTIC_PASSWORD
 
 # random_disk FILE: has data, a hole, and data in a last block that is short.

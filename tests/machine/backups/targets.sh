@@ -19,6 +19,7 @@ serve 8000 rclone serve restic --addr 127.0.0.1:8000 --user anna --pass "$secret
 says "a login in the location is refused" 1 "*must not contain a login*" ferry backup web --to rest:http://anna:s3cret@host/
 check "and not repeated" [ "$says_output" = "${says_output#*s3cret}" ]
 says "so is a remote that could run a command" 1 "*location is a directory*" ferry backup web --to rclone::sftp,ssh=sh:x
+says "S3 needs a key" 1 "*set AWS_ACCESS_KEY_ID*" ferry backup web --to s3:http://127.0.0.1:1/bucket
 says "a server wants a login" 1 "*RESTIC_REST_USERNAME*" ferry backup web --to $rest
 check "a backup by REST" env RESTIC_REST_USERNAME=anna RESTIC_REST_PASSWORD="$secret" ferry backup web --to $rest
 check "has the disk" restic_has "$work/disk"
