@@ -21,12 +21,20 @@ struct backups_machine {
 
 static int backups_check_machine(const char *runtime_dir, const char *name, struct error *err)
 {
+    struct runtime_dir dir;
     if (saved_machine_exists(runtime_dir, name))
         return 0;
-    return error_set(err, ENOENT,
-                     "there is no machine named '%s', or it was started without --name (see `ferry "
-                     "ps -a`, and `ferry backup --help`)",
-                     name);
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    // The processes of a cluster's machines have UUIDs as their names.
+    const bool runs = name_is_free(name) && runtime_dir_is_alive(&dir, name) == 1;
+    runtime_dir_close(&dir);
+    return runs ? 0
+                : error_set(err, ENOENT,
+                            "there is no machine named '%s' (see `ferry ps -a`, and `ferry backup "
+                            "--help`)",
+                            name);
 }
 
 static int backups_hold_stopped(const struct snapshot_home *home, struct backups_machine *machine,

@@ -45,8 +45,8 @@ static bool trial_has_booted(struct boot_trial *trial)
         return trial->has_text;
     machine_client_call(&trial->dir, trial->name, "query", &state, &ignored);
     return json_is_true(json_object_get(state, "guest_program")) ||
-           agent_link_call(&trial->options->common, trial->name, "guest-ping", NULL, 4 * POLL_MS,
-                           NULL, &ignored) == 0;
+           agent_link_call(&trial->options->common, trial->name, "guest-ping", NULL,
+                           AGENT_ANSWER_MS, NULL, &ignored) == 0;
 }
 
 static int trial_await_boot(struct boot_trial *trial, struct error *err)

@@ -58,6 +58,10 @@ says "a machine that has left isn't backed up" 1 "*migrat*" ferry backup web --t
 ferry rm --yes web >/dev/null 2>&1
 check "and its removal here proves nothing" json_is .copy ferry backup restore web
 
+unsaved=$(ferry run "$GUEST" --detach --append test=idle --memory 32M --disk "$work/changed")
+check "a machine without a saved description is backed up" ferry backup "$unsaved" --to "$repository"
+check "with its disk" restic_has "$work/changed"
+
 mkdir "$work/small" && mount -t tmpfs -o size=1600K,mode=700 none "$work/small"
 at_exit 'umount "$work/small"'
 says "a restore to a full disk fails" 1 "*No space left*" ferry backup restore web --from "$repository" --runtime-dir "$work/small"
