@@ -70,6 +70,10 @@ int machine_power_button(struct machine *machine, struct error *why)
 {
     return move_to(machine, MACHINE_RUNNING, MACHINE_RUNNING, why);
 }
+int machine_reboot(struct machine *machine, struct error *why)
+{
+    return machine_power_button(machine, why);
+}
 void machine_kill(struct machine *machine)
 {
     machine->state = MACHINE_STOPPED;
