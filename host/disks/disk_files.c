@@ -66,6 +66,15 @@ int disk_files_delete(const char *path, const struct disk_facts *facts, struct e
     return r ? error_set_errno(err, -r, "deleting '%s'", path) : 0;
 }
 
+int disk_files_delete_medium(const char *path, struct error *err)
+{
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0);
+    if (fd >= 0 && block_image_claim(fd, path, true, err) == -EAGAIN)
+        return -EAGAIN;
+    int r = fd < 0 ? fd : disk_files_unlink(path);
+    return r ? error_set_errno(err, -r, "deleting '%s'", path) : 0;
+}
+
 void disk_files_undo_creation(const char *path)
 {
     const struct disk_facts facts = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};

@@ -12,6 +12,9 @@ int disk_files_check_deletion(const char *path, const struct disk_facts *facts, 
 // Deletes an image and its map durably. Follows no symbolic link. Returns 0, even if the image is
 // missing, or -errno with a message: -EPERM if the rules forbid it, -EBUSY if a process uses it.
 int disk_files_delete(const char *path, const struct disk_facts *facts, struct error *err);
+// Deletes a temporary medium of an installer, which running machines may still read. Returns 0, or
+// -errno with a message, also if a process writes to the file.
+int disk_files_delete_medium(const char *path, struct error *err);
 // Deletes an image that the caller has just created, and to which no guest has written, unless
 // another process uses it.
 void disk_files_undo_creation(const char *path);

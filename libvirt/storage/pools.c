@@ -200,9 +200,11 @@ static int pool_build(struct libvirt_call *call, json_t *pool)
 
 static int pool_start(struct libvirt_call *call, json_t *pool)
 {
+    // virt-install relies on this directory, which only libvirtd's package makes.
+    const bool is_scratch = strcmp(json_field_text(pool, "path"), STORAGE_SCRATCH) == 0;
     int r = object_check_active(call, &pool_kind, pool, false);
     if (!r)
-        r = call->flags ? pool_build(call, pool) : pool_check_directory(call, pool);
+        r = call->flags || is_scratch ? pool_build(call, pool) : pool_check_directory(call, pool);
     return r ?: pool_set(call, pool, "active", true);
 }
 

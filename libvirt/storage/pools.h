@@ -10,6 +10,9 @@
 #include "libvirt/objects.h"
 #include "libvirt/rpc/xml_writer.h"
 
+// virt-install uploads its seeds and kernels here, and deletes them while the guest runs.
+#define STORAGE_SCRATCH "/var/lib/libvirt/boot"
+
 // Initialise with {0}.
 struct storage_pools {
     json_t *all;

@@ -313,9 +313,13 @@ static int volume_delete(struct libvirt_call *call)
     struct storage_volume volume;
     if (volume_open_argument(call, true, &storage, &volume) ||
         inventory_check_unneeded(&storage.inventory, volume.path, NULL, call->err) ||
-        volume_check_changeable(&storage, volume.path) ||
-        disk_files_delete(volume.path, &facts, call->err))
+        volume_check_changeable(&storage, volume.path))
         return -call->err->code;
+    const bool is_scratch = strncmp(volume.path, STORAGE_SCRATCH "/", sizeof(STORAGE_SCRATCH)) == 0;
+    int r = is_scratch ? disk_files_delete_medium(volume.path, call->err)
+                       : disk_files_delete(volume.path, &facts, call->err);
+    if (r)
+        return r;
     inventory_unlock(&storage.inventory);
     volume_record_format(call, volume.path, VOLUME_UNKNOWN); // a stale record matches no file
     return 0;

@@ -1,0 +1,15 @@
+#!/bin/sh
+# test: check kvm network
+# On a host without libvirtd's directories, virt-install uploads its seed, and deletes that volume while the guest runs.
+. tests/lib/libvirt.sh
+cp /usr/share/misc/usb.ids "$work" # a link into /var/lib
+mount -t tmpfs tmpfs /var/lib
+install -D "$work/usb.ids" /var/lib/usbutils/usb.ids
+libvirt_serve
+truncate -s 1M "$work/disk"
+check "virt-install --cloud-init" /usr/bin/python3 /usr/bin/virt-install --name web --memory 32 --osinfo debian11 --noautoconsole \
+    --import --disk "$work/disk" --cloud-init disable=on --network none --boot "kernel=$root/$GUEST,kernel_args=test=idle"
+check "the guest has the seed" described web '.disks[1].read_only'
+says "whose file, with its passwords, is gone" 0 "" ls /var/lib/libvirt/boot
+check "the next start doesn't need it" virsh 'destroy web; start web'
+finish
