@@ -2,9 +2,11 @@
 # test: none
 # debian_commands.sh IMAGE: ferry-guest in a whole Debian without QEMU's agent and without a network.
 # tests/linux/debian_lab.sh starts this in the lab.
+tests/linux/debian_host /srv/data || exit
+chmod 755 /srv/data
+TMPDIR=/srv/data
 . tests/lib/migration.sh
 await_seconds=1500
-tests/linux/debian_host /srv/data || exit
 export FERRY_RUNTIME_DIR="$work/a" FERRY_IMAGE_DIR=/srv/data/images HOME=/root
 use_fake_ssh
 mkdir -m 700 "$work/b"
@@ -15,8 +17,8 @@ flows() { await has_more_than $(($(stat -c %s "$work/output") + 100000)); }
 printf '#!/bin/sh\necho ready >/etc/from-user\n' >"$work/user-data"
 echo "a file" >"$work/file"
 : >"$work/output"
-while [ ! -e "$work/enough" ] && head -c 20000 /dev/urandom; do sleep 1; done | tee "$work/input" |
-    ferry run "$1" --name job --user anna --memory 512M --disk-size 3G --net none --user-data "$work/user-data" \
+while [ ! -e "$work/enough" ] && head -c 40000 /dev/urandom; do sleep 3; done | tee "$work/input" |
+    ferry run "$1" --name job --no-cache --user anna --memory 512M --disk-size 3G --net none --user-data "$work/user-data" \
         --in "$work/file" --out "$work/results/" -- sh -c 'cat file /etc/from-user >results/both; cat; exit 3' >"$work/output" &
 client=$!
 require "Debian runs the command" flows
@@ -24,7 +26,7 @@ says "it has no other agent" 127 "*" ferry exec job qemu-ga
 says "a terminal, and another user" 0 "*/dev/pts/*/home/anna*(sudo)*" ferry exec -t -u anna job sh -c 'tty; pwd; id'
 check "ferry cp" ferry cp "$work/file" job:
 says "as the login user" 0 anna ferry exec job stat -c %U /home/anna/file
-require "the machine migrates" ferry migrate job b --disks copy --downtime 10s
+require "the machine migrates" ferry migrate job b --downtime 10s
 check "data still flows" flows
 : >"$work/enough"
 wait $client
