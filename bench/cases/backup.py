@@ -47,13 +47,16 @@ class Backups:
     def begin(self):
         self.machine = self.stack.enter_context(machine_with_disk(0))
         fill(self.machine.disk, *self.data)
-        # The guest's speed doesn't count, so a host without KVM uses the stand-in, and not the lab.
-        if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-            os.environ["LD_PRELOAD"] = os.path.join(BUILD, "tests/kvm/stand_in.so")
-        self.machine.start("disks", "64M")
-        os.environ.pop("LD_PRELOAD", None)
+        self.start("disks")
         wait_for(self.machine.file("console.log"), "disks ready", LIMIT)
         self.back_up()
+
+    def start(self, test):
+        """The guest's speed doesn't count, so a host without KVM uses the stand-in, and not the lab."""
+        if not os.access("/dev/kvm", os.R_OK | os.W_OK):
+            os.environ["LD_PRELOAD"] = os.path.join(BUILD, "tests/kvm/stand_in.so")
+        self.machine.start(test, "64M")
+        os.environ.pop("LD_PRELOAD", None)
 
     def path(self, name):
         return pathlib.Path(self.machine.folder, name)
@@ -86,9 +89,11 @@ class Backups:
     def latency(self, operation, backs_up):
         """Another guest gets the disk. Its first 256 MiB are new, so the backup has to store them."""
         machine, console = self.machine, pathlib.Path(self.machine.file("console.log"))
-        machine.ferry("rm", "--force", "bench")
+        with contextlib.suppress(RuntimeError):  # the last guest may have ended by itself
+            machine.stop()
+        machine.ferry("rm", "bench")
         fill(machine.disk, GIB_BLOCKS // 4, BLOCK)
-        machine.start(f"blk mode=bench op={operation} block=4k depth=1 size=64M rate=4 seconds=4", "64M")
+        self.start(f"blk mode=bench op={operation} block=4k depth=1 size=64M rate=4 seconds=4")
         while backs_up and "p99_us" not in console.read_text():
             try:
                 self.back_up("--full")
@@ -96,6 +101,7 @@ class Backups:
                 if "p99_us" not in console.read_text():  # else the guest has just ended
                     raise
         wait_for(str(console), r"max_us=\d+ ", LIMIT)
+        wait_for(machine.file("exit.json"), "exit_status", LIMIT)
         return {name: int(value) for name, value in re.findall(r"(p50_us|p99_us|max_us)=(\d+)", console.read_text())}
 
     def case(self, name, title, metrics, subjects):
