@@ -318,6 +318,27 @@ int api_reserve(struct api_call *call, const char *uuid, const struct machine_re
     return quota_reserve(&call->view, uuid, after, change, &call->err);
 }
 
+int api_check_caller_is_host(struct api_call *call)
+{
+    return call->caller->is_host || call->caller->role == API_LOCAL
+               ? 0
+               : error_set(&call->err, EPERM, "only the cluster's hosts may call %s",
+                           call->method->name);
+}
+
+int api_check_format(struct api_call *call, uint32_t format, const char *feature)
+{
+    for (size_t i = 0; i < call->view.host_count; i++) {
+        const struct host_entry *host = &call->view.hosts[i];
+        if (host->host.facts && host->host.format < format && !host->status.declared_dead)
+            return error_set(
+                &call->err, EBUSY,
+                "host '%s' runs an older version (%s), which has no %s: upgrade all hosts first",
+                host->name, host->host.version, feature);
+    }
+    return 0;
+}
+
 int api_refuse_host(struct api_call *call, const char *name)
 {
     return error_refuse(&call->err, "not-found", ENOENT,

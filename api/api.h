@@ -51,12 +51,14 @@ struct api_caller {
     char name[API_CALLER_NAME_SIZE];            // "client 'alice'"; "" is a user of this host
     char peer_address[CONNECTION_ADDRESS_TEXT]; // the caller's network address, or ""
     char tenant[NAME_LIMIT + 1]; // the caller only sees this tenant's machines; "": all
+    bool is_host;                // the caller has the certificate of a host of this cluster
 };
 
 struct api {
     // Set before the start, and constant afterwards.
     const char *host;
     const struct runtime_dir *dir; // the runtime directory of this host's machines
+    const char *data;              // ferryd's data directory
     const char *address;           // this host's address for remote clients
     struct record_client records;  // addresses and certificates for api_call.records
     struct shared_view *shared;
@@ -178,6 +180,11 @@ int api_check_tenant(struct api_call *call, const char *tenant);
 // Writes the full name of a machine (record_name_of()). "web" is the caller's own machine, and
 // "acme/web" that of a tenant.
 void api_full_name(const struct api_call *call, const char *name, char out[RECORD_NAME_SIZE]);
+// Fails unless the caller is a host of the cluster, or a user of this host.
+int api_check_caller_is_host(struct api_call *call);
+// Fails if a host in call->view has an older `format` (records.h), and isn't declared dead.
+// `feature` is for the message, such as "backups".
+int api_check_format(struct api_call *call, uint32_t format, const char *feature);
 // Fails the call with "there is no host".
 int api_refuse_host(struct api_call *call, const char *name);
 // Finds a machine that the caller sees by its name or UUID. Returns NULL if there is none.

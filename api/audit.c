@@ -31,7 +31,7 @@ static void format_time_id(uint64_t ms, char id[AUDIT_ID_SIZE])
 
 static const char *find_target(const struct api_call *call)
 {
-    static const char *const names[] = {"name", "network", "host", "tenant", "id"};
+    static const char *const names[] = {"name", "network", "host", "tenant", "id", "location"};
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++)
         if (api_text(call, names[i]))
             return api_text(call, names[i]);
@@ -54,6 +54,10 @@ static void hide_secret(char *target)
     const size_t public = sizeof(TOKEN_PREFIX) - 1 + TOKEN_ID_SIZE - 1;
     if (strncmp(target, TOKEN_PREFIX, sizeof(TOKEN_PREFIX) - 1) == 0 && strlen(target) > public)
         target[public] = 0;
+    // A repository's URL with a password is refused, but the refusal has an entry, too.
+    char *url = strstr(target, "://");
+    if (url)
+        url[3 + strcspn(url + 3, ":@?")] = 0;
 }
 
 // ---- writing ----

@@ -542,3 +542,33 @@ static const struct api_field etcd_fields[] = {
         "etcd", API_OBJECT, "the etcd that stores the cluster's data (none: the hosts store it)",  \
             OPTIONAL, .fields = etcd_fields                                                        \
     }
+
+// ---- backups and clones ----
+
+#define LOCATION                                                                                   \
+    {                                                                                              \
+        "location", API_STRING, "a repository from `backup.repositories`", .min = 1, .max = 1023   \
+    }
+#define KEEP                                                                                       \
+    {                                                                                              \
+        "keep", API_STRING, "which backups of a machine to keep, such as `7d,4w,12m` (all)",       \
+            OPTIONAL, .min = 1, .max = 63                                                          \
+    }
+#define SLOW_GUEST                                                                                 \
+    {                                                                                              \
+        "slow_guest", API_BOOLEAN, "slow down a guest that writes too fast, instead of failing",   \
+            OPTIONAL                                                                               \
+    }
+#define ONE_OR_ALL                                                                                 \
+    {                                                                                              \
+        "name", API_STRING, "a machine's name or UUID (all machines)", OPTIONAL,                   \
+            .min = 1, .max = RECORD_NAME_SIZE - 1                                                  \
+    }
+#define TEMPLATE(help)                                                                             \
+    {                                                                                              \
+        "template", API_STRING, help, OPTIONAL, .min = 1, .max = UUID_TEXT_SIZE - 1                \
+    }
+#define NOTES                                                                                      \
+    {                                                                                              \
+        "notes", API_STRINGS, "settings of the original that were left out"                        \
+    }

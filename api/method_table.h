@@ -117,6 +117,8 @@ const struct api_method_entry api_methods[] = {
           OPTIONAL},
          {"cards", API_OBJECTS, "the machine's cards in the cluster's networks", OPTIONAL,
           .fields = card_fields},
+         {"has_run", API_BOOLEAN, "a host has seen the machine run with its present disks",
+          OPTIONAL},
          {"revision", API_INTEGER, "revision of the machine's record", OPTIONAL},
          {"migration", API_OBJECT, "the last migration", OPTIONAL, .fields = migration_fields},
          {"migrate_to", API_STRING, "target of a requested migration", OPTIONAL},
@@ -280,6 +282,7 @@ const struct api_method_entry api_methods[] = {
      .several_steps = true, .verb = "POST", .path = "/v1/machines/{name}/remove-snapshot",
      .summary = "Removes a snapshot. The machine may be running.",
      PARAMS(MACHINE, SNAPSHOT, SNAPSHOTS_HERE), RESULT(SNAPSHOTS_DONE)},
+#include "api/backups/backup_methods.h"
     {"vm.stop", CHANGE(api_vm_stop, api_read_machine), API_OPERATOR, .for_tenants = true,
      .verb = "POST", .path = "/v1/machines/{name}/stop", .operation = true,
      .summary = "Stops a machine: its desired state becomes `stopped`.", PARAMS(MACHINE, REVISION),

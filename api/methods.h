@@ -173,6 +173,21 @@ void api_image_add_holders(struct api_call *call, json_t *description);
 int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
                                const char *next);
 
+// Returns the host that has the machine's disks, or NULL with an error. For the view of
+// api_read_machine(), to which it adds that host and this one.
+const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry);
+// Fails unless the machine's disks can be saved now: the machine must have run before, and must not
+// be starting or migrating.
+int api_snapshots_check_state(const struct machine_entry *entry, struct error *err);
+// Returns what a worker on this host must know of the machine (cluster_snapshots_ask()), or NULL
+// with an error.
+json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry);
+
+// For api_change(): these read the view for the new machine call->changed, and add its records
+// under the UUID call->operation.uuid.
+api_method api_create_read_view;
+api_fill api_create_fill;
+
 // Fails if another machine needs a disk that would be deleted with this machine.
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,
                              bool all_disks);
@@ -221,4 +236,10 @@ api_method api_vm_cpu, api_vm_addresses;
 api_method api_vm_snapshot_list, api_vm_snapshot_create, api_vm_snapshot_remove;
 // Calls the machine's own method with the same parameters.
 api_method api_vm_forward;
+api_method api_vm_clone, api_vm_template, api_vm_prune_templates;
+api_method api_backup_repositories, api_backup_repository_add, api_backup_repository_check,
+    api_backup_secrets;
+api_fill api_backup_repository_remove, api_backup_schedule_set, api_backup_schedule_remove;
+api_method api_backup_schedules, api_backup_job, api_backup_ages, api_backup_list;
+api_method api_backup_restore, api_vm_backup_create, api_vm_backup_status;
 api_method api_cluster_audit, api_audit_write;

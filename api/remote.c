@@ -71,6 +71,7 @@ struct api_caller api_caller_of(const struct api *api, const struct tls_subject 
     snprintf(caller.name, sizeof(caller.name), "%s '%s'", subject->client ? "client" : "host",
              subject->name);
     snprintf(caller.tenant, sizeof(caller.tenant), "%.40s", subject_tenant(subject));
+    caller.is_host = !subject->client;
     return caller;
 }
 

@@ -7,7 +7,10 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "cli/access/daemon_access.h"
 #include "cli/access/guest_freeze.h"
+#include "cli/cluster/cluster_access.h"
+#include "cli/cluster/vm_clone.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
@@ -37,10 +40,9 @@ static const struct option_spec options[] = {
                 "don't use the memory: the clones boot from their disks", .excludes = "preload"),
     FLAG_OPTION("no-start", struct clone_options, no_start,
                 "leave the clones stopped, for `ferry set` and `ferry start`",
-                .implies = "disks-only", .excludes = "preload"),
+                .implies = "disks-only", .excludes = "preload", .scope = OPTION_HERE),
     FLAG_OPTION("preload", struct clone_options, preload,
-                "give each clone its own copy of the memory before it runs, for measurements",
-                .scope = OPTION_HERE),
+                "give each clone its own copy of the memory before it runs, for measurements"),
     FLAG_OPTION("rm", struct clone_options, temporary, "remove each clone when it has ended",
                 .excludes = "no-start", .scope = OPTION_HERE),
     OPTIONS_COMMON,
@@ -311,6 +313,26 @@ static int clone_here(const struct clone_options *o, const char *machine, const 
     return r;
 }
 
+static int clone_in_cluster(const struct clone_options *o, const char *machine,
+                            const char *snapshot, struct error *err)
+{
+    return vm_clone(&o->common,
+                    json_pack("{s:s, s:s*, s:s*, s:o*, s:b, s:b}", "name", machine, "snapshot",
+                              snapshot, "new_name", o->name, "count",
+                              o->count ? json_integer((json_int_t)o->count) : NULL, "disks_only",
+                              o->disks_only, "preload", o->preload),
+                    err);
+}
+
+// "acme/web" is a tenant's machine if the cluster has it, and this host has no machine "acme".
+static bool clone_names_tenant(const struct common_options *common, const char *argument)
+{
+    auto_free char *first = strndup(argument, strcspn(argument, "/"));
+    return first && !cluster_access_is_none(common) &&
+           !saved_machine_exists(common->runtime_dir, first) &&
+           daemon_has_machine(common, argument, false, &(struct error){0}) == 1;
+}
+
 static int clone_run(const struct subcommand *command, void *values, struct error *err)
 {
     struct clone_options *o = values;
@@ -318,6 +340,8 @@ static int clone_run(const struct subcommand *command, void *values, struct erro
     if (!machine)
         return error_set(err, ENOMEM, "out of memory");
     char *snapshot = strrchr(machine, '/');
+    if (snapshot && clone_names_tenant(&o->common, machine))
+        snapshot = NULL;
     if (snapshot)
         *snapshot++ = 0;
     if (snapshot && !snapshot_name_is_valid(snapshot))
@@ -328,8 +352,7 @@ static int clone_run(const struct subcommand *command, void *values, struct erro
     if (machine_access_find(command, &o->common, machine, err))
         return -err->code;
     if (o->common.in_cluster)
-        return error_set(err, ENOTSUP, "machines of the cluster %s can't be cloned",
-                         o->common.cluster ? o->common.cluster : "of this host");
+        return clone_in_cluster(o, machine, snapshot, err);
     return clone_here(o, machine, snapshot, err);
 }
 

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
@@ -15,6 +16,7 @@
 #include "cli/commands.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
+#include "host/backups/backup_schedules.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -22,6 +24,7 @@
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
 enum { ANSWER_MS = 5000 };
+enum { DAEMON_ANSWER_MS = 500 }; // the list must not depend on ferryd
 
 struct ps_options {
     struct common_options common;
@@ -140,6 +143,46 @@ static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
     }
 }
 
+// Returns when the last good backup of one of this host's own machines began, or 0.
+static uint64_t ps_read_backup_time(const char *runtime_dir, const char *name)
+{
+    auto_config struct machine_config config = {0};
+    if (machine_config_init(&config) ||
+        saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
+        return 0;
+    json_auto_t *histories = backup_histories_read(runtime_dir, &config.uuid);
+    return backup_history_get(histories, backup_history_find_newest(histories)).good_ms;
+}
+
+// Only ferryd knows the backups of a cluster's machines, whose names here are their UUIDs.
+static void ps_add_backups(const char *runtime_dir, json_t *list)
+{
+    const uint64_t now_ms = clock_realtime_ns() / NSEC_PER_MSEC;
+    const bool has_own = backup_histories_exist(runtime_dir);
+    json_auto_t *managed = json_array(), *answer = NULL;
+    json_t *machine;
+    size_t i;
+    json_array_foreach (list, i, machine) {
+        if (uuid_parse(json_field_text(machine, "name"), &(struct uuid){0}) == 0)
+            json_array_append(managed, json_object_get(machine, "name"));
+    }
+    if (json_array_size(managed))
+        daemon_call_for(&(struct common_options){.runtime_dir = runtime_dir}, DAEMON_ANSWER_MS,
+                        "backup.ages", json_pack("{s:O}", "machines", managed), &answer,
+                        &(struct error){0});
+    json_array_foreach (list, i, machine) {
+        const char *name = json_field_text(machine, "name");
+        uint64_t good_ms = json_field_number(json_object_get(answer, "good_ms"), name);
+        if (!good_ms && has_own)
+            good_ms = ps_read_backup_time(runtime_dir, name);
+        json_object_del(machine, "backup_age_ms"); // a machine could claim one
+        if (good_ms)
+            json_object_set_new(
+                machine, "backup_age_ms",
+                json_integer(now_ms > good_ms ? (json_int_t)(now_ms - good_ms) : 0));
+    }
+}
+
 static const char *format_uptime(json_int_t ms, char *out, size_t size)
 {
     long long s = ms / 1000;
@@ -166,6 +209,7 @@ static const struct table_column columns[] = {
     {.title = "UPTIME", .right = true},
     {.title = "PID", .right = true},
     {.title = "ADDRESS", .optional = true, .least = 15}, // only guests with an agent have one
+    {.title = "BACKUP", .optional = true, .right = true},
     {.title = "FORWARDING", .optional = true, .least = 24},
     {.title = "UUID", .wide = true},
     {0},
@@ -232,6 +276,9 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, "%s", uptime);
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "pid"));
     table_add(table, "%s", address_of(machine));
+    const json_t *age = json_object_get(machine, "backup_age_ms");
+    table_add(table, age ? "%s ago" : "%s",
+              age ? format_uptime(json_integer_value(age), uptime, sizeof(uptime)) : "");
     ps_add_forwarding_cell(table, json_object_get(machine, "forwarding"));
     table_add(table, "%s", output_text_of(machine, "uuid"));
 }
@@ -300,6 +347,8 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
         agent_access_add_addresses(&dir, o->list);
     if (!r && !o->quiet)
         ps_add_forwarding(&dir, o->list);
+    if (!r && !o->quiet)
+        ps_add_backups(o->common.runtime_dir, o->list);
     if (!r && o->quiet)
         ps_print_names(o->list);
     else if (!r)

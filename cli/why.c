@@ -5,6 +5,7 @@
 
 #include "base/control/control_server.h"
 #include "base/files/bounded_read.h"
+#include "cli/access/daemon_access.h"
 #include "cli/cluster/vm_follow.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -80,6 +81,13 @@ static int why_elsewhere(int fd, void *opaque, struct error *err)
 static int why_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct why_options *o = opaque;
+    json_auto_t *status = NULL;
+    // An error is no obstacle: older versions lack the method, and the next call reports the rest.
+    daemon_call(&o->common, "vm.backup.status", json_pack("{s:s}", "name", name), &status,
+                &(struct error){0});
+    json_t *loss = json_object_get(status, "loss");
+    if (json_object_set_new(loss, "weight", json_real(1)) == 0)
+        return why_finish(o, json_pack("{s:s, s:[O]}", "name", name, "findings", loss), err);
     return vm_follow(
         &o->common, name,
         json_pack("{s:s, s:I}", "what", "why", "interval_ns", (json_int_t)o->interval_ns), why_here,
@@ -90,8 +98,10 @@ const struct subcommand command_why = {
     .name = "why",
     .arguments = "NAME",
     .summary = "says what slows a machine down, and what to do about it",
-    .details = "The command compares the machine with the other machines on its host. The most "
-               "important reason comes first.",
+    .details =
+        "The command compares the machine with the other machines on its host. The most "
+        "important reason comes first.\n"
+        "For a cluster's machine whose disks are on a lost host, it names the newest backup.",
     .examples = "ferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),

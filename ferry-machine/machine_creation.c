@@ -279,6 +279,20 @@ static int machine_creation_receive_snapshots(const struct process *p, struct er
     return r;
 }
 
+// A machine that a cluster has restored has its kernel beside its disks, so the kernel migrates
+// with them. A file from an earlier stay may be incomplete, so it is replaced.
+static int machine_creation_keep_copied_images(const struct process *p, struct error *err)
+{
+    const char *const paths[] = {p->config->kernel, p->config->initrd};
+    int r = 0;
+    for (unsigned i = 0; i < 2 && !r; i++) {
+        const int image = migration_target_image(p->request->incoming, i);
+        if (paths[i] && image >= 0 && pool_is_copied(paths[i], &p->config->uuid))
+            r = snapshot_copy_open_file(image, paths[i], err);
+    }
+    return r;
+}
+
 static int create_incoming(struct process *p, struct error *err)
 {
     struct migration_target *target = p->request->incoming;
@@ -298,6 +312,9 @@ static int create_incoming(struct process *p, struct error *err)
         r = start_supervisor(p, incoming_files->new_disks, err);
     if (r)
         incoming_files_undo_disks(incoming_files, p->config, p->request->runtime_dir);
+    if (!r && p->request->lease &&
+        cluster_snapshots_need_copy(p->config, incoming_files->new_disks))
+        r = machine_creation_keep_copied_images(p, err);
     if (!r)
         r = open_granted(p, err);
     if (!r)

@@ -10,6 +10,7 @@
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "ferry-machine/cluster_clone.h"
 #include "ferry-machine/machine_launch.h"
 #include "ferry-machine/receiver_command.h"
 #include "host/disks/managed_disks.h"
@@ -249,6 +250,8 @@ static int machine_program_start(struct parsed_request *parsed, struct error *er
                       !machine_program_flag(document, "checked");
     if (is_ferryds && machine_program_check_disks(parsed, state, err))
         return STATUS_FAILED;
+    if (is_ferryds && parsed->request.is_clone && snapshot)
+        return cluster_clone_launch(snapshot, config, &parsed->request, err);
     if (*state)
         snapshot = state;
     return snapshot ? machine_launch_snapshot(snapshot, &parsed->request, err)

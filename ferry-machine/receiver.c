@@ -104,7 +104,10 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     if (!receiver->listen)
         return error_set(err, EINVAL,
                          "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
-    params->discard_images = receiver->request.grants->config != NULL;
+    // A kernel that was restored beside the machine's disks migrates with them.
+    const char *kernel = receiver->request.grants->devices.kernel;
+    params->discard_images =
+        receiver->request.grants->config && !(kernel && strstr(kernel, "/" POOL_COPIED_PREFIX));
     receiver->request.incoming_files = receiver_plan_files(receiver);
     // If no source connects before the machine's first deadline, the receiver ends: the machine
     // could never run.

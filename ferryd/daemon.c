@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "api/api.h"
+#include "api/backups/scheduler.h"
 #include "api/front/front.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
@@ -51,6 +52,7 @@ struct host_daemon {
     struct manager_driver manager;
     struct record_cleaner cleaner;
     struct image_driver *images;
+    struct backup_scheduler backups;
     struct api api;
     struct remote remote;
     struct control_service streams;
@@ -375,6 +377,8 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
         r = manager_driver_start(&daemon->manager, err);
     if (!r && !daemon->api.client_host)
         r = record_cleaner_start(&daemon->cleaner, err);
+    if (!r && !daemon->api.client_host)
+        r = backup_scheduler_start(&daemon->backups, &daemon->api, &daemon->manager.leads, err);
     return r;
 }
 
@@ -543,6 +547,7 @@ int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const str
     daemon->api = (struct api){
         .host = daemon->options.host,
         .dir = &daemon->agent.local.dir,
+        .data = daemon->options.data,
         .address = daemon->options.address,
         .records = record_client_of(daemon),
         .shared = &daemon->shared,
@@ -613,6 +618,7 @@ static void join_threads(uv_work_t *work)
     front_stop(daemon->web);
     front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
+    backup_scheduler_stop(&daemon->backups);
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first thread, because each may be in the middle
     // of a request.

@@ -114,13 +114,13 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
 }
 
 // For a tenant's machine, also reads the tenant's other machines, which count for its quota.
-static int read_view(struct api_call *call)
+int api_create_read_view(struct api_call *call)
 {
     const char *tenant = call->changed->tenant;
     return tenant[0] ? api_read_machines_of(call, tenant) : api_read_machine(call);
 }
 
-static int fill_creation(struct api_call *call, struct change *change)
+int api_create_fill(struct api_call *call, struct change *change)
 {
     const struct machine_record *machine = call->changed;
     const char *uuid = call->operation.uuid;
@@ -128,6 +128,8 @@ static int fill_creation(struct api_call *call, struct change *change)
     struct record record;
     record_name_of(machine->tenant, machine->name, name);
     int r = record_client_get(&call->records, RECORD_NAME, name, &record, &call->err);
+    if (!r && record.value.mod && call->result && strcmp(record.value.uuid.uuid, uuid) == 0)
+        return 1; // an attempt whose outcome was unknown has created the machine
     if (!r && record.value.mod)
         return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s'",
                             machine->name);
@@ -160,8 +162,8 @@ int api_vm_create(struct api_call *call)
         uuid_format(&random, call->operation.uuid);
         snprintf(call->operation.name, sizeof(call->operation.name), "%s", machine.name);
         call->changed = &machine;
-        call->read = read_view;
-        r = api_change(call, fill_creation);
+        call->read = api_create_read_view;
+        r = api_change(call, api_create_fill);
     }
     free(machine.description);
     free(machine.placement);

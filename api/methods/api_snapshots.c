@@ -20,8 +20,7 @@ static bool api_snapshots_read_host(struct api_call *call, const char *name)
                         api_read_record(call, RECORD_HOST_STATUS, name) >= 0);
 }
 
-// Returns the host that has the machine's disks, or NULL with an error.
-static const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry)
+const char *api_snapshots_find_host(struct api_call *call, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
     const char *name = entry->machine.name;
@@ -52,8 +51,7 @@ static json_t *api_snapshots_describe(struct api_call *call, const struct machin
     return description;
 }
 
-// Returns what cluster_snapshots_ask() must know of the machine, or NULL with an error.
-static json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
+json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
 {
     const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
     json_t *description = api_snapshots_describe(call, entry);
@@ -130,11 +128,22 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
                      entry->machine.name, directory, entry->machine.name);
 }
 
-// Fails unless a snapshot can be made now: the machine must have run before, and must not be
-// starting or migrating.
-static int api_snapshots_refuse_state(struct api_call *call, const struct machine_entry *entry)
+int api_snapshots_check_state(const struct machine_entry *entry, struct error *err)
 {
     const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name;
+    if (!owner->ran)
+        return error_set(err, EBUSY, "'%s' hasn't run yet, so there is nothing to save", name);
+    if (migration_is_under_way(owner) || owner->offline)
+        return error_set(err, EBUSY, "'%s' is migrating: try again afterwards", name);
+    if (entry->machine.restore[0] || owner->stage == OWNER_ASSIGNED)
+        return error_set(err, EBUSY, "'%s' is starting: try again afterwards", name);
+    return 0;
+}
+
+// Fails unless a snapshot can be made now.
+static int api_snapshots_refuse_state(struct api_call *call, const struct machine_entry *entry)
+{
     const char *name = entry->machine.name;
     char directory[PATH_MAX];
     if (api_snapshots_get_lost(entry, entry->machine.next, directory))
@@ -142,14 +151,7 @@ static int api_snapshots_refuse_state(struct api_call *call, const struct machin
             &call->err, EBUSY,
             "'%s' loses the disk that would hold the snapshot at its next start: restart it first",
             name);
-    if (!owner->ran)
-        return error_set(&call->err, EBUSY, "'%s' hasn't run yet, so there is nothing to save",
-                         name);
-    if (migration_is_under_way(owner) || owner->offline)
-        return error_set(&call->err, EBUSY, "'%s' is migrating: try again afterwards", name);
-    if (entry->machine.restore[0] || owner->stage == OWNER_ASSIGNED)
-        return error_set(&call->err, EBUSY, "'%s' is starting: try again afterwards", name);
-    return 0;
+    return api_snapshots_check_state(entry, &call->err);
 }
 
 static int api_snapshots_call(struct api_call *call, const char *action)

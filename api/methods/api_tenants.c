@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "api/api.h"
+#include "api/backups/backups.h"
 #include "api/methods.h"
 #include "api/tokens.h"
 #include "cluster/records/quota.h"
@@ -159,6 +160,8 @@ int api_cluster_tenant_remove(struct api_call *call, struct change *change)
     for (size_t i = 0; i < call->view.network_count && !r; i++)
         if (strcmp(call->view.networks[i].network.tenant, name) == 0)
             r = refuse_removal(call, "networks", call->view.networks[i].name);
+    if (!r)
+        r = backup_repositories_check_tenant_removal(call, name);
     if (!r)
         r = check_access(call);
     if (r)

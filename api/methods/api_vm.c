@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "api/audit.h"
+#include "api/backups/backups.h"
 #include "api/methods.h"
 #include "api/methods/api_waits.h"
 #include "base/bytes.h"
@@ -16,6 +17,7 @@
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
@@ -304,11 +306,13 @@ static const struct machine_entry *find_deleted(struct api_call *call)
     return entry && is_deleted(entry) && api_sees(call, entry->tombstone.tenant) ? entry : NULL;
 }
 
-// Leaves out cloud-init's user data, which can contain passwords.
+// Leaves out cloud-init's user data, which can contain passwords, and the repository of a restored
+// machine, which its tenant may not know.
 static json_t *readable_description(const char *text)
 {
     json_t *description = json_loads(text, 0, NULL);
     json_object_del(json_object_get(json_object_get(description, "image"), "seed"), "user_data");
+    json_object_del(cluster_copy_of(description), "location");
     return description;
 }
 
@@ -343,6 +347,7 @@ int api_vm_show(struct api_call *call)
                             json_loads(entry->machine.path_policy, 0, NULL));
     if (entry->machine.next)
         json_object_set_new(call->result, "next", readable_description(entry->machine.next));
+    json_object_set_new(call->result, "has_run", json_boolean(entry->owner.ran));
     json_object_set_new(call->result, "cards", networks_cards(entry, true));
     json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));
     const struct migration_record *migration = &entry->owner.migration;
@@ -457,6 +462,8 @@ int api_vm_delete(struct api_call *call, struct change *change)
                          keeps_disks ? DELETE_NO_DISKS
                          : all_disks ? DELETE_ALL_DISKS
                                      : DELETE_NEXT_DISKS);
+    if (backup_restore_note_deletion(call, entry, change))
+        return -call->err.code;
     return keeps_disks ? 0 : api_disks_check_deletion(call, entry, all_disks);
 }
 

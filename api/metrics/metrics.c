@@ -17,6 +17,7 @@ uint64_t metrics_certificate_end(const char *path)
 static char *collect(const struct metrics *metrics)
 {
     struct api_call call;
+    auto_backup_records struct backup_records backups = {0};
     api_call_open(&call, metrics->api, 3 * NSEC_PER_SEC);
     const struct metrics_own own = {
         .host = metrics->api->host,
@@ -27,8 +28,11 @@ static char *collect(const struct metrics *metrics)
         .host_certificate_ends = metrics_certificate_end(metrics->api->records.certificate),
         .ca_certificate_ends = metrics_certificate_end(metrics->api->records.ca),
         .clock_difference = (uint64_t)labs(atomic_load(&metrics->api->shared->clock_error)) / 1000,
+        .backups = &backups,
     };
-    bool readable = record_client_read(&call.records, &call.view, &call.err) == 0;
+    bool readable = record_client_read(&call.records, &call.view, &call.err) == 0 &&
+                    backup_records_read(&backups, &call.records, RECORD_BACKUP, &call.err) == 0;
+    call.view.time_ms = record_client_time_ms(&call.records);
     // The member's own status matters most when there is no leader.
     json_auto_t *member = metrics->api->client_host ? NULL : api_store_status(&call);
     char *text = metrics_text(&own, readable ? &call.view : NULL, member);

@@ -7,6 +7,7 @@
 
 #include "api/api.h"
 #include "cluster/agent/agent_driver.h"
+#include "cluster/records/backup_records.h"
 
 struct metrics {
     // Set before the start, and constant afterwards.
@@ -28,13 +29,14 @@ char *metrics_collect(struct metrics *metrics, uint64_t since_ns);
 uint64_t metrics_certificate_end(const char *path);
 #define METRICS_TYPE "text/plain; version=0.0.4; charset=utf-8"
 
-// The values that come from this ferryd rather than from the store.
+// The values that come from this ferryd rather than from a view.
 struct metrics_own {
     const char *host;
     bool manages;
     uint64_t starts, migrations_done, migrations_aborted;
     uint64_t host_certificate_ends, ca_certificate_ends; // seconds since 1970; 0: it has none
     uint64_t clock_difference;                           // in seconds (common_clock.error_ms)
+    const struct backup_records *backups;                // as of view->time_ms; may be NULL
 };
 
 // Returns the text, which the caller frees, or NULL if out of memory. `view` is NULL if the store

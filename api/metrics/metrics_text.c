@@ -152,6 +152,48 @@ static void put_migrations(FILE *out, const struct record_view *view)
     }
 }
 
+// ---- backups ----
+
+static void metrics_text_put_age(FILE *out, const struct backup_records *all, const char *subject,
+                                 const char *name, uint64_t now_ms)
+{
+    const uint64_t good_ms =
+        backup_record_good_ms(&record_list_find(&all->backups, subject)->value.backup);
+    if (good_ms)
+        put_one(out, "ferry_backup_age_seconds", "machine", name,
+                now_ms > good_ms ? (now_ms - good_ms) / 1000 : 0);
+}
+
+static void metrics_text_put_duty(void *out, const struct backup_duty *duty)
+{
+    fputs("ferry_backup_due{", out);
+    put_label(out, "machine", duty->name);
+    fputc(',', out);
+    put_label(out, "repository", duty->repository->value.repository.location);
+    fprintf(out, "} %d\n", duty->is_due);
+}
+
+static void metrics_text_put_backups(FILE *out, const struct backup_records *all,
+                                     const struct record_view *view)
+{
+    const struct record_list *repositories = &all->repositories;
+    head(out, "ferry_backup_age_seconds", "gauge",
+         "Time since the machine's last good backup began.");
+    metrics_text_put_age(out, all, view->settings.cluster, BACKUP_RECORDS_NAME, view->time_ms);
+    for (size_t i = 0; all->backups.count && i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        char name[RECORD_NAME_SIZE];
+        record_name_of(entry->machine.tenant, entry->machine.name, name);
+        if (entry->machine.mod)
+            metrics_text_put_age(out, all, entry->uuid, name, view->time_ms);
+    }
+    head(out, "ferry_backup_due", "gauge",
+         "Whether the present interval of the machine's schedule lacks a good backup.");
+    for (size_t i = 0; i < repositories->count; i++)
+        backup_records_visit_duties(all, &repositories->items[i], view, view->time_ms,
+                                    metrics_text_put_duty, out);
+}
+
 // ---- Raft ----
 
 static void put_member(FILE *out, const json_t *member)
@@ -235,6 +277,8 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
         put_machines(out, view);
         put_migrations(out, view);
     }
+    if (view && own->backups)
+        metrics_text_put_backups(out, own->backups, view);
     if (fclose(out) == 0)
         return text;
     free(text);

@@ -107,6 +107,30 @@ int daemon_call_for(const struct common_options *common, int timeout_ms, const c
                              err);
 }
 
+int daemon_call_patiently(const struct common_options *common, const char *method, json_t *params,
+                          json_t **result, struct error *err)
+{
+    enum { CALL_MS = 600000, LIMIT_MS = 3600000, LONGEST_PAUSE_MS = 20000 };
+    json_auto_t *owned = params;
+    for (uint64_t waited_ms = 0;;) {
+        *err = (struct error){0};
+        int r = daemon_call_for(common, CALL_MS, method, json_incref(owned), result, err);
+        if (error_is(err, "unknown-method"))
+            return error_set(err, ENOTSUP,
+                             "the host that answers runs an older version, which has no %s: "
+                             "upgrade all hosts first",
+                             method);
+        if (!r || !error_is(err, "busy") || waited_ms > LIMIT_MS)
+            return r;
+        if (!waited_ms)
+            fprintf(stderr, "waiting: %s\n", err->message);
+        const uint64_t pause_ms =
+            waited_ms / 4 < LONGEST_PAUSE_MS ? waited_ms / 4 + POLL_MS : LONGEST_PAUSE_MS;
+        clock_sleep_ns(pause_ms * NSEC_PER_MSEC);
+        waited_ms += pause_ms;
+    }
+}
+
 int daemon_visit_pages(const struct common_options *common, const char *method, json_t *params,
                        void (*take)(void *opaque, json_t *page), void *opaque, struct error *err)
 {

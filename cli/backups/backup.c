@@ -4,10 +4,14 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/units.h"
+#include "cli/access/daemon_access.h"
 #include "cli/backups/backups.h"
+#include "cli/backups/in_cluster.h"
 #include "cli/command.h"
 #include "cli/command_group.h"
 #include "cli/commands.h"
+#include "cli/text/other_names.h"
+#include "host/backups/backup_schedules.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 
@@ -19,7 +23,7 @@ struct backups_machine {
     struct machine_config config;
 };
 
-static int backups_check_machine(const char *runtime_dir, const char *name, struct error *err)
+int backups_check_machine(const char *runtime_dir, const char *name, struct error *err)
 {
     struct runtime_dir dir;
     if (saved_machine_exists(runtime_dir, name))
@@ -106,6 +110,11 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
         backup_observer_note(&display.observer, "shared folders aren't part of a backup");
     if (!r)
         r = backup_make(&request, summary, err);
+    struct error why = {0};
+    if (!r && backup_histories_add(o->common.runtime_dir, &machine.config.uuid, target->location,
+                                   *summary, NULL, &why))
+        backup_observer_note(&display.observer,
+                             "`ferry ps` and schedules won't know this backup: %s", why.message);
     control_client_close(machine.client);
     cleanup_close(&machine.record);
     machine_config_free(&machine.config);
@@ -128,12 +137,32 @@ static int backups_create_one(const struct backup_options *o, const struct backu
 {
     json_auto_t *summary = NULL;
     struct uuid uuid;
+    if (o->common.in_cluster)
+        return backups_cluster_make(o, target->location, name, err);
     if (backups_make_here(o, target, name, &summary, err))
         return o->common.arguments[1] ? error_prefix(err, "%s", name) : -err->code;
     backups_print_made(summary, o->common.format);
     uuid_parse(json_field_text(summary, "uuid"), &uuid);
     if (o->keep && backup_forget(target, &uuid, o->keep, true, err))
         return error_prefix(err, "'%s' is backed up, but its old backups aren't removed", name);
+    return 0;
+}
+
+static int backups_find_machines(const struct subcommand *command, struct common_options *common,
+                                 struct error *err)
+{
+    for (char **name = common->arguments; *name; name++) {
+        const bool was_in_cluster = common->in_cluster;
+        if (machine_access_find(command, common, *name, err) ||
+            (common->in_cluster
+                 ? daemon_call(common, "vm.show", json_pack("{s:s}", "name", *name), NULL, err)
+                 : backups_check_machine(common->runtime_dir, *name, err)))
+            return -err->code;
+        if (name > common->arguments && common->in_cluster != was_in_cluster)
+            return error_set(
+                err, EINVAL,
+                "back up this host's machines and the cluster's machines with separate commands");
+    }
     return 0;
 }
 
@@ -144,10 +173,10 @@ static int backups_create(const struct subcommand *command, void *values, struct
     int status = STATUS_OK;
     if (!o->location)
         return options_usage_error(command, "say where the backup goes: --to DIR");
-    for (char **name = o->common.arguments; *name; name++)
-        if (backups_check_machine(o->common.runtime_dir, *name, err))
-            return -ENOENT;
-    int r = backups_prepare_target(o, &target, err);
+    if (backups_find_machines(command, values, err))
+        return -err->code;
+    int r = o->common.in_cluster ? backups_cluster_prepare(o, true, &target, err)
+                                 : backups_prepare_target(o, &target, err);
     for (char **name = o->common.arguments; *name && !r; name++)
         if (backups_create_one(o, &target, *name, err))
             status = command_fail(command, err);
@@ -171,8 +200,7 @@ static const struct option_spec create_options[] = {
     FLAG_OPTION(
         "slow-guest", struct backup_options, slow_guest,
         "limit the guest's writes if its changes don't fit into the buffer, instead of failing"),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    OPTIONS_COMMON,
     {0},
 };
 static const struct subcommand backup_create_command = {
@@ -186,14 +214,15 @@ static const struct subcommand backup_create_command = {
     .act = backups_create,
 };
 
-// `ferry backup NAME` is short for `ferry backup create NAME`.
-static int cli_backup(const struct subcommand *command, int argc, char **argv)
+int backups_run_group(const struct subcommand *command, int argc, char **argv)
 {
-    struct subcommand create = backup_create_command;
+    struct subcommand create = *command->group[0];
+    create.cluster_only = command->cluster_only;
     create.name = command->name;
-    bool is_member = argc < 2 || strcmp(argv[1], "list") == 0;
+    const struct other_name *other = argc < 2 ? NULL : other_name_find(command->name, argv[1]);
+    bool is_member = argc < 2 || (other && other->kind == OTHER_NAME_SAME);
     for (const struct subcommand *const *member = command->group; *member && !is_member; member++)
-        is_member = strcmp(strchr((*member)->name, ' ') + 1, argv[1]) == 0;
+        is_member = strcmp(strrchr((*member)->name, ' ') + 1, argv[1]) == 0;
     if (!is_member && strcmp(argv[1], "--help") != 0 && strcmp(argv[1], "-h") != 0)
         return command_execute(&create, argc, argv);
     if (!is_member) {
@@ -204,8 +233,10 @@ static int cli_backup(const struct subcommand *command, int argc, char **argv)
 }
 
 static const struct subcommand *const backup_commands[] = {
-    &backup_create_command, &backup_ls_command,    &backup_restore_command,
-    &backup_verify_command, &backup_prune_command, NULL,
+    &backup_create_command,     &backup_ls_command,
+    &backup_restore_command,    &backup_verify_command,
+    &backup_prune_command,      &backup_schedule_command,
+    &backup_repository_command, NULL,
 };
 const struct subcommand command_backup = {
     .name = "backup",
@@ -217,5 +248,5 @@ const struct subcommand command_backup = {
                 "ferry backup restore web --at 2026-12-20 --name web2\n",
     .options = create_options,
     .group = backup_commands,
-    .run = cli_backup,
+    .run = backups_run_group,
 };

@@ -4,13 +4,22 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "cli/backups/backups.h"
+#include "cli/backups/in_cluster.h"
+#include "cli/cluster/cluster_access.h"
 #include "cli/text/output.h"
 
 // Returns a new array with --from, or else with the known locations; or NULL with a message.
 static json_t *backups_list_locations(const struct backup_options *o, struct error *err)
 {
     json_auto_t *locations = o->location ? json_pack("[o]", json_string_nocheck(o->location))
-                                         : backup_target_list_known(o->common.runtime_dir);
+                             : cluster_access_is_elsewhere(&o->common)
+                                 ? json_array()
+                                 : backup_target_list_known(o->common.runtime_dir);
+    // This host's own backups must not depend on its ferryd.
+    if (!o->location && backups_cluster_add_locations(&o->common, locations, err) &&
+        cluster_access_is_elsewhere(&o->common))
+        return NULL;
+    *err = (struct error){0};
     if (json_array_size(locations))
         return json_incref(locations);
     error_set(err, ENOENT, "this host has made no backups: name the repository with --from");
@@ -22,9 +31,12 @@ static int backups_collect(const struct backup_options *o, const json_t *locatio
                            struct backup_target *target, json_t *all, struct error *err)
 {
     json_auto_t *list = NULL;
-    int r = backups_find_target(o, json_string_value(location), target, err);
+    const bool is_remote = cluster_access_is_elsewhere(&o->common) && !o->password_file;
+    int r = is_remote ? backup_target_parse(target, json_string_value(location), err)
+                      : backups_find_target(o, json_string_value(location), target, err);
     if (!r)
-        r = backup_list(target, o->common.arguments[0], &list, err);
+        r = is_remote ? backups_cluster_list(o, target->location, &list, err)
+                      : backup_list(target, o->common.arguments[0], &list, err);
     for (size_t i = 0; i < json_array_size(list); i++)
         json_object_set_new(json_array_get(list, i), "repository", json_string(target->location));
     json_array_extend(all, list);
@@ -93,8 +105,7 @@ static int backups_ls(const struct subcommand *command, void *values, struct err
 }
 
 static const struct option_spec ls_options[] = {
-    BACKUP_OPTION_FROM, BACKUP_OPTION_PASSWORD, OPTIONS_WIDE,
-    OPTIONS_FORMAT,     OPTIONS_RUNTIME_DIR,    {0},
+    BACKUP_OPTION_FROM, BACKUP_OPTION_PASSWORD, OPTIONS_WIDE, OPTIONS_COMMON, {0},
 };
 const struct subcommand backup_ls_command = {
     .name = "backup ls",

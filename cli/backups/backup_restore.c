@@ -3,7 +3,10 @@
 
 #include "base/json_fields.h"
 #include "base/units.h"
+#include "cli/access/machine_access.h"
 #include "cli/backups/backups.h"
+#include "cli/backups/in_cluster.h"
+#include "cli/cluster/cluster_access.h"
 #include "host/machines/machine_spawn.h"
 
 static int backups_option_net(void *opaque, const char *text, struct error *err)
@@ -47,6 +50,10 @@ static int backups_restore_from(const struct backup_options *o, struct backup *b
             backup, o->disk ? backup_disk_file(disk, file) : "cluster.backup", o->output, err);
     if (o->disk)
         return backups_restore_disk(o, backup, disk, restore.name, err);
+    if (json_object_get(backup->record, "extra"))
+        backup_observer_note(&backup->observer,
+                             "the machine will belong to this host alone: `ferry vm backup "
+                             "restore` restores into a cluster");
     int r = backup_restore_machine(backup, &restore, err);
     json_object_set_new(backup->summary, "copy", json_boolean(!restore.keeps_identity));
     return r;
@@ -67,6 +74,21 @@ static int backups_restore_here(const struct backup_options *o, unsigned disk, j
     return r ? r : backups_restore_from(o, &backup, disk, err);
 }
 
+// A machine goes to the cluster if the user says so, or if the original is there.
+static int backups_restore_find_place(const struct subcommand *command, struct backup_options *o,
+                                      struct error *err)
+{
+    if (o->output)
+        o->common.cluster = NULL; // this computer reads the repository, whatever FERRY_CLUSTER says
+    else if ((o->pool || o->tenant) && cluster_access_is_none(&o->common))
+        return error_set(err, EINVAL, "--pool and --tenant are only for a cluster");
+    else if (o->pool || o->tenant)
+        o->common.in_cluster = true;
+    else
+        return machine_access_find(command, &o->common, o->common.arguments[0], err);
+    return 0;
+}
+
 static int backups_restore(const struct subcommand *command, void *values, struct error *err)
 {
     const struct backup_options *o = values;
@@ -80,6 +102,10 @@ static int backups_restore(const struct subcommand *command, void *values, struc
         options_check_form(command, o->common.given, "with --output",
                            "output disk from at password-file format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
+    if (backups_restore_find_place(command, values, err))
+        return -err->code;
+    if (o->common.in_cluster)
+        return backups_cluster_restore(o, err);
     int r = backups_restore_here(o, (unsigned)disk, &summary, err);
     if (r)
         return r;
@@ -111,15 +137,21 @@ static const struct option_spec options[] = {
     MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,
                        "the network of the next card, as for `ferry run`; can be repeated (user)",
                        .excludes = "disk"),
-    FLAG_OPTION("start", struct backup_options, start, "then start the machine"),
+    FLAG_OPTION("start", struct backup_options, start,
+                "then start the machine, as a cluster always does"),
     TEXT_OPTION("disk", "ID", struct backup_options, disk,
                 "restore only this disk, such as disk0, to the stopped machine. Its present disk "
                 "is detached, and keeps its data"),
     TEXT_OPTION("output", "FILE", struct backup_options, output,
                 "write that disk to a new file instead: raw, or .qcow2, .vmdk, .vdi or .vhdx",
                 .letter = 'o'),
-    OPTIONS_FORMAT,
-    OPTIONS_RUNTIME_DIR,
+    TEXT_OPTION("pool", "POOL", struct backup_options, pool,
+                "the pool for the disks (the original's, or the only one)",
+                .scope = OPTION_IN_CLUSTER),
+    TEXT_OPTION("tenant", "NAME", struct backup_options, tenant,
+                "the tenant that owns the machine (the one in TENANT/NAME)",
+                .scope = OPTION_IN_CLUSTER),
+    OPTIONS_COMMON,
     {0},
 };
 const struct subcommand backup_restore_command = {

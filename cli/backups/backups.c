@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/process/terminal.h"
+#include "cli/backups/in_cluster.h"
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
 
@@ -110,6 +111,8 @@ int backups_find_target(const struct backup_options *o, const char *location,
     int r = backup_target_parse(target, location, err);
     if (!r)
         r = backup_target_find_secrets(target, o->common.runtime_dir, o->password_file, err);
+    if (!r && !*target->password)
+        backups_cluster_find_secrets(&o->common, target);
     if (r || *target->password || !terminal_is_ours(STDIN_FILENO) ||
         backup_target_try(target, &(struct error){0}) != -ENOKEY)
         return r;

@@ -16,7 +16,7 @@ struct backup_options {
     uint64_t buffer;
     // ferry backup restore
     struct backup_restore restore;
-    const char *disk, *output;
+    const char *disk, *output, *pool, *tenant;
     bool start;
     // ferry backup verify
     bool boot;
@@ -72,7 +72,12 @@ int backups_open(const struct backup_options *o, const struct backup_target *tar
 // Writes the UUID of this host's machine. Returns NULL if there is none, or else `text`.
 const char *backups_find_uuid(const char *runtime_dir, const char *name, char text[UUID_TEXT_SIZE]);
 
-// Backs up a machine of this host. The caller owns *summary.
+// Runs a group whose first command needs no word: `ferry backup NAME` is `ferry backup create
+// NAME`.
+int backups_run_group(const struct subcommand *command, int argc, char **argv);
+// Fails if this host has no such machine.
+int backups_check_machine(const char *runtime_dir, const char *name, struct error *err);
+// Backs up a machine of this host, and records the time for `ferry ps`. The caller owns *summary.
 int backups_make_here(const struct backup_options *o, const struct backup_target *target,
                       const char *name, json_t **summary, struct error *err);
 void backups_print_made(const json_t *summary, int format);

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/ids.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_net.h"
@@ -107,6 +108,42 @@ int vm_await_state(const struct vm_options *o, const char *name, const char *sta
     return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still not %s after the timeout", name,
                                           gone ? "gone" : state)
                            : r;
+}
+
+static int vm_check_placed(void *opaque, const json_t *machine, struct error *err)
+{
+    if (!machine)
+        return error_is(err, "not-found") ? -ENOENT : 1;
+    error_set(err, EAGAIN, "%s", output_text_of(machine, "reason"));
+    return !output_text_of(machine, "host")[0] &&
+           strcmp(output_text_of(machine, "desired"), "running") == 0;
+}
+
+// A guest may end, or be stopped, before the next answer.
+static int vm_check_first_start(void *opaque, const json_t *machine, struct error *err)
+{
+    if (machine && strcmp(output_text_of(machine, "state"), "stopped") == 0 &&
+        strcmp(output_text_of(machine, "desired"), "stopped") == 0)
+        return json_is_true(json_object_get(machine, "has_run"))
+                   ? 0
+                   : error_set(err, EIO, "it has stopped: %s", output_text_of(machine, "reason"));
+    int r = vm_check_state(opaque, machine, err);
+    return r ? r : !json_is_true(json_object_get(machine, "has_run"));
+}
+
+int vm_await_first_start(const struct common_options *common, const char *name, bool shows,
+                         struct error *err)
+{
+    struct awaited awaited = {
+        .state = "running", .shows = shows, .or_paused = true, .terminal = isatty(STDERR_FILENO)};
+    if (daemon_await(common, 0, "vm.show", json_pack("{s:s}", "name", name), vm_check_placed, NULL,
+                     err))
+        return error_prefix(err, "'%s' gets no host", name);
+    int r = daemon_await(common, 24 * 3600 * NSEC_PER_SEC, "vm.show",
+                         json_pack("{s:s}", "name", name), vm_check_first_start, &awaited, err);
+    if (awaited.shown.code && awaited.terminal)
+        fputc('\n', stderr);
+    return r ? error_prefix(err, "'%s' doesn't start", name) : 0;
 }
 
 // ---- ls, show ----
@@ -394,17 +431,13 @@ static const struct subcommand vm_explain = {
 // Most commands are shared with local machines. Under `ferry vm`, they only find machines of the
 // cluster.
 static const struct subcommand *const subcommands[] = {
-    &vm_create,          &vm_ls,           &vm_show,
-    &command_start,      &command_stop,    &command_restart,
-    &command_kill,       &vm_delete,       &vm_migrate_command,
-    &vm_explain,         &command_events,  &command_wait,
-    &command_logs,       &command_console, &command_screen,
-    &command_screenshot, &command_type,    &command_exec,
-    &command_ssh,        &vm_restore,      &command_cp,
-    &command_pause,      &command_resume,  &command_reset,
-    &command_set,        &command_cpu,     &command_device,
-    &command_balloon,    &command_stats,   &command_why,
-    &command_snapshot,   &vm_declare_dead, NULL,
+    &vm_create,          &vm_ls,          &vm_show,         &command_start,      &command_stop,
+    &command_restart,    &command_kill,   &vm_delete,       &vm_migrate_command, &vm_explain,
+    &command_events,     &command_wait,   &command_logs,    &command_console,    &command_screen,
+    &command_screenshot, &command_type,   &command_exec,    &command_ssh,        &vm_restore,
+    &command_cp,         &command_pause,  &command_resume,  &command_reset,      &command_set,
+    &command_cpu,        &command_device, &command_balloon, &command_stats,      &command_why,
+    &command_snapshot,   &command_clone,  &command_backup,  &vm_declare_dead,    NULL,
 };
 
 const struct subcommand command_vm = {

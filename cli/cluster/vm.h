@@ -34,6 +34,10 @@ struct vm_options {
 // Waits until the machine has that state, or, with `gone`, until it is deleted.
 int vm_await_state(const struct vm_options *o, const char *name, const char *state, bool gone,
                    struct error *err);
+// Waits until a clone or a restored machine runs: for a day while its disks are copied, but only
+// briefly if no host can take it. `shows` is as in struct vm_options.
+int vm_await_first_start(const struct common_options *common, const char *name, bool shows,
+                         struct error *err);
 
 // Calls a method that changes the desired state, such as "vm.stop". With o->wait, waits until the
 // machine has `state`, or is "deleted".

@@ -229,6 +229,10 @@ static const struct other_name names[] = {
     {"", "volume", "device", SIMILAR},
     {"", "warning", "doctor", SIMILAR},
     {"backup", "list", "ls", SAME},
+    {"backup repository", "list", "ls", SAME},
+    {"backup repository", "remove", "rm", SAME},
+    {"backup schedule", "list", "ls", SAME},
+    {"backup schedule", "remove", "rm", SAME},
     {"cluster", "add", "join", SIMILAR},
     {"cluster", "create", "init", SIMILAR},
     {"cluster", "evacuate", "drain", SIMILAR},
@@ -299,7 +303,8 @@ const struct other_name *other_name_find(const char *group, const char *name)
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++)
         if (strcmp(names[i].group, group) == 0 && strcmp(names[i].theirs, name) == 0)
             return &names[i];
-    return NULL;
+    // The groups below `ferry vm` are those of ferry itself.
+    return strncmp(group, "vm ", 3) == 0 ? other_name_find(group + 3, name) : NULL;
 }
 
 const struct option_hint other_machine_options[] = {

@@ -21,6 +21,7 @@
 #include "cluster/agent/lost_machines.h"
 #include "cluster/records/cross_cluster.h"
 #include "cluster/records/path_policy.h"
+#include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/worker_program.h"
 #include "host/machines/machine_program.h"
@@ -507,6 +508,11 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
     char *const argv[] = {machines->program, spawn->uuid, machines->dir.path,
                           (char *)"--lease", label,       NULL};
     json_t *description = own_description(machines, start, err);
+    const json_t *copy = cluster_copy_of(description);
+    if (start->restore && start->restore[0] &&
+        strcmp(start->restore, json_field_text(copy, "state")) == 0)
+        json_object_update_new(origin, json_pack("{s:b, s:O*}", "is_clone", true, "load_whole",
+                                                 json_object_get(copy, "preload")));
     json_object_del(description, "image"); // only for cluster_disk_make()
     if (start->offline) { // don't bind ports, which other machines may be using by now
         json_object_del(description, "nets");

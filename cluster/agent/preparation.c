@@ -12,6 +12,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/early_start.h"
 #include "host/pools/pools.h"
@@ -68,6 +69,8 @@ static int preparation_start_worker(struct preparation *preparation,
                                     struct error *err)
 {
     json_object_del(description, "cluster"); // clients must not choose the paths of keys
+    json_object_set_new(cluster_copy_of(description), "runtime_dir",
+                        json_string(machines->dir.path));
     if (machines->cluster)
         json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
     auto_free char *text = json_dumps(description, JSON_COMPACT);

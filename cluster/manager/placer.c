@@ -3,8 +3,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/worker/cluster_copy.h"
 
 enum { COPIES_LIMIT = 16 }; // most pools that the disks of one machine are copied to
 
@@ -220,6 +222,25 @@ static struct placement_processor placer_processor_of(const struct constraints *
     return needs;
 }
 
+// A clone that hasn't run needs its template. If it continues from the template's memory, it also
+// needs a CPU like that of the template's host, as in a migration.
+static void placer_follow_template(struct placement_machine *machine,
+                                   const struct record_view *view,
+                                   const struct machine_entry *entry,
+                                   const struct constraints *constraints)
+{
+    const json_t *copy = entry->owner.ran ? NULL : cluster_copy_of(constraints->description);
+    const struct host_entry *host =
+        copy ? record_view_host(view, json_field_text(copy, "host")) : NULL;
+    if (!host || !host->host.facts)
+        return;
+    json_auto_t *facts = json_loads(host->host.facts, 0, NULL);
+    const bool continues = entry->machine.restore[0];
+    if (constraints_need_local_pool(constraints, facts) || (continues && constraints->host_cpu))
+        machine->disks_on = host->name;
+    machine->processor = placer_processor_of(constraints, continues, facts);
+}
+
 // Lists the targets to which a drain has failed to migrate the machine. The names point into
 // `migration`, which is changed.
 static placement_names placer_list_failed_targets(struct migration_record *migration,
@@ -298,6 +319,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
         machine.migrating_to = NULL;
     placer_find_disks(&machine, copies, view, entry, &constraints, facts);
+    placer_follow_template(&machine, view, entry, &constraints);
     int r = placement_set_machine(placement, &machine);
     json_decref(facts);
     constraints_free(&constraints);

@@ -64,7 +64,7 @@ static bool may_write(const struct tls_subject *who, const struct store_op *op)
         return false;
     if (record_key_parse(op->key, &key) || key.kind == RECORD_SETTINGS ||
         key.kind == RECORD_MANAGER || key.kind == RECORD_REFUSED || key.kind == RECORD_TOKEN ||
-        key.kind == RECORD_NETWORK)
+        key.kind == RECORD_NETWORK || key.kind == RECORD_REPOSITORY || key.kind == RECORD_SCHEDULE)
         return false;
     // Members must decode these records for filtered watches.
     if ((key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE) && op->kind == STORE_PUT)

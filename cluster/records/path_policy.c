@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/records.h"
+#include "cluster/worker/cluster_copy.h"
 #include "host/pools/pools.h"
 #include "vmm/net_reach.h"
 
@@ -65,7 +66,7 @@ static int visit_devices(const json_t *description, visit_name *visit, void *opa
     int r = 0;
     // The last disk of a machine from an image is its seed. It needs write access even if the guest
     // only reads it, because cluster_disk_make() writes it.
-    size_t seed = json_object_get(description, "image")
+    size_t seed = json_object_get(description, "image") && !cluster_copy_of(description)
                       ? json_array_size(json_object_get(description, "disks")) - 1
                       : SIZE_MAX;
     json_array_foreach (json_object_get(description, "disks"), i, device) {
@@ -91,6 +92,16 @@ static int visit_devices(const json_t *description, visit_name *visit, void *opa
     return r;
 }
 
+// The files that a clone or a restored machine is made of (cluster/worker/cluster_copy.h).
+static int path_policy_visit_copy(json_t *copy, visit_name *visit, void *opaque)
+{
+    const json_t *files = json_object_get(copy, "files");
+    int r = path_policy_visit_one(visit, opaque, copy, "directory", USE_WRITE);
+    for (size_t i = 0; i < json_array_size(files) && !r; i++)
+        r = path_policy_visit_one(visit, opaque, json_array_get(files, i), "path", USE_READ);
+    return r;
+}
+
 // Calls `visit` for all names, until it returns non-zero.
 static int visit_names(json_t *description, visit_name *visit, void *opaque)
 {
@@ -102,6 +113,8 @@ static int visit_names(json_t *description, visit_name *visit, void *opaque)
     if (!r)
         r = path_policy_visit_one(visit, opaque, json_object_get(description, "vsock"), "socket",
                                   USE_SOCKET);
+    if (!r)
+        r = path_policy_visit_copy(cluster_copy_of(description), visit, opaque);
     return r ? r : visit_devices(description, visit, opaque);
 }
 
@@ -129,6 +142,12 @@ static enum trust_level trust_level_of(const json_t *path_policy, enum use use, 
 static json_t *path_policy_load(const char *text)
 {
     return text ? json_loads(text, 0, NULL) : NULL;
+}
+
+enum trust_level path_policy_level_of_disk(const char *path_policy, const char *path)
+{
+    json_auto_t *all = path_policy_load(path_policy);
+    return trust_level_of(all, USE_WRITE, path);
 }
 
 struct collection {

@@ -29,6 +29,8 @@ enum trust_level { TRUST_OPERATOR, TRUST_ADMIN, TRUST_LOCAL };
 // memory.
 char *path_policy_update(const struct machine_record *before, const struct machine_record *after,
                          enum trust_level caller);
+// Returns the trust level of a writable disk.
+enum trust_level path_policy_level_of_disk(const char *path_policy, const char *path);
 // Whether a client host may replace `before` (NULL: there is none) by `after`: no path's trust
 // level is raised.
 bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after);

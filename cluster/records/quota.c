@@ -4,6 +4,7 @@
 
 #include "base/units.h"
 #include "cluster/records/facts.h"
+#include "cluster/worker/cluster_copy.h"
 #include "vmm/net_reach.h"
 
 static const char *const numbers[] = {"machines", "cpus", "memory", "disk"};
@@ -113,7 +114,9 @@ static void quota_add(json_t *use, const char *key, uint64_t amount)
 static uint64_t disk_size(const json_t *description, bool *unknown)
 {
     // The first disk of a machine from an image is made for it, with this size.
-    const json_t *image = json_object_get(description, "image"), *disk;
+    const json_t *image =
+        cluster_copy_of(description) ? NULL : json_object_get(description, "image");
+    const json_t *disk;
     uint64_t sum = 0;
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk) {

@@ -354,6 +354,31 @@ static const struct field network_fields[] = {
     {0},
 };
 
+static const struct field repository_fields[] = {
+    FIELD("location", repository_record, location, FIELD_TEXT, false),
+    FIELD("tenant", repository_record, tenant, FIELD_TEXT, false),
+    FIELD("secrets_id", repository_record, secrets_id, FIELD_TEXT, false),
+    {0},
+};
+
+static const struct field schedule_fields[] = {
+    FIELD("every_ms", schedule_record, every_ms, FIELD_NUMBER, false),
+    FIELD("offset_ms", schedule_record, offset_ms, FIELD_NUMBER, false),
+    FIELD("keep", schedule_record, keep, FIELD_TEXT, false),
+    FIELD("slows_guest", schedule_record, slows_guest, FIELD_BOOL, false),
+    {0},
+};
+
+static const struct field backup_fields[] = {
+    FIELD("job", backup_record, job, FIELD_TEXT, false),
+    FIELD("host", backup_record, host, FIELD_TEXT, false),
+    FIELD("repository", backup_record, repository, FIELD_TEXT, false),
+    FIELD("begun_ms", backup_record, begun_ms, FIELD_NUMBER, false),
+    FIELD("failure", backup_record, failure, FIELD_TEXT, false),
+    FIELD("deleted_epoch", backup_record, deleted_epoch, FIELD_NUMBER, false),
+    {0},
+};
+
 static const struct field no_fields[] = {{0}};
 
 static const struct field token_fields[] = {
@@ -410,6 +435,9 @@ static const struct field *const kind_fields[RECORD_KINDS] = {
     [RECORD_IMAGE] = image_fields,
     [RECORD_IMAGE_COPY] = image_copy_fields,
     [RECORD_IMAGE_JOB] = image_job_fields,
+    [RECORD_REPOSITORY] = repository_fields,
+    [RECORD_SCHEDULE] = schedule_fields,
+    [RECORD_BACKUP] = backup_fields,
 };
 
 // Reads an enum field. All these enums have the size of an int.
@@ -542,6 +570,8 @@ static const struct owned {
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
     {RECORD_IMAGE_JOB, "version", offsetof(union record_value, image_job.version)},
+    {RECORD_BACKUP, "ended", offsetof(union record_value, backup.ended)},
+    {RECORD_BACKUP, "histories", offsetof(union record_value, backup.histories)},
 };
 enum { OWNED_TEXTS = sizeof(owned_texts) / sizeof(owned_texts[0]) };
 

@@ -59,6 +59,9 @@ enum record_kind {
     RECORD_IMAGE_JOB,   // by host name and digest: a job to fetch or remove the image
     RECORD_NETWORK,     // by name: a network of the whole cluster
     RECORD_ADDRESSING,  // a single record, rewritten whenever an address or a subnet is allocated
+    RECORD_REPOSITORY,  // by ID: a place for backups (backup_records.h)
+    RECORD_SCHEDULE,    // by repository and machine: when to make backups
+    RECORD_BACKUP,      // by subject: its last good backup, and its last job
     RECORD_KINDS
 };
 
@@ -483,6 +486,42 @@ struct image_job_record {
     char *version;
 };
 
+enum { REPOSITORY_ID_SIZE = 17 };
+
+struct repository_record {
+    uint64_t mod;
+    char location[1024];         // as in struct backup_target
+    char tenant[NAME_LIMIT + 1]; // the tenant that may use the repository, or ""
+    // A random ID that changes with the secrets. The secrets themselves are never in the store.
+    char secrets_id[UUID_TEXT_SIZE];
+};
+
+struct schedule_record {
+    uint64_t mod;
+    uint64_t every_ms, offset_ms; // as in struct backup_times
+    char keep[64];                // as for backup_check_keep(); "": all backups are kept
+    bool slows_guest;
+};
+
+// Times are on the common clock, and are those at which jobs began.
+struct backup_record {
+    uint64_t mod;
+    char job[UUID_TEXT_SIZE]; // the running job, or ""
+    // Of the running job, or else of the last one:
+    char host[NAME_LIMIT + 1], repository[REPOSITORY_ID_SIZE];
+    uint64_t begun_ms;
+    char failure[3 * RECORD_TEXT_SIZE]; // of the last job that has ended, or ""
+    // For the commands that wait: the jobs that have ended last, as in vm.backup.status. A JSON
+    // array; owned, may be NULL.
+    char *ended;
+    // By repository: a struct backup_history, and the "id" of the last good backup. A JSON object;
+    // owned, may be NULL.
+    char *histories;
+    // Proves that the machine was deleted, and hasn't migrated to another cluster: an epoch of the
+    // generation in which that happened, above all epochs of the machine. 0: no proof.
+    uint64_t deleted_epoch;
+};
+
 struct uuid_record { // RECORD_NAME
     uint64_t mod;
     char uuid[UUID_TEXT_SIZE];
@@ -561,6 +600,9 @@ union record_value {
     struct cluster_image_record image;
     struct image_copy_record image_copy;
     struct image_job_record image_job;
+    struct repository_record repository;
+    struct schedule_record schedule;
+    struct backup_record backup;
 };
 
 struct record {
@@ -591,7 +633,8 @@ enum {
     FORMAT_IMAGES = 6,   // capability only: the host runs image jobs
     FORMAT_LIFTS = 7,    // capability only: the host can restore a lifted deadline
     FORMAT_NETWORKS = 8, // machines with addresses, which an older host would forget
-    FORMAT_NEWEST = FORMAT_NETWORKS
+    FORMAT_BACKUPS = 9,  // capability only: the host makes and restores backups and clones
+    FORMAT_NEWEST = FORMAT_BACKUPS
 };
 
 #define RECORD_PREFIX "ferry/" // all keys begin with it

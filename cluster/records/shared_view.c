@@ -229,6 +229,8 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
                                 replaces ? record_view_machine(&shared->view, key.name) : NULL);
     if (!gone && is_job_for_host(shared, &key))
         shared->image_jobs++;
+    shared->backup_changes +=
+        key.kind == RECORD_REPOSITORY || key.kind == RECORD_SCHEDULE || key.kind == RECORD_BACKUP;
     if (key.kind == RECORD_OPERATION) {
         if (!gone)
             report_operation(shared, &key, kv);
@@ -318,6 +320,7 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
         shared_view_note_change(shared, NULL);
         shared->changes_here++;
         shared->image_jobs += !shared->is_filtered || fresh->has_jobs;
+        shared->backup_changes++;
         shared->rereads++;
         shared->has_counts = false;
         shared_view_drop_sets(shared);
@@ -661,6 +664,7 @@ static void shared_view_update(struct shared_view *shared)
     struct error err = {0};
     uint64_t before = shared->changes, before_here = shared->changes_here;
     uint64_t image_jobs = shared->image_jobs, changed_at = shared->changed_at;
+    uint64_t backup_changes = shared->backup_changes;
     int r = 0;
     if (shared->successor)
         successor_continue(shared);
@@ -675,7 +679,8 @@ static void shared_view_update(struct shared_view *shared)
     const bool changed[] = {[FOLLOWS_HOST] = shared->changes_here != before_here,
                             [FOLLOWS_ALL] = shared->changes != before,
                             [FOLLOWS_IMAGE_JOBS] = shared->image_jobs != image_jobs,
-                            [FOLLOWS_RECORDS] = shared->changed_at != changed_at};
+                            [FOLLOWS_RECORDS] = shared->changed_at != changed_at,
+                            [FOLLOWS_BACKUPS] = shared->backup_changes != backup_changes};
     shared_view_publish(shared, r ? 0 : shared->view.revision, changed);
     if (r)
         shared_view_end_watch(shared);

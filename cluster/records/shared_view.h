@@ -29,6 +29,7 @@ enum shared_view_follower {
     FOLLOWS_ALL,        // changes of all hosts and machines
     FOLLOWS_IMAGE_JOBS, // this host's image jobs
     FOLLOWS_RECORDS,    // changes of all records, except that of the manager
+    FOLLOWS_BACKUPS,    // changes of repositories, schedules and backup jobs
     SHARED_VIEW_FOLLOWERS,
 };
 
@@ -89,6 +90,7 @@ struct shared_view {
     uint64_t silent_since;      // time of the last progress request or event (CLOCK_BOOTTIME)
     struct common_clock clock;
     uint64_t changes_here;   // counts the changes that concern this host's agent
+    uint64_t backup_changes; // counts the changes for FOLLOWS_BACKUPS
     atomic_ulong image_jobs; // grows when this host may have new image jobs; other threads read it
     struct successor *successor; // NULL: no other view is being prepared
     uint64_t successor_after;    // earliest start of the next successor (CLOCK_BOOTTIME)

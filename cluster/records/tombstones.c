@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "cluster/worker/cluster_copy.h"
 #include "host/pools/pools.h"
 
 // Adds a line to the list of locations, unless it is there already.
@@ -27,6 +28,9 @@ static void find_own_files(const char *text, bool has_arrived, char out[RECORD_F
     json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
     bool from_image = json_object_get(description, "image");
     size_t i;
+    const char *directory = json_field_text(cluster_copy_of(description), "directory");
+    if (directory[0])
+        add_location(out, directory, strlen(directory));
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         const char *path = json_string_value(json_object_get(disk, "path"));
         const char *last = path ? strrchr(path, '/') : NULL;

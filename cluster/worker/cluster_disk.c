@@ -13,6 +13,7 @@
 #include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "base/text/base64.h"
+#include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/disk_filler.h"
@@ -27,6 +28,7 @@
 struct preparation {
     struct machine_config config;
     json_t *image, *volumes, *cluster; // of the description; may be NULL
+    const json_t *copy;                // the image's "copy", or NULL
     cluster_image_source *source;
     struct image_store store;
     bool only_fills; // the machine has started, so no disk may be made
@@ -68,9 +70,7 @@ static void show_progress(const struct image_progress *progress, void *opaque)
 
 // ---- new files ----
 
-// Chooses the path under which this host writes the file, and removes any file that a killed
-// process left there. -EBUSY if another process of this host writes it.
-static int begin_file(const char *path, char unfinished[PATH_MAX], struct error *err)
+int cluster_disk_begin_file(const char *path, char unfinished[PATH_MAX], struct error *err)
 {
     char host[65] = "";
     gethostname(host, sizeof(host) - 1);
@@ -110,6 +110,7 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
         .name = json_string_value(json_object_get(object, "name")),
         .uuid = p->config.uuid,
         .user = json_string_value(json_object_get(object, "user")),
+        .is_of_clone = p->copy != NULL,
         .networks = networks,
         .network_count = login_list_networks(&p->config, networks),
         .has_program = p->config.guest_program,
@@ -132,13 +133,12 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
     return r;
 }
 
-static int make_seed(struct preparation *p, struct error *err)
+static int make_seed(struct preparation *p, const char *path, struct error *err)
 {
-    const char *path = p->config.disks[p->config.disk_count - 1].path;
     char unfinished[PATH_MAX];
     if (cluster_disk_exists(path))
         return 0;
-    int r = begin_file(path, unfinished, err);
+    int r = cluster_disk_begin_file(path, unfinished, err);
     if (!r)
         r = cluster_disk_write_seed(p, unfinished, err);
     return r ? r : disk_files_publish(unfinished, path, err);
@@ -165,7 +165,7 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
 {
     const char *path = p->config.disks[0].path;
     char unfinished[PATH_MAX];
-    int r = begin_file(path, unfinished, err);
+    int r = cluster_disk_begin_file(path, unfinished, err);
     if (r)
         return r;
     auto_close int fd =
@@ -191,11 +191,14 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
     p->image = json_incref(json_object_get(object, "image"));
     p->volumes = json_incref(json_object_get(object, "volumes"));
     p->cluster = json_incref(json_object_get(object, "cluster"));
+    p->copy = cluster_copy_of(object);
     p->only_fills = json_is_true(json_object_get(p->image, "only_fills"));
     json_object_del(object, "cluster");
     json_object_del(object, "image");
     json_object_del(object, "volumes");
     int r = machine_config_from_json(&p->config, object, err);
+    if (p->copy)
+        return r;
     if (!r && p->image)
         r = cluster_machine_read_image(p->image, &p->version, err);
     if (r || !p->image)
@@ -220,7 +223,7 @@ static int cluster_disk_prepare(void *opaque, const struct image *image, uint64_
     int r = new_machine_choose_size(image, wanted, size, err);
     if (!r)
         r = pool_make_directory_of(p->config.disks[0].path, &p->config.uuid, err);
-    return r ? r : make_seed(p, err);
+    return r ? r : make_seed(p, p->config.disks[p->config.disk_count - 1].path, err);
 }
 
 static int cluster_disk_obtain(void *opaque, const struct image_pull_options *options,
@@ -262,6 +265,16 @@ static int pull_and_make(struct preparation *p, struct error *err)
     return r;
 }
 
+static int cluster_disk_make_copy(struct preparation *p, struct error *err)
+{
+    char seed[PATH_MAX];
+    int r = cluster_copy_make(p->copy, &p->config, err);
+    if (r || !json_is_true(json_object_get(p->copy, "new_seed")))
+        return r;
+    snprintf(seed, sizeof(seed), "%s/" CLUSTER_COPY_SEED, json_field_text(p->copy, "directory"));
+    return make_seed(p, seed, err);
+}
+
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err)
 {
     struct preparation p = {.source = source};
@@ -272,7 +285,7 @@ int cluster_disk_make(json_t *description, cluster_image_source *source, struct 
     if (!r)
         r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
     if (!r && p.image)
-        r = pull_and_make(&p, err);
+        r = p.copy ? cluster_disk_make_copy(&p, err) : pull_and_make(&p, err);
     managed_disks_read_identities(&p.config);
     if (!r && json_is_string(restore))
         r = cluster_restore_disks(&p.config, json_string_value(restore), err);

@@ -25,6 +25,9 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
 // from `source`. If its "image" has "only_fills", this only completes a disk. Returns 0 or -errno
 // with a message.
 int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
+// Chooses the path under which this host writes a new file, and removes any file that a killed
+// process left there. Returns -EBUSY with a message if another process of this host writes it.
+int cluster_disk_begin_file(const char *path, char unfinished[PATH_MAX], struct error *err);
 // Removes a deleted machine's files. `made` has the machine's "uuid", and what to remove: its
 // "directory", its volumes in "pools", its claims on "disks", and those "copies" that are stale
 // according to "expected". With "keys" (struct pool_removal), volumes with other keys and diverged

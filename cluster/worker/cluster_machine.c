@@ -142,10 +142,8 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
     return -err->code;
 }
 
-// Chooses a new directory, "POOL:web-1f2e3d4c". It has a random part, because a deleted machine
-// with the same name may have left its files.
-static int cluster_machine_choose_directory(const struct cluster_machine *machine,
-                                            char out[PATH_MAX], struct error *err)
+int cluster_machine_choose_directory(const struct cluster_machine *machine, char out[PATH_MAX],
+                                     struct error *err)
 {
     char pool[NAME_LIMIT + 1] = "";
     uint32_t number;

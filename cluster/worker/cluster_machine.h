@@ -10,6 +10,7 @@
 //             user_data}}: the exact version of the image, the size of the disk if the user has
 //             chosen it, and what the seed will say. `user_data` is in Base64.
 //             ferryd adds `near`: hosts that had the image then, which placement prefers.
+//             Clones and restored machines have `copy` instead of a version (cluster_copy.h).
 //
 // ferryd removes "image" from the description that a machine gets.
 #pragma once
@@ -38,6 +39,10 @@ int cluster_machine_read(struct cluster_machine *machine, const json_t *descript
 // Completes and checks the machine. Returns its description for vm.create, or NULL with a message.
 json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,
                                  struct error *err);
+// Chooses a new directory, "POOL:web-1f2e3d4c", by the machine's name, `pool` and `hosts`. It has a
+// random part, because a deleted machine with the same name may have left its files.
+int cluster_machine_choose_directory(const struct cluster_machine *machine, char out[PATH_MAX],
+                                     struct error *err);
 // Refuses paths that are only valid on this host, and files that aren't disks
 // (host/machines/image_check.h).
 int cluster_machine_check_files(struct machine_config *config, struct error *err);

@@ -16,6 +16,7 @@
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "cluster/worker/cluster_templates.h"
 #include "devices/block/block_image.h"
 #include "host/disks/managed_disks.h"
 #include "host/guest/machine_freeze.h"
@@ -35,11 +36,6 @@ enum {
 };
 
 // ---- where they are ----
-
-struct snapshot_dir {
-    struct snapshot_home home;
-    char directory[PATH_MAX];
-};
 
 // Finds the path of the snapshot directory. It is named after a disk that may have been detached
 // since. So any directory beside `disk` whose name ends with the machine's UUID counts.
@@ -161,8 +157,8 @@ static int job_begin(const struct snapshot_dir *location, const char *verb, cons
         return job;
     close(job);
     return r == -EAGAIN
-               ? error_set(
-                     err, EBUSY,
+               ? error_refuse(
+                     err, "busy", EBUSY,
                      "another command is working on the machine's snapshots: wait for it to finish")
                : error_set_errno(err, -r, "%s in '%s'", doing, location->directory);
 }
@@ -183,8 +179,7 @@ static bool job_is_locked(int job)
     return fcntl(job, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
-// Returns {"busy", "failure"}.
-static json_t *job_describe(const struct snapshot_dir *location)
+json_t *snapshot_op_describe_job(const struct snapshot_dir *location)
 {
     char line[sizeof(((struct error *)0)->message) + 16] = {0}, failure[sizeof(line) + 32] = "";
     auto_close int job = job_open(location, O_RDONLY);
@@ -206,16 +201,6 @@ static json_t *job_describe(const struct snapshot_dir *location)
 
 // ---- making and removing ----
 
-struct snapshot_op {
-    const json_t *request;
-    const char *name; // of the snapshot
-    struct machine_config config;
-    struct snapshot_dir location;
-    struct control_client *client;
-    struct runtime_dir dir;
-    struct machine_freeze freeze;
-};
-
 // Fails if this host doesn't have the files that the machine last used, for example because a mount
 // is missing.
 static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *err)
@@ -233,7 +218,7 @@ static int snapshot_op_check_disks(const struct snapshot_op *op, struct error *e
 }
 
 // The machine thaws the file systems when the connection ends.
-static int snapshot_op_freeze(void *opaque, struct error *err)
+int snapshot_op_freeze(void *opaque, struct error *err)
 {
     struct snapshot_op *op = opaque;
     const char *choice = json_field_text(op->request, "freeze");
@@ -246,19 +231,33 @@ static int snapshot_op_freeze(void *opaque, struct error *err)
                : 0;
 }
 
+int snapshot_op_connect(struct snapshot_op *op, struct error *err)
+{
+    int r = runtime_dir_open(&op->dir, json_field_text(op->request, "runtime_dir"), err);
+    if (!r && (r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client,
+                                          err)))
+        runtime_dir_close(&op->dir);
+    return r;
+}
+
+static void snapshot_op_disconnect(struct snapshot_op *op)
+{
+    if (!op->client)
+        return;
+    machine_freeze_end(&op->freeze);
+    control_client_close(op->client);
+    op->client = NULL;
+    runtime_dir_close(&op->dir);
+}
+
 static int snapshot_op_copy_running(struct snapshot_op *op, struct snapshot_copy *copy,
                                     struct error *err)
 {
     bool memory = !json_is_true(json_object_get(op->request, "disks_only"));
-    int r = runtime_dir_open(&op->dir, json_field_text(op->request, "runtime_dir"), err);
-    if (r)
-        return r;
-    r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client, err);
+    int r = snapshot_op_connect(op, err);
     if (!r)
         r = snapshot_copy_running(copy, op->client, memory, snapshot_op_freeze, op, err);
-    machine_freeze_end(&op->freeze);
-    control_client_close(op->client);
-    runtime_dir_close(&op->dir);
+    snapshot_op_disconnect(op);
     return r;
 }
 
@@ -288,20 +287,29 @@ static int snapshot_op_copy_stopped(struct snapshot_op *op, struct snapshot_copy
     return r;
 }
 
-static int snapshot_op_create(struct snapshot_op *op, struct error *err)
+int snapshot_op_prepare_disks(struct snapshot_op *op, struct error *err)
+{
+    int r = snapshot_op_check_disks(op, err);
+    return r || !op->location.directory[0] ? r : snapshot_restore_finish(&op->location.home, err);
+}
+
+int snapshot_op_save(struct snapshot_op *op, const struct snapshot_home *home, struct error *err)
 {
     struct snapshot_copy copy;
-    int r = snapshot_op_check_disks(op, err);
-    if (!r)
-        r = snapshot_restore_finish(&op->location.home, err);
+    int r = snapshot_op_prepare_disks(op, err);
     if (r)
         return r;
-    r = snapshot_copy_begin(&copy, &op->location.home, &op->config, op->name, err);
+    r = snapshot_copy_begin(&copy, home, &op->config, op->name, err);
     if (!r)
         r = json_is_true(json_object_get(op->request, "runs"))
                 ? snapshot_op_copy_running(op, &copy, err)
                 : snapshot_op_copy_stopped(op, &copy, err);
     return snapshot_copy_end(&copy, r, err);
+}
+
+static int snapshot_op_create(struct snapshot_op *op, struct error *err)
+{
+    return snapshot_op_save(op, &op->location.home, err);
 }
 
 // Checks what the machine needs for its start, besides the disks that a restore replaces.
@@ -341,9 +349,9 @@ static int snapshot_op_remove(struct snapshot_op *op, struct error *err)
 
 // Copying can take longer than a client waits. So a child process copies, and continues in the
 // background if necessary.
-static int snapshot_op_run(struct snapshot_op *op, const char *verb,
-                           int (*work)(struct snapshot_op *op, struct error *err), json_t **result,
-                           struct error *err)
+int snapshot_op_run(struct snapshot_op *op, const char *verb,
+                    int (*work)(struct snapshot_op *op, struct error *err), json_t **result,
+                    struct error *err)
 {
     int ends[2];
     if (!snapshot_name_is_valid(op->name))
@@ -374,7 +382,7 @@ static int snapshot_op_run(struct snapshot_op *op, const char *verb,
 static int snapshot_op_list(const struct snapshot_op *op, bool has_directory, json_t **result,
                             struct error *err)
 {
-    json_auto_t *answer = has_directory ? job_describe(&op->location)
+    json_auto_t *answer = has_directory ? snapshot_op_describe_job(&op->location)
                                         : json_pack("{s:s, s:s}", "busy", "", "failure", "");
     json_t *list = has_directory ? snapshot_list(&op->location.home, err) : json_array();
     if (json_object_set_new(answer, "snapshots", list) != 0)
@@ -398,12 +406,23 @@ static void snapshot_op_forget_unused_bases(struct machine_config *config)
     }
 }
 
-static int snapshot_op_read_description(struct snapshot_op *op, struct error *err)
+int snapshot_op_open(struct snapshot_op *op, const json_t *request, struct error *err)
 {
-    int r = machine_config_from_json(&op->config, json_object_get(op->request, "description"), err);
+    *op = (struct snapshot_op){.request = request, .name = json_field_text(request, "snapshot")};
+    if (machine_config_init(&op->config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = machine_config_from_json(&op->config, json_object_get(request, "description"), err);
     snapshot_op_forget_unused_bases(&op->config);
     managed_disks_read_identities(&op->config);
+    if (snapshot_dir_find(&op->location, &op->config, json_field_text(request, "machine"), NULL))
+        op->location.directory[0] = 0;
     return r;
+}
+
+void snapshot_op_close(struct snapshot_op *op)
+{
+    snapshot_op_disconnect(op);
+    machine_config_free(&op->config);
 }
 
 static bool snapshot_op_has_checksums(const struct snapshot_op *op)
@@ -431,8 +450,9 @@ static int snapshot_op_carry_out(struct snapshot_op *op, json_t **result, struct
     const char *action = json_field_text(op->request, "action");
     const char *machine = json_field_text(op->request, "machine");
     if (strcmp(action, "list") == 0)
-        return snapshot_op_list(
-            op, snapshot_dir_find(&op->location, &op->config, machine, NULL) == 0, result, err);
+        return snapshot_op_list(op, op->location.directory[0], result, err);
+    if (strcmp(action, "template") == 0)
+        return cluster_templates_ask(op, result, err);
     int r = snapshot_dir_find(&op->location, &op->config, machine, err);
     if (r)
         return r;
@@ -448,32 +468,28 @@ static int snapshot_op_carry_out(struct snapshot_op *op, json_t **result, struct
 
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err)
 {
-    struct snapshot_op op = {.request = request, .name = json_field_text(request, "snapshot")};
-    if (machine_config_init(&op.config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = snapshot_op_read_description(&op, err);
+    struct snapshot_op op;
+    int r = snapshot_op_open(&op, request, err);
     if (!r)
         r = snapshot_op_carry_out(&op, result, err);
-    machine_config_free(&op.config);
+    snapshot_op_close(&op);
     return r;
 }
 
 int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, const char *id,
                                 disk_export_sink *sink, void *opaque, struct error *err)
 {
-    struct snapshot_op op = {.request = request};
+    struct snapshot_op op;
     if (snapshot && !snapshot_name_is_valid(snapshot))
         return error_set(err, EINVAL, "'%.60s' is not a name for a snapshot", snapshot);
-    if (machine_config_init(&op.config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    int r = snapshot_op_read_description(&op, err);
+    int r = snapshot_op_open(&op, request, err);
     if (!r)
         r = snapshot_dir_find(&op.location, &op.config, json_field_text(request, "machine"), err);
     if (!r && !snapshot)
         r = snapshot_op_check_disks(&op, err);
     if (!r)
         r = disk_export_open(&op.location.home, snapshot, id, sink, opaque, err);
-    machine_config_free(&op.config);
+    snapshot_op_close(&op);
     return r;
 }
 
@@ -598,8 +614,7 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
     return job_end(job, restore_replace(&location, job, name, epoch, err), err);
 }
 
-// Whether the memory of a snapshot fits the machine as it is now.
-static bool restore_fits(const struct machine_config *then, const struct machine_config *now)
+bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now)
 {
     bool fits = then->cpus == now->cpus && then->memory == now->memory &&
                 then->disk_count == now->disk_count && then->net_count == now->net_count &&
@@ -630,7 +645,7 @@ int cluster_restore_before_start(const struct machine_config *config, const char
     json_auto_t *record = snapshot_read(&location.home, name, &then, err);
     r = record ? 0 : -err->code;
     // If an earlier start has claimed the disks, its guest may have changed them.
-    if (json_is_true(json_object_get(record, "memory")) && restore_fits(&then, config) &&
+    if (json_is_true(json_object_get(record, "memory")) && snapshot_op_memory_fits(&then, config) &&
         snapshot_has_run_since(&location.home, record, epoch, NULL) == 0)
         r = snapshot_file_path(&location.home, name, "state", state, err);
     machine_config_free(&then);

@@ -24,9 +24,9 @@
 
 #define CLUSTER_SNAPSHOTS_INFIX ".ferry-"
 
-// The worker's task "snapshots". `request` has the "action" (list, create, verify or remove), the
-// parameters of its method, "machine" (a name for messages), its "description" with this host's
-// paths, the "runtime_dir", whether it "runs", what is "expected" of its disks, and its
+// The worker's task "snapshots". `request` has the "action" (list, create, verify, remove or
+// template), the parameters of its method, "machine" (a name for messages), its "description" with
+// this host's paths, the "runtime_dir", whether it "runs", what is "expected" of its disks, and its
 // "new_disks". *result is the method's result.
 int cluster_snapshots_ask(json_t *request, json_t **result, struct error *err);
 // Does what disk_export_open() does, for the machine of a request as in cluster_snapshots_ask().

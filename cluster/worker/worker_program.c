@@ -10,6 +10,7 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/options.h"
+#include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/cluster_disk.h"
 #include "cluster/worker/cluster_inventory.h"
 #include "cluster/worker/cluster_machine.h"
@@ -176,6 +177,8 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"space", .run = worker_print_space},
                  {"snapshots", .ask = cluster_snapshots_ask},
                  {"send-snapshots", .run = cluster_snapshots_send},
+                 {"backup", .run = cluster_backups_run_job},
+                 {"read-backups", .ask = cluster_backups_read},
                  {"disks", .ask = cluster_inventory_ask},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};

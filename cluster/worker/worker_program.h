@@ -8,6 +8,8 @@
 //   remove    cluster_disk_remove()
 //   snapshots cluster_snapshots_ask(). Prints {"result": ...}
 //   send-snapshots  cluster_snapshots_send()
+//   backup    cluster_backups_run_job()
+//   read-backups  cluster_backups_read(). Prints {"result": ...}
 //   disks     cluster_inventory_ask(). Prints {"result": ...}
 //   space     facts of a host: prints the free space of its "pools" (host/pools/volumes.h)
 //   describe  the parameters of `vm.create` for a machine from an image, and the "hosts" of the

@@ -462,7 +462,9 @@ static int incoming_files_prepare_path(struct incoming_files *incoming,
     if (r)
         return r;
     if (disk->read_only)
-        return pool_is_seed(path, &lease->uuid) ? disk_files_delete(path, &seed, err) : 0;
+        return pool_is_seed(path, &lease->uuid) || pool_is_copied(path, &lease->uuid)
+                   ? disk_files_delete(path, &seed, err)
+                   : 0;
     return incoming_volumes_begin(&incoming->disks, config, index, incoming->expected, lease->epoch,
                                   err);
 }

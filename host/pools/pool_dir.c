@@ -1,6 +1,7 @@
 // Pools that are directories. A volume is a sparse file. VOLUME.machine-UUID beside it says for
 // which machine it was made.
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -220,6 +221,24 @@ static int pool_dir_remove_disks(const char *directory, const struct pool_remova
     return r;
 }
 
+// Removes the read-only files of a clone or a restored machine, and files that were never
+// completed.
+static int pool_dir_remove_copied(const char *directory, struct error *err)
+{
+    static const char *const patterns[] = {POOL_COPIED_PREFIX "*", "disk*.*.new", "seed.iso.*.new",
+                                           "uefi-variables.*.new"};
+    auto_free char **names = directory_names(AT_FDCWD, directory);
+    int r = 0;
+    for (char **name = names; name && *name; name++) {
+        char suffix[NAME_MAX + 2];
+        snprintf(suffix, sizeof(suffix), "/%s", *name);
+        for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]) && !r; i++)
+            if (fnmatch(patterns[i], *name, 0) == 0)
+                r = disk_files_delete_side_file(directory, suffix, err);
+    }
+    return r;
+}
+
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,
                           struct error *err)
 {
@@ -237,8 +256,10 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     if (!pool_dir_has(opened, mark))
         return error_set(err, EPERM, "'%s' wasn't made for this machine", directory);
     int r = pool_dir_remove_disks(opened, removal, err);
-    if (!r && !pool_removal_includes(removal, "disk"))
+    if (!r && !pool_removal_includes(removal, "disk") && pool_dir_has(opened, "/disk"))
         return 0; // the other files belong to the first disk
+    if (!r)
+        r = pool_dir_remove_copied(opened, err);
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]) && !r; i++)
         r = disk_files_delete_side_file(opened, others[i], err);
     if (r)
@@ -265,12 +286,20 @@ bool pool_is_seed(const char *path, const struct uuid *uuid)
     return pool_dir_is_own_file(path, "seed.iso", uuid);
 }
 
+bool pool_is_copied(const char *path, const struct uuid *uuid)
+{
+    const char *name = basename(path);
+    return strncmp(name, POOL_COPIED_PREFIX, strlen(POOL_COPIED_PREFIX)) == 0 &&
+           pool_dir_is_own_file(path, name, uuid);
+}
+
 bool pool_was_made_for(const char *path, const struct uuid *machine)
 {
     char mark[sizeof(POOL_VOLUME_INFIX) + UUID_TEXT_SIZE] = POOL_VOLUME_INFIX;
     uuid_format(machine, mark + strlen(mark));
     return pool_dir_has(path, mark) || pool_dir_is_own_file(path, "disk", machine) ||
-           pool_dir_is_own_file(path, "uefi-variables", machine) || pool_is_seed(path, machine);
+           pool_dir_is_own_file(path, "uefi-variables", machine) || pool_is_seed(path, machine) ||
+           pool_is_copied(path, machine);
 }
 
 const struct pool_type pool_type_dir = {

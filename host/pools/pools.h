@@ -101,8 +101,12 @@ int pool_activate(const char *path, struct error *err);
 int pool_make_directory_of(const char *path, const struct uuid *machine, struct error *err);
 // Whether the file is the seed in a directory that was made for this machine.
 bool pool_is_seed(const char *path, const struct uuid *uuid);
+// The same for a path whose name has POOL_COPIED_PREFIX. The file needn't exist.
+bool pool_is_copied(const char *path, const struct uuid *uuid);
 #define POOL_DIRECTORY_PREFIX "machine-"
-#define POOL_VOLUME_INFIX     ".machine-"
+// In a machine's directory, the names of copied kernels and read-only disks begin with this.
+#define POOL_COPIED_PREFIX "copied-"
+#define POOL_VOLUME_INFIX  ".machine-"
 // Removes ferry's files from a directory made by pool_make_directory_of() after the machine's
 // deletion, and the directory if it is empty then. Returns 0 or -errno with a message.
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,

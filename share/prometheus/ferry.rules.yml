@@ -107,6 +107,16 @@ groups:
           summary: The cluster has had no backup for a week
           description: ferry cluster backup FILE makes one.
 
+      - alert: FerryBackupOverdue
+        expr: max by (machine, repository) (ferry_backup_due) == 1
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: The scheduled backup of {{ $labels.machine }} is six hours late
+          description: >-
+            {{ $labels.repository }} lacks the backup. ferry backup schedule ls shows why it has failed.
+
       - alert: FerryClockWrong
         expr: ferry_clock_difference_seconds > 0
         for: 10m

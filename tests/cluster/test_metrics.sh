@@ -41,8 +41,10 @@ if promtool=$(scripts/debian-package prometheus); then
 else
     skip "promtool accepts it" "promtool (Debian: prometheus) is neither in the cache nor to be had"
 fi
-get 1 >"$work/text"
-tests/repo/monitoring.py "$work/text"
+quiet on 1 api backup.repository_add "location=$work/missing" password=none
+quiet on 1 backup schedule web --to "$work/missing"
+check "a backup that fails stays due" await shows "ferry_backup_due{machine=\"web\",repository=\"$work/missing\"} 1"
+subtests tests/repo/monitoring.py "$work/text"
 on 1 vm migrate web --to h3 --wait >"$work/output" 2>&1 || sed "s/^/# /" "$work/output"
 check "a migration is counted where it was decided" shows 'ferry_migrations_total{result="done"} 1' 2
 

@@ -41,6 +41,13 @@ host_boot 4 --role client --join "$(on 1 cluster token --quiet)@$(member_address
 check "a client host of the new version joins them" await hosts_alive 4
 check "and runs a machine" create still4 --host h4
 check "the cluster has two versions" await versions_are "$old/ferry" "$new_ferry"
+says "clones are refused until all hosts are upgraded" 1 "*host 'h1' runs an older version*upgrade all hosts*" \
+    "$new_ferry" vm clone still1 --runtime-dir "$work/run4"
+says "and so are backups" 1 "*older version*upgrade all hosts*" \
+    "$new_ferry" vm backup still1 --to "$work/nas" --runtime-dir "$work/run1"
+says "and schedules" 1 "*older version*upgrade all hosts*" \
+    "$new_ferry" backup schedule --all --to "$work/nas" --runtime-dir "$work/run4"
+check "before a repository is made" test ! -e "$work/nas"
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
 }

@@ -12,6 +12,15 @@ const ELSEWHERE = {
     'vm.events.subscribe': 'the stream of events has the same',
     'event.wait': 'for commands that wait; the page has the stream of events',
     'network.probe': 'hosts call it for network.check',
+    'backup.secrets': 'only hosts may call it',
+    'backup.job': 'only hosts may call it',
+    'vm.template': 'only hosts may call it',
+    'vm.clone': 'for scripts, as `ferry clone`',
+    'vm.prune_templates': 'the last step of `ferry clone`',
+    'backup.list': 'the page shows the newest backup, without reading the repository',
+    'backup.restore': 'the page shows the command after the loss of a host',
+    'backup.schedule_set': 'schedules are set up with their repository, on a host',
+    'backup.schedule_remove': 'the same',
     'vm.console.connect': 'the console is a WebSocket',
     'vm.screen.connect': 'the screen is a WebSocket',
     'vm.screenshot': 'a stream for `ferry screenshot`',
@@ -206,6 +215,13 @@ await check('a network card is added and disconnected', async () => {
 await check('its open ports are changed', async () => {
     same(await use('Change the ports of net0', 'Save', { Rules: 'tcp:22, udp:53' }), 'ferry net ports web net0 tcp:22 udp:53');
     same(sent('vm.ports'), '{"id":"net0","open":["tcp:22","udp:53"]}');
+});
+await check('a backup is made, and its age is shown', async () => {
+    await link('Summary').click();
+    await page.getByText('3 days ago').waitFor();
+    await page.getByText('every 24 h').waitFor();
+    same(await use('Back up now', 'Back up'), 'ferry vm backup web --to /mnt/nas');
+    await page.getByText(/^[\d.]+ s ago$/).waitFor();
 });
 await check('a snapshot is made, restored and removed', async () => {
     await link('Snapshots').click();

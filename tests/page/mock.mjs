@@ -282,6 +282,8 @@ function ofMachine(method, name, what, body, search) {
     if (what === 'addresses') return { addresses: ['10.0.3.17', '2001:db8:85a3:1234:5054:ff:fe12:3456'] };
     if (what === 'type') return { rest: body.text.slice(4), taken: true };
     if (what === 'why') return { findings: [{ text: why('its vCPUs waited for a CPU 40 % of the time'), action: 'raise its weight, or migrate it' }] };
+    if (what === 'backup' && method === 'POST') machine.backedUp = Date.now();
+    if (what === 'backup') return { good_ms: machine.backedUp || Date.now() - 3 * 86400000, location: '/mnt/nas', job: '', failure: '' };
     if (/snapshot/.test(what)) return ofSnapshots(method, machine, what, body);
     if (what === 'ports') return Object.assign(machine.cards[0], body);
     if (/device|disk/.test(what)) return ofDevices(method, machine, what, body);
@@ -399,6 +401,8 @@ function answer(method, [first, name, what], body, search) {
     if (first === 'audit') return audit(search);
     if (first === 'networks') return ofNetworks(name, what);
     if (first === 'tenants') return { tenants };
+    if (first === 'backup-repositories') return { repositories: [{ location: '/mnt/nas', tenant: '' }] };
+    if (first === 'backup-schedules') return { schedules: [{ machine: '', location: '/mnt/nas', every_ms: 86400000 }] };
     if (first === 'events') return { events: log, revision, more: false };
     if (first === 'usage') return { machines: [...machines.values()].slice(0, 40).map((machine, i) => ({ uuid: machine.uuid, name: machine.name, tenant: i % 2 ? tenants[0].name : '', machine_hours: 520.4, vcpu_hours: 1040.8, memory_gib_hours: 1040.8, disk_gib_hours: 10408 })) };
     throw new Refusal(404, 'not-found', 'there is no such resource');

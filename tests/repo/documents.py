@@ -99,6 +99,8 @@ def check_options():
                     command = words[:4]
                 if words[1:3] in (["snapshot", "rm"], ["bench", "compare"]) or words[1] == "backup":
                     command = words[:3]
+                if command[1:] in (["vm", "backup"], ["backup", "repository"], ["backup", "schedule"]):
+                    command = words[:4]
             text = help_of(*command)
             if not text:
                 faults.append(f"{page.relative_to(ROOT)}: there is no `{' '.join(command)}`")

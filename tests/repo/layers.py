@@ -59,6 +59,7 @@ LAYERS = {
 # header that defines an entry must be one that the file may include, so started programs point down, too.
 STARTS_PROGRAMS = {
     "api/ask_worker.c": "WORKER_PROGRAM",
+    "api/backups/jobs.c": "WORKER_PROGRAM",
     "api/streams/stream_process.c": "STREAM_PROGRAM",
     "cli/access/ssh_target.c": "ssh",
     "cli/bench.c": "python3",
@@ -84,6 +85,7 @@ STARTS_PROGRAMS = {
     "host/networks/network_rules.c": "nft",
     "host/networks/wireguard.c": "wg",
     "host/pools/pools.c": "the programs of LVM and other storage",
+    "host/backups/backup_timer.c": "systemctl",
     "host/machines/logout.c": "busctl",
     "host/machines/machine_spawn.c": "MACHINE_PROGRAM",
     "vmm/helpers/passt_process.c": "passt",
@@ -98,6 +100,7 @@ FINDS_OWN_PROGRAM = {
     "cluster/heartbeat/heartbeat.c": "ferryd replaces a heartbeat whose file is outdated",
     "cli/access/ssh_target.c": "ssh starts it on another host",
     "cli/bench.c": "ferry-bench is a client of the commands, like a user's script",
+    "host/backups/backup_timer.c": "systemd starts it for scheduled backups",
     "cli/cluster/vm_ssh.c": "ssh needs a ProxyCommand",
 }
 # A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
@@ -135,11 +138,15 @@ FORK = re.compile(r"(?<![\w>.])(?<!^pid_t )(?:v?fork|_Fork|forkpty|clone3?|daemo
 # anything is here, by the beginning of its path, with what that is.
 REMOVES_FILES = {
     "host/disks/disk_files": "disks",
+    "api/backups/jobs.c": "the reports of jobs",
+    "api/backups/secrets.c": "the passwords of removed repositories",
     "api/metrics/history.c": "old graphs",
     "base/control/local_socket.c": "dead sockets",
     "base/files/": "what the caller names",
     "base/guest_link/file_tree_receive.c": "unfinished copies, and the files that a user copies over",
     "cli/screen.c": "a socket",
+    "cluster/worker/cluster_templates.c": "templates, on which no disk depends",
+    "host/backups/backup_timer.c": "its systemd units",
     "cluster/agent/outbound.c": "a socket",
     "cluster/agent/host_networks.c": "records of networks",
     "cluster/agent/local_machines.c": "locks",

@@ -14,6 +14,8 @@ tests:
         values: "0x23 86400x5 0x400" # a backup after a day; then ferryd is restarted
       - series: 'ferry_store_copied_timestamp_seconds{instance="b"}'
         values: "0x400"
+      - series: 'ferry_backup_due{instance="a", machine="web", repository="/nas"}'
+        values: "1x3 0x20 1x20"
     alert_rule_test:
       - alertname: FerryCertificateExpires
         eval_time: 5d
@@ -35,3 +37,12 @@ tests:
             exp_annotations:
               summary: The cluster has had no backup for a week
               description: ferry cluster backup FILE makes one.
+      - alertname: FerryBackupOverdue
+        eval_time: 28h
+      - alertname: FerryBackupOverdue
+        eval_time: 33h
+        exp_alerts:
+          - exp_labels: {severity: warning, machine: web, repository: /nas}
+            exp_annotations:
+              summary: The scheduled backup of web is six hours late
+              description: /nas lacks the backup. ferry backup schedule ls shows why it has failed.

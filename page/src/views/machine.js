@@ -7,6 +7,7 @@ import { to, toMachine, useRoute } from '../router.js';
 import { may, mayHosts, session } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Ask, Command, ferry } from '../parts/ask.js';
+import { Backups } from '../parts/backups.js';
 import { Addresses, Devices } from '../parts/devices.js';
 import { fullName } from '../parts/names.js';
 import { Screen } from '../parts/screen.js';
@@ -145,6 +146,7 @@ function Summary({ machine }) {
         <div>
             <${Card} title="About"><${About} machine=${machine} /><//>
             <${CpuTime} machine=${machine} />
+            <${Backups} machine=${machine} />
         </div>
     </div>`;
 }

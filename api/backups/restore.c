@@ -1,0 +1,580 @@
+// backup.list, backup.restore
+//
+// A restore only writes records. The machine's host copies the disks before the first start
+// (cluster/worker/cluster_copy.h). The backup is hostile: it names no file of a host, and its
+// network cards get no more than an operator, or a tenant, could give them.
+#include <stdio.h>
+
+#include "api/ask_worker.h"
+#include "api/backups/backups.h"
+#include "api/copy_plan.h"
+#include "api/record_rules.h"
+#include "base/cleanup.h"
+#include "base/json_fields.h"
+#include "cluster/records/constraints.h"
+#include "cluster/records/facts.h"
+#include "cluster/records/pending_cleanup.h"
+#include "host/pools/pools.h"
+#include "vmm/config/guest_hardware.h"
+
+// Starts and takeovers that are under way can still raise the epoch of a deleted machine.
+enum { EPOCH_MARGIN = 1000 };
+
+int backup_restore_note_deletion(struct api_call *call, const struct machine_entry *entry,
+                                 struct change *change)
+{
+    const struct owner_record *owner = &entry->owner;
+    const uint64_t first = generation_first_epoch(call->view.settings.generation);
+    struct record record;
+    if (owner->restored || host_is_cluster(owner->host) ||
+        (migration_is_under_way(owner) && host_is_cluster(owner->migration.target)))
+        return 0; // the machine may live on in another cluster
+    int r = record_client_get(&call->records, RECORD_BACKUP, entry->uuid, &record, &call->err);
+    if (r || !record.value.mod)
+        return r;
+    struct backup_record *backup = &record.value.backup;
+    free(call->text);
+    call->text = backup->histories;
+    free(backup->ended);
+    backup->ended = NULL;
+    backup->deleted_epoch = (owner->epoch > first ? owner->epoch : first) + EPOCH_MARGIN;
+    change_compare(change, RECORD_BACKUP, entry->uuid, backup->mod);
+    change_put(change, RECORD_BACKUP, entry->uuid)->backup = *backup;
+    return 0;
+}
+
+// ---- reading the repository ----
+
+// A name first means this cluster's machine, because others in the repository may have that name,
+// too.
+static json_t *backup_restore_read(struct api_call *call, struct record *repository, bool open)
+{
+    const char *name = api_text(call, "name");
+    char full[RECORD_NAME_SIZE];
+    if (backup_repository_find(call, api_text(call, "location"), repository) ||
+        (name && api_read_machine(call)))
+        return NULL;
+    json_auto_t *secrets = backup_secrets_get(call, repository), *names = json_array();
+    const struct machine_entry *entry = name ? api_search_machine(call, name) : NULL;
+    if (!secrets)
+        return NULL;
+    if (entry)
+        json_array_append_new(names, json_string(entry->uuid));
+    if (name && call->caller->tenant[0]) {
+        api_full_name(call, name, full);
+        json_array_append_new(names, json_string(full));
+    }
+    if (name)
+        json_array_append_new(names, json_string(name));
+    return api_ask_worker(call, "read-backups",
+                          json_pack("{s:O, s:O, s:b, s:s*}", "target", secrets, "names", names,
+                                    "open", open, "at", api_text(call, "at")),
+                          "reading the repository");
+}
+
+int api_backup_list(struct api_call *call)
+{
+    struct record repository;
+    json_t *list = backup_restore_read(call, &repository, false);
+    call->result = json_pack("{s:o}", "backups", list);
+    return list ? 0 : -call->err.code;
+}
+
+// ---- which machine the backup becomes ----
+
+enum restore_kind {
+    RESTORE_COPY,     // a new machine
+    RESTORE_REVIVES,  // a new record with the original's UUID and addresses
+    RESTORE_REPLACES, // the original's record gets new disks
+};
+
+struct restoring {
+    struct machine_record machine; // first, so that call->changed leads to the rest
+    struct api_call *call;
+    struct record repository;
+    const json_t *summary, *files, *record, *extra, *hosts;
+    const json_t *settings; // the description in the original's cluster; NULL if it had none
+    struct guest_hardware hardware;
+    // Of the present attempt:
+    enum restore_kind kind;
+    const struct machine_entry *original; // NULL: the cluster has no records of it
+    struct record proof;                  // the original's RECORD_BACKUP
+    json_t *notes;
+};
+
+// A machine whose restore has failed may get another backup, since it hasn't written anything.
+static bool restore_may_replace(const struct record_view *view, const struct machine_entry *entry)
+{
+    json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
+    const bool has_failed = !entry->owner.ran && entry->owner.stage == OWNER_NONE &&
+                            json_object_get(cluster_copy_of(description), "location");
+    return has_failed || backup_judge_disks(view, entry) == DISKS_LOST;
+}
+
+static int restore_decide_known(struct restoring *restoring)
+{
+    struct api_call *call = restoring->call;
+    const struct machine_entry *entry = restoring->original;
+    const struct machine_record *machine = &restoring->machine;
+    const bool is_deleted = entry->tombstone.mod;
+    const char *name = is_deleted ? entry->tombstone.name : entry->machine.name;
+    if (strcmp(name, machine->name) != 0 ||
+        strcmp(is_deleted ? entry->tombstone.tenant : entry->machine.tenant, machine->tenant) != 0)
+        return json_is_true(json_object_get(call->params, "original_is_dead"))
+                   ? error_set(&call->err, EBUSY,
+                               "the original is '%s' in this cluster: delete it first", name)
+                   : 0;
+    if (is_deleted)
+        return error_refuse(
+            &call->err, "busy", EBUSY,
+            "a host hasn't confirmed the deletion of '%s' yet (`ferry vm ls --all`)", name);
+    if (restore_may_replace(&call->view, entry)) {
+        restoring->kind = RESTORE_REPLACES;
+        return 0;
+    }
+    if (backup_judge_disks(&call->view, entry) == DISKS_UNREACHABLE)
+        return error_set(&call->err, EBUSY,
+                         "'%s' may come back with host '%s', and with newer disks: `ferry vm why` "
+                         "has the steps that replace it, and --name restores a copy",
+                         name, entry->owner.holder.host);
+    return error_refuse(
+        &call->err, "exists", EEXIST,
+        "there is a machine named '%s': restore a copy with --name, or delete the machine first",
+        name);
+}
+
+// Missing records don't prove that the original is gone: it may be in another cluster.
+static int restore_decide(struct restoring *restoring)
+{
+    struct api_call *call = restoring->call;
+    const char *uuid = json_field_text(restoring->summary, "uuid");
+    const struct backup_record *proof = &restoring->proof.value.backup;
+    restoring->kind = RESTORE_COPY;
+    restoring->original = record_view_machine(&call->view, uuid);
+    if (restoring->original)
+        return restore_decide_known(restoring);
+    record_free(RECORD_BACKUP, &restoring->proof.value);
+    int r = record_client_get(&call->records, RECORD_BACKUP, uuid, &restoring->proof, &call->err);
+    json_auto_t *histories = r ? NULL : backup_record_histories(proof);
+    // Whoever can write to a tenant's repository could claim the UUID of another tenant's machine.
+    const bool is_authentic = !restoring->repository.value.repository.tenant[0] ||
+                              json_object_get(histories, restoring->repository.key.name);
+    if ((is_authentic &&
+         proof->deleted_epoch > generation_first_epoch(call->view.settings.generation)) ||
+        json_is_true(json_object_get(call->params, "original_is_dead")))
+        restoring->kind = RESTORE_REVIVES;
+    return r;
+}
+
+// ---- its description ----
+
+static bool restore_trusts_settings(const struct restoring *restoring)
+{
+    return !restoring->repository.value.repository.tenant[0];
+}
+
+static bool restore_has_network(const struct restoring *restoring, const char *name)
+{
+    const struct record_view *view = &restoring->call->view;
+    const struct network_entry *entry = record_view_network(view, name);
+    if (entry)
+        return strcmp(entry->network.tenant, restoring->machine.tenant) == 0 ||
+               (!entry->network.tenant[0] && restore_trusts_settings(restoring));
+    for (size_t i = 0; i < view->host_count && restore_trusts_settings(restoring); i++) {
+        json_auto_t *facts = json_loads(view->hosts[i].host.facts, 0, NULL);
+        if (json_list_has(json_object_get(facts, "nets"), name))
+            return true;
+    }
+    return false;
+}
+
+// Whether an operator could give a machine this card.
+static bool restore_allows_card(const json_t *card)
+{
+    json_auto_t *description = json_pack("{s:[O]}", "nets", card);
+    auto_free char *text = json_dumps(description, JSON_COMPACT);
+    return text && !path_policy_check_reach(
+                       &(struct machine_record){.description = text, .path_policy = (char *)"{}"},
+                       &(struct error){0});
+}
+
+// Returns NULL if the card is left out.
+static json_t *restore_describe_card(const struct restoring *restoring,
+                                     const struct guest_card *hardware, const json_t *saved)
+{
+    static const char *const for_all[] = {"kind", "network", "ip", "open", "limits"};
+    static const char *const for_operators[] = {"forward", "allow", "router"};
+    const char *kind = json_field_text(saved, "kind");
+    json_auto_t *card = guest_card_to_json(hardware);
+    for (size_t i = 0; i < sizeof(for_all) / sizeof(for_all[0]); i++)
+        json_object_set(card, for_all[i], json_object_get(saved, for_all[i]));
+    for (size_t i = 0;
+         i < sizeof(for_operators) / sizeof(for_operators[0]) && restore_trusts_settings(restoring);
+         i++)
+        json_object_set(card, for_operators[i], json_object_get(saved, for_operators[i]));
+    if (strcmp(kind, "named") == 0
+            ? restore_has_network(restoring, json_field_text(saved, "network"))
+            : strcmp(kind, "user") == 0 && restore_allows_card(card))
+        return json_incref(card);
+    json_array_append_new(restoring->notes,
+                          json_sprintf("net%u is left out, because its network is missing here or "
+                                       "needs an administrator: `ferry vm device add` adds a card",
+                                       hardware->number));
+    return NULL;
+}
+
+// A card is connected as the caller asks, or as in the original's cluster, or else by `--net user`.
+static json_t *restore_choose_card(const struct restoring *restoring, unsigned index)
+{
+    const struct guest_card *hardware = &restoring->hardware.cards[index];
+    const json_t *asked = json_array_get(json_object_get(restoring->call->params, "nets"), index);
+    if (!asked && restoring->settings)
+        return restore_describe_card(
+            restoring, hardware,
+            json_array_get(json_object_get(restoring->settings, "nets"), index));
+    json_t *card = asked ? json_deep_copy(asked) : json_pack("{s:s}", "kind", "user");
+    json_auto_t *identity = guest_card_to_json(hardware);
+    json_object_del(identity, "queues");
+    json_object_update_missing(card, identity);
+    return card;
+}
+
+// Returns the settings and the network cards. A machine that is replaced keeps those of its record.
+static json_t *restore_describe(const struct restoring *restoring)
+{
+    const struct guest_hardware *hardware = &restoring->hardware;
+    const json_t *saved = restoring->settings;
+    if (restoring->kind == RESTORE_REPLACES) {
+        const struct machine_record *machine = &restoring->original->machine;
+        return json_loads(machine->next ? machine->next : machine->description, 0, NULL);
+    }
+    json_t *description = json_deep_copy(hardware->settings), *nets = json_array();
+    const bool wants_none =
+        json_list_find(json_object_get(restoring->call->params, "nets"), "kind", "none");
+    for (unsigned i = 0; i < hardware->card_count && !wants_none; i++)
+        json_array_append_new(nets, restore_choose_card(restoring, i));
+    if (!json_array_size(nets) && (hardware->has_net_none || hardware->card_count))
+        json_array_append_new(nets, json_pack("{s:s}", "kind", "none"));
+    json_object_set_new(description, "nets", nets);
+    if (restore_trusts_settings(restoring))
+        json_object_set(description, "cpu_time", json_object_get(saved, "cpu_time"));
+    const char *omitted = !saved ? json_field_text(restoring->record, "host_settings")
+                          : json_is_object(json_object_get(saved, "vsock")) ? "vsock"
+                                                                            : "";
+    if (omitted[0])
+        json_array_append_new(
+            restoring->notes,
+            json_sprintf("these settings of the original are left out: %.400s", omitted));
+    return description;
+}
+
+// Returns {"file"}, or NULL if the backup lacks the file.
+static json_t *restore_source(const struct restoring *restoring, const char *file)
+{
+    return json_object_get(restoring->files, file) ? json_pack("{s:s}", "file", file) : NULL;
+}
+
+// Replaces the description's disks by those of the backup, with placeholders for their paths.
+static int restore_describe_disks(const struct restoring *restoring, json_t *description,
+                                  struct error *err)
+{
+    const json_t *settings =
+        restoring->kind == RESTORE_REPLACES ? description : restoring->settings;
+    json_auto_t *disks = json_array();
+    for (unsigned i = 0; i < restoring->hardware.disk_count; i++) {
+        json_auto_t *disk = guest_disk_to_json(&restoring->hardware.disks[i]);
+        const char *id = json_field_text(disk, "id");
+        const json_t *before = json_list_find(json_object_get(settings, "disks"), "id", id);
+        json_object_set_new(disk, "path", json_sprintf("%s.raw", id));
+        json_object_set(disk, "limits", json_object_get(before, "limits"));
+        json_object_set(disk, "cache", json_object_get(before, "cache"));
+        if (json_object_get(restoring->files, json_field_text(disk, "path")))
+            json_array_append(disks, disk);
+        else if (restoring->hardware.disks[i].read_only)
+            json_array_append_new(restoring->notes,
+                                  json_sprintf("the read-only %s isn't in the backup", id));
+        else
+            return error_set(err, EBADMSG, "the backup lacks %s", id);
+    }
+    json_object_del(description, "boot");
+    if (json_array_size(disks) == restoring->hardware.disk_count)
+        json_object_set(description, "boot", json_object_get(restoring->hardware.settings, "boot"));
+    return json_object_set(description, "disks", disks) ? error_set(err, ENOMEM, "out of memory")
+                                                        : 0;
+}
+
+// Without the parameter, the disks return to a pool with the original's name, if there is one.
+static const char *restore_choose_pool(const struct restoring *restoring, const json_t *present,
+                                       char name[NAME_LIMIT + 1])
+{
+    const struct api_call *call = restoring->call;
+    const char *disk =
+        copy_plan_first_disk(restoring->kind == RESTORE_REPLACES ? present : restoring->settings);
+    if (api_text(call, "pool"))
+        return api_text(call, "pool");
+    snprintf(name, NAME_LIMIT + 1, "%.*s", (int)pool_name_length(disk), disk);
+    for (size_t i = 0; i < call->view.host_count; i++) {
+        json_auto_t *facts = json_loads(call->view.hosts[i].host.facts, 0, NULL);
+        const json_t *pool = facts_find_pool(facts, disk);
+        if (pool && !json_object_get(pool, "type") && !call->view.hosts[i].status.fenced)
+            return name;
+    }
+    return NULL;
+}
+
+// A machine that is replaced keeps a kernel or initrd that wasn't lost with its disks.
+static int restore_plan_boot_file(const struct restoring *restoring, struct copy_plan *plan,
+                                  const json_t *present, char **path, const char *file)
+{
+    char name[32];
+    if (!json_object_get(restoring->files, file) ||
+        (restoring->kind == RESTORE_REPLACES && !copy_plan_is_own_file(present, *path)))
+        return 0;
+    snprintf(name, sizeof(name), POOL_COPIED_PREFIX "%s", file);
+    return copy_plan_add_file(plan, path, name, restore_source(restoring, file),
+                              &restoring->call->err);
+}
+
+// A copy loses the original's addresses and ports, but not those that the caller has asked for.
+static int restore_plan_identity(const struct restoring *restoring, struct copy_plan *plan,
+                                 struct disk_config *seed, struct error *err)
+{
+    const json_t *asked = json_object_get(restoring->call->params, "nets");
+    const size_t count = json_array_size(asked) < plan->config.net_count ? json_array_size(asked)
+                                                                         : plan->config.net_count;
+    struct net_config *nets = plan->config.nets, kept[MACHINE_NETS_LIMIT];
+    memcpy(kept, nets, count * sizeof(*nets));
+    memset(nets, 0, count * sizeof(*nets));
+    int r = copy_plan_renew(plan, restoring->machine.name, seed, restoring->notes, err);
+    for (size_t i = 0; i < count; i++) {
+        nets[i] = kept[i];
+        if (!json_object_get(json_array_get(asked, i), "mac"))
+            memset(nets[i].mac, 0, sizeof(nets[i].mac));
+    }
+    return r;
+}
+
+static int restore_plan_disks(const struct restoring *restoring, struct copy_plan *plan,
+                              struct error *err)
+{
+    const json_t *number = json_object_get(restoring->record, "seed");
+    struct disk_config *disks = plan->config.disks, *seed = NULL;
+    for (struct disk_config *disk = disks; disk < disks + plan->config.disk_count; disk++) {
+        if (disk->read_only && json_is_integer(number) &&
+            json_integer_value(number) == disk->number)
+            seed = disk;
+        else if (copy_plan_add_disk(plan, disk, json_field_number(restoring->files, disk->path),
+                                    restore_source(restoring, disk->path), err))
+            return -err->code;
+    }
+    if (restoring->kind == RESTORE_COPY)
+        return restore_plan_identity(restoring, plan, seed, err);
+    uuid_parse(json_field_text(restoring->summary, "uuid"), &plan->config.uuid);
+    return seed ? copy_plan_add_file(plan, &seed->path, CLUSTER_COPY_SEED,
+                                     restore_source(restoring, seed->path), err)
+                : 0;
+}
+
+static int restore_plan(const struct restoring *restoring, struct copy_plan *plan,
+                        struct error *err)
+{
+    json_auto_t *present = restore_describe(restoring), *description = json_deep_copy(present);
+    const json_t *image = json_object_get(restoring->settings, "image"),
+                 *login = json_object_get(restoring->record, "login");
+    json_auto_t *of_host = json_is_object(login) ? json_pack("{s:O}", "seed", login) : NULL;
+    struct machine_config *config = &plan->config;
+    char pool[NAME_LIMIT + 1];
+    if (restore_describe_disks(restoring, description, err) ||
+        copy_plan_begin(plan, description, image ? image : of_host, err) ||
+        copy_plan_choose_directory(plan, restoring->machine.name,
+                                   restore_choose_pool(restoring, present, pool), restoring->hosts,
+                                   err) ||
+        restore_plan_boot_file(restoring, plan, present, &config->kernel, "kernel") ||
+        restore_plan_boot_file(restoring, plan, present, &config->initrd, "initrd"))
+        return -err->code;
+    if ((config->firmware_vars || json_object_get(restoring->files, "uefi-variables")) &&
+        copy_plan_add_file(plan, &config->firmware_vars, CLUSTER_COPY_VARIABLES,
+                           restore_source(restoring, "uefi-variables"), err))
+        return -err->code;
+    json_object_update_new(plan->copy,
+                           json_pack("{s:s, s:s, s:s}", "location",
+                                     restoring->repository.value.repository.location, "machine",
+                                     json_field_text(restoring->summary, "uuid"), "id",
+                                     json_field_text(restoring->summary, "id")));
+    return restore_plan_disks(restoring, plan, err);
+}
+
+// ---- its records ----
+
+// The new epoch, without a `kept_epoch`, ends a paused process that the old host may still have.
+static int restore_fill_replacement(struct restoring *restoring, struct change *change)
+{
+    struct api_call *call = restoring->call;
+    const struct machine_entry *entry = restoring->original;
+    const struct host_entry *holder = record_view_host(&call->view, entry->owner.holder.host);
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+    if (holder) // the host may come back meanwhile
+        change_compare(change, RECORD_HOST_STATUS, holder->name, holder->status.mod);
+    struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *machine = entry->machine;
+    machine_record_advance(machine);
+    machine->description = restoring->machine.description;
+    machine->path_policy = restoring->machine.path_policy;
+    machine->desired = DESIRED_RUNNING;
+    machine->desired_version++;
+    machine->restore[0] = machine->migrate_to[0] = 0;
+    if (machine->host[0] && strcmp(machine->host, entry->owner.holder.host) == 0) {
+        machine->host[0] = 0;
+        json_array_append_new(restoring->notes,
+                              json_string("the machine is no longer bound to the lost host"));
+    }
+    const uint64_t first = generation_first_epoch(call->view.settings.generation);
+    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+    owner->epoch = (entry->owner.epoch > first ? entry->owner.epoch : first) + 1;
+    cleanup_hosts_add_owner(&call->view, &owner->pending_cleanup, &entry->owner);
+    change_remove(change, RECORD_STATE, entry->uuid);
+    json_decref(call->result);
+    call->result = json_pack("{s:s, s:s, s:s}", "uuid", entry->uuid, "name", machine->name,
+                             "tenant", machine->tenant);
+    return 0;
+}
+
+// Uses up the proof of the deletion, and continues the original's epochs.
+static void restore_fill_revival(const struct restoring *restoring, struct change *change)
+{
+    const char *uuid = restoring->call->operation.uuid;
+    struct backup_record proof = restoring->proof.value.backup;
+    change_compare(change, RECORD_MACHINE, uuid, 0);
+    change_compare(change, RECORD_TOMBSTONE, uuid, 0);
+    change_compare(change, RECORD_BACKUP, uuid, proof.mod);
+    for (unsigned i = 0; i < change->put_count; i++)
+        if (change->puts[i].key.kind == RECORD_OWNER)
+            change->puts[i].value.owner.epoch = proof.deleted_epoch;
+    proof.deleted_epoch = 0;
+    change_put(change, RECORD_BACKUP, uuid)->backup = proof;
+}
+
+static int restore_fill(struct api_call *call, struct change *change)
+{
+    struct restoring *restoring = (struct restoring *)call->changed;
+    struct machine_record *machine = &restoring->machine;
+    auto_copy_plan struct copy_plan plan = {0};
+    free(machine->description);
+    free(machine->path_policy);
+    machine->description = machine->path_policy = NULL;
+    json_array_clear(restoring->notes);
+    if (restore_decide(restoring) || restore_plan(restoring, &plan, &call->err) ||
+        copy_plan_finish(&plan, machine, &call->err))
+        return -call->err.code;
+    const bool replaces = restoring->kind == RESTORE_REPLACES;
+    if (replaces && call->caller->tenant[0])
+        return error_set(&call->err, EPERM,
+                         "only an operator of the cluster can replace the disks of '%s': delete "
+                         "the machine first, or restore a copy with --name",
+                         machine->name);
+    if (replaces && json_object_get(call->params, "nets"))
+        return error_set(&call->err, EINVAL, "--net has no effect, because '%s' keeps its settings",
+                         machine->name);
+    machine->path_policy = path_policy_update(replaces ? &restoring->original->machine : NULL,
+                                              machine, api_trust_level(call));
+    if (!machine->path_policy)
+        return error_set(&call->err, ENOMEM, "out of memory");
+    uuid_format(&plan.config.uuid, call->operation.uuid);
+    if (backup_repository_use(call, change, &restoring->repository))
+        return -call->err.code;
+    int r = replaces ? restore_fill_replacement(restoring, change) : api_create_fill(call, change);
+    if (!r && restoring->kind == RESTORE_REVIVES)
+        restore_fill_revival(restoring, change);
+    json_object_update_new(call->result,
+                           json_pack("{s:O, s:b, s:O}", "backup", restoring->summary, "copy",
+                                     restoring->kind == RESTORE_COPY, "notes", restoring->notes));
+    return r;
+}
+
+// The tenant comes from the caller or from the repository's record, and never from the backup.
+static int restore_choose_names(struct restoring *restoring)
+{
+    struct api_call *call = restoring->call;
+    struct machine_record *machine = &restoring->machine;
+    const char *asked = api_text(call, "name"), *tenant = api_choose_tenant(call);
+    const struct machine_entry *known = api_search_machine(call, asked);
+    const char *name = api_text(call, "new_name")
+                           ? api_text(call, "new_name")
+                           : basename(json_field_text(restoring->summary, "machine"));
+    if (!tenant)
+        return -call->err.code;
+    if (!name_is_free(name))
+        return error_set(&call->err, EINVAL, "'%.60s' is not a machine name: a name has " NAME_RULE,
+                         name);
+    snprintf(machine->name, sizeof(machine->name), "%s", name);
+    if (!tenant[0] && !api_text(call, "tenant"))
+        tenant = known                ? known->machine.tenant
+                 : strchr(asked, '/') ? asked
+                                      : restoring->repository.value.repository.tenant;
+    snprintf(machine->tenant, sizeof(machine->tenant), "%.*s", (int)strcspn(tenant, "/"), tenant);
+    snprintf(call->operation.name, sizeof(call->operation.name), "%s", basename(asked));
+    return 0;
+}
+
+static int restore_take_backup(struct restoring *restoring, const json_t *backup)
+{
+    struct api_call *call = restoring->call;
+    struct machine_record *machine = &restoring->machine;
+    restoring->summary = json_object_get(backup, "summary");
+    restoring->files = json_object_get(backup, "files");
+    restoring->record = json_object_get(backup, "record");
+    restoring->extra = json_object_get(restoring->record, "extra");
+    restoring->settings = json_object_get(restoring->extra, "settings");
+    if (!restoring->record)
+        return error_set(&call->err, EINVAL,
+                         "the backup has a cluster's records, which `ferry cluster restore` takes");
+    if (guest_hardware_read(&restoring->hardware, json_object_get(restoring->record, "description"),
+                            &call->err))
+        return error_prefix(&call->err, "the backup's description");
+    const json_t *nets = json_object_get(call->params, "nets");
+    if (json_array_size(nets) > restoring->hardware.card_count &&
+        !json_list_find(nets, "kind", "none"))
+        return error_set(&call->err, EINVAL,
+                         "--net: the machine in the backup has only %u network cards",
+                         restoring->hardware.card_count);
+    const json_t *placement = json_object_get(restoring->extra, "placement");
+    if (constraints_check(placement, restoring->hardware.settings, &call->err))
+        return error_prefix(&call->err, "the backup's placement rules");
+    machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
+    machine->no_ha = json_is_false(json_object_get(restoring->extra, "ha"));
+    cluster_restart_parse(json_field_text(restoring->extra, "restart"), &machine->restart);
+    return restore_choose_names(restoring);
+}
+
+int api_backup_restore(struct api_call *call)
+{
+    const char *pool = api_text(call, "pool");
+    if (call->caller->tenant[0] &&
+        (json_is_true(json_object_get(call->params, "original_is_dead")) ||
+         (pool && !name_is_valid(pool))))
+        return error_set(
+            &call->err, EPERM,
+            "a tenant restores into a pool of the cluster, and can't declare a machine dead");
+    json_auto_t *hosts = NULL, *notes = json_array(),
+                *cards = json_pack("{s:O*}", "nets", json_object_get(call->params, "nets"));
+    if (record_rules_check_request(call, cards) || api_read_hosts(call) ||
+        api_check_format(call, FORMAT_BACKUPS, "backups") ||
+        api_step(call, "cluster.hosts", json_object(), &hosts))
+        return -call->err.code;
+    struct restoring restoring = {
+        .machine = {.desired = DESIRED_RUNNING, .restart = CLUSTER_RESTART_ON_FAILURE},
+        .call = call,
+        .hosts = json_object_get(hosts, "hosts"),
+        .notes = notes};
+    json_auto_t *backup = backup_restore_read(call, &restoring.repository, true);
+    int r = backup ? restore_take_backup(&restoring, backup) : -call->err.code;
+    call->changed = &restoring.machine;
+    if (!r)
+        r = api_change(call, restore_fill);
+    call->changed = NULL;
+    record_free(RECORD_MACHINE, &restoring.machine);
+    record_free(RECORD_BACKUP, &restoring.proof.value);
+    guest_hardware_free(&restoring.hardware);
+    return r;
+}

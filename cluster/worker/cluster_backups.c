@@ -1,0 +1,240 @@
+#include "cluster/worker/cluster_backups.h"
+
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/prctl.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "cluster/worker/snapshot_op.h"
+#include "host/backups/backup.h"
+
+enum { DAEMON_MS = 60000, PAUSE_MS = 250, NOTES_LIMIT = 20 };
+
+static int cluster_backups_call_daemon(const char *runtime_dir, const char *method, json_t *params,
+                                       json_t **result, struct error *err)
+{
+    struct control_client *client = NULL;
+    json_auto_t *owned = params;
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%s/.ferryd.sock", runtime_dir);
+    int r = control_client_connect(&client, path, DAEMON_MS, err);
+    if (!r)
+        r = control_client_call(client, method, json_incref(owned), NULL, 0, DAEMON_MS, result,
+                                err);
+    control_client_close(client);
+    return r;
+}
+
+int cluster_backups_take_target(const json_t *secrets, struct backup_target *target,
+                                struct error *err)
+{
+    int r = backup_target_parse(target, json_field_text(secrets, "location"), err);
+    snprintf(target->password, sizeof(target->password), "%s",
+             json_field_text(secrets, "password"));
+    snprintf(target->key, sizeof(target->key), "%s", json_field_text(secrets, "key"));
+    snprintf(target->environment, sizeof(target->environment), "%s",
+             json_field_text(secrets, "environment"));
+    return r;
+}
+
+int cluster_backups_ask_target(const char *runtime_dir, const char *location,
+                               struct backup_target *target, struct error *err)
+{
+    json_auto_t *secrets = NULL;
+    for (unsigned waited_ms = 0;; waited_ms += PAUSE_MS) {
+        *err = (struct error){0};
+        if (!cluster_backups_call_daemon(runtime_dir, "backup.secrets",
+                                         json_pack("{s:s}", "location", location), &secrets, err))
+            return cluster_backups_take_target(secrets, target, err);
+        if (!error_is(err, "busy") || waited_ms >= DAEMON_MS)
+            return -err->code;
+        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC); // a member lends them to a client host
+    }
+}
+
+// ---- jobs ----
+
+struct backup_worker {
+    const json_t *request;
+    struct backup_target target;
+    struct snapshot_op op;
+    json_t *summary, *notes;
+    uint64_t reported_ns;
+};
+
+// Takes ownership of `report`. Without a last report, the job counts as interrupted.
+static void backup_worker_report(json_t *report)
+{
+    auto_free char *text = json_dumps(report, JSON_COMPACT);
+    json_decref(report);
+    if (text)
+        file_range_write(BACKUP_JOB_REPORT, text, strlen(text) + 1, 0);
+}
+
+static void backup_worker_progress(void *opaque, const char *step, uint64_t done, uint64_t total)
+{
+    struct backup_worker *worker = opaque;
+    const uint64_t now = clock_monotonic_ns();
+    if (now - worker->reported_ns < NSEC_PER_SEC / 4)
+        return;
+    worker->reported_ns = now;
+    backup_worker_report(json_pack("{s:{s:s, s:I, s:I}}", "progress", "step", step, "done",
+                                   (json_int_t)done, "total", (json_int_t)total));
+}
+
+static void backup_worker_note(void *opaque, const char *text)
+{
+    const struct backup_worker *worker = opaque;
+    if (json_array_size(worker->notes) < NOTES_LIMIT)
+        json_array_append_new(worker->notes, json_string(text));
+}
+
+static int backup_worker_freeze(void *opaque, struct error *err)
+{
+    return snapshot_op_freeze(&((struct backup_worker *)opaque)->op, err);
+}
+
+static void backup_worker_thaw(void *opaque)
+{
+    machine_freeze_end(&((struct backup_worker *)opaque)->op.freeze);
+}
+
+static int backup_worker_read_machine(struct backup_worker *worker, const json_t *options,
+                                      struct error *err)
+{
+    struct snapshot_op *op = &worker->op;
+    const struct backup_request request = {
+        .target = &worker->target,
+        .name = json_field_text(worker->request, "name"),
+        .home = &op->location.home,
+        .config = &op->config,
+        .client = op->client,
+        .extra = json_object_get(worker->request, "extra"),
+        .reads_all = json_is_true(json_object_get(options, "read_all")),
+        .slows_guest = json_is_true(json_object_get(options, "slow_guest")),
+        .buffer_size = json_field_number(options, "buffer"),
+        .freeze = backup_worker_freeze,
+        .thaw = backup_worker_thaw,
+        .observer = {backup_worker_progress, backup_worker_note, .opaque = worker},
+    };
+    return backup_make(&request, &worker->summary, err);
+}
+
+static int backup_worker_save_machine(struct backup_worker *worker, json_t *machine,
+                                      struct error *err)
+{
+    const json_t *options = json_object_get(worker->request, "options");
+    const char *keep = json_field_text(options, "keep");
+    struct snapshot_op *op = &worker->op;
+    json_object_set(machine, "freeze", json_object_get(options, "freeze"));
+    int r = snapshot_op_open(op, machine, err);
+    if (!r)
+        r = snapshot_op_prepare_disks(op, err);
+    if (!r && json_is_true(json_object_get(machine, "runs")))
+        r = snapshot_op_connect(op, err);
+    if (!r)
+        r = backup_worker_read_machine(worker, options, err);
+    const struct uuid uuid = op->config.uuid;
+    snapshot_op_close(op);
+    if (!r && keep[0] && backup_forget(&worker->target, &uuid, keep, true, err))
+        r = error_prefix(err, "the backup is complete, but old backups weren't removed");
+    return r;
+}
+
+static int backup_worker_remove_old(struct backup_worker *worker, json_t *rules, struct error *err)
+{
+    const char *subject;
+    json_t *keep;
+    json_object_foreach (rules, subject, keep) {
+        struct uuid uuid;
+        if (uuid_parse(subject, &uuid) == 0 &&
+            backup_forget(&worker->target, &uuid, json_string_value(keep), false, err))
+            return error_prefix(err, "removing old backups");
+    }
+    return backup_prune(&worker->target, err)
+               ? error_prefix(err, "freeing the space of old backups")
+               : 0;
+}
+
+static int backup_worker_run(struct backup_worker *worker, struct error *err)
+{
+    json_t *machine = json_object_get(worker->request, "machine"),
+           *rules = json_object_get(worker->request, "rules");
+    struct uuid cluster;
+    if (cluster_backups_take_target(json_object_get(worker->request, "target"), &worker->target,
+                                    err))
+        return -err->code;
+    if (machine)
+        return backup_worker_save_machine(worker, machine, err);
+    if (rules)
+        return backup_worker_remove_old(worker, rules, err);
+    if (uuid_parse(json_field_text(worker->request, "subject"), &cluster))
+        return error_set(err, EINVAL, "the cluster has no UUID");
+    return backup_make_of_cluster(&worker->target, "cluster-records", &cluster, BACKUP_JOB_INPUT,
+                                  &worker->summary, err);
+}
+
+int cluster_backups_run_job(json_t *request, struct error *err)
+{
+    struct backup_worker worker = {.request = request, .notes = json_array()};
+    prctl(PR_SET_NAME, "ferry-job");
+    signal(SIGPIPE, SIG_IGN);
+    fcntl(BACKUP_JOB_REPORT, F_SETFD, FD_CLOEXEC);
+    fcntl(BACKUP_JOB_INPUT, F_SETFD, FD_CLOEXEC);
+    int r = backup_worker_run(&worker, err);
+    json_t *failure = json_string(r ? err->message : ""); // NULL if the message isn't UTF-8
+    backup_worker_report(json_pack("{s:o, s:{s:o*, s:o}}", "failure",
+                                   failure ? failure : json_string(strerror(-r)), "result",
+                                   "summary", worker.summary, "notes", worker.notes));
+    fcntl(BACKUP_JOB_REPORT, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK});
+    // If ferryd doesn't answer now, the scheduler's next check finds the report.
+    cluster_backups_call_daemon(json_field_text(request, "runtime_dir"), "backup.job",
+                                json_pack("{s:s}", "name", json_field_text(request, "subject")),
+                                NULL, &(struct error){0});
+    return r;
+}
+
+// ---- reading ----
+
+// Returns the first name that has backups in the list, or else the last name.
+static const char *cluster_backups_choose_name(const json_t *list, const json_t *names)
+{
+    const char *name = NULL;
+    for (size_t i = 0; i < json_array_size(names); i++) {
+        name = json_string_value(json_array_get(names, i));
+        if (json_list_find(list, "uuid", name) || json_list_find(list, "machine", name))
+            break;
+    }
+    return name;
+}
+
+int cluster_backups_read(json_t *request, json_t **result, struct error *err)
+{
+    auto_backup struct backup backup = {0};
+    const json_t *names = json_object_get(request, "names");
+    json_auto_t *all = NULL;
+    struct backup_target target;
+    if (cluster_backups_take_target(json_object_get(request, "target"), &target, err))
+        return -err->code;
+    // The next step reports damage, if it matters there.
+    if (json_array_size(names) > 1 && backup_list(&target, NULL, &all, err) && err->code != EBADMSG)
+        return -err->code;
+    const char *name = cluster_backups_choose_name(all, names);
+    if (!json_is_true(json_object_get(request, "open")))
+        return backup_list(&target, name, result, err);
+    int r =
+        backup_open(&backup, &target, name, json_string_value(json_object_get(request, "at")), err);
+    const char *file;
+    json_t *size;
+    json_object_foreach (backup.files, file, size)
+        r = r ? r : backup_check_file(&backup, file, err);
+    if (!r)
+        *result = json_pack("{s:O, s:O, s:O*}", "summary", backup.summary, "files", backup.files,
+                            "record", backup.record);
+    return r;
+}

@@ -1,0 +1,32 @@
+// The files of a cluster's clone or restored machine. They are made before its first start, like
+// those of a machine from an image, and "image" in its description has this object as "copy":
+//
+//   directory    the new directory for the files
+//   files        each has its "name" there, and its source: a "path", or a "file" of the backup
+//   new_seed     write a seed as "image" describes it
+//   location, machine, id   the backup
+//   template, host          the clone's template (cluster_templates.h), and the host that made it
+//   state, preload          the template's memory, as the machine's record names it for the start
+//   runtime_dir  added by the agent: where the worker asks ferryd for the backup's password
+//
+// Operators can write descriptions. So the path access policy covers "directory" and each "path".
+#pragma once
+
+#include <jansson.h>
+
+#include "base/error.h"
+
+#define CLUSTER_COPY_SEED      "seed.iso"
+#define CLUSTER_COPY_VARIABLES "uefi-variables"
+
+struct machine_config;
+
+// Returns NULL for other machines. `description` may be NULL.
+static inline json_t *cluster_copy_of(const json_t *description)
+{
+    return json_object_get(json_object_get(description, "image"), "copy");
+}
+
+// Makes the files that don't exist yet, and writes lines about its progress to standard output.
+// Returns 0, or -errno with a message. If a source can't be read, no file is left.
+int cluster_copy_make(const json_t *copy, const struct machine_config *config, struct error *err);

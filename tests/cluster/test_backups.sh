@@ -1,0 +1,93 @@
+#!/bin/sh
+# test: check namespaces leases
+# Backups of a cluster's machines: passwords, schedules, restores, and the loss of a host with local disks.
+security=
+. tests/lib/hosts.sh
+. tests/lib/cluster_copies.sh
+echo "a very secret password" >"$work/password"
+echo --metrics 10.77.0.1:7002 >>"$work/facts1"
+require "two hosts form a cluster" hosts_start 2 1
+nas=$work/nas
+tests/lib/restic_repository.py "$nas" "$(cat "$work/password")"
+
+scribble() { head -c 100K /dev/urandom 1<>"$(disk_of "$1")"; }
+mac_of() { machine_field "$1" 'description.nets[0].mac'; }
+metrics() { hub curl -s http://10.77.0.1:7002/metrics; }
+nothing_is_due() { [ "$(on 1 backup schedule ls --format json | jq '[.[].due] | add')" = 0 ]; }
+has_backups() { [ "$(on 1 backup ls "$1" --format json | jq length)" = "$2" ]; }
+store() { "$ferry" store "$@" --store "unix:$work/run1/.store.sock"; }
+make_old() { # NAME: its backups seem to be two days old
+    key=ferry/backups/$(machine_field "$1" uuid)
+    quiet store put "$key" "$(store get "$key" | tail -n 1 | jq -c '.histories[].good_ms -= 172800000')"
+}
+
+require "a machine has two local disks" create db idle --disk near:2M --disk near:1M --host h2 --net user,mac=52:54:00:00:00:07
+uuid=$(machine_field db uuid)
+quiet on 1 vm set db --any-host
+scribble db
+cp "$(disk_of db)" "$work/saved"
+says "another host backs it up" 0 "*db: backup * is complete*" on 1 backup db --to "$nas" --password-file "$work/password"
+says "ferry ps shows the age" 0 "*BACKUP*db *s ago*" on 2 ps
+says "each host can verify it" 0 "*is intact*" on 2 backup verify db
+
+# ---- the password ----
+check "only root reads a member's copy" test "$(stat -c %a "$work"/data2/backup-secrets/*)" = 600
+invariant "the store, the audit and the logs lack it" not grep -rlaF --exclude-dir=backup-secrets -f "$work/password" "$work"/data? "$work"/log?
+quiet on 1 cluster client-certificate olga --out "$work/olga"
+says "an operator doesn't get it" 1 "*only the cluster's hosts*" as olga api backup.secrets "location=$nas"
+says "nor chooses a directory" 1 "*has no repository*" as olga backup db --to "$work/elsewhere"
+says "but lists the backups" 0 "*db*$nas*" as olga backup ls db
+
+# ---- a schedule ----
+quiet on 1 vm migrate db --wait
+check "an operator adds a schedule" quiet as olga backup schedule --all --every day --at "$(date -d +12hours +%R)" --keep 1 --to "$nas"
+check "which includes the cluster's records" eval 'await nothing_is_due && await has_backups cluster-records 1'
+check "in the form for ferry cluster restore" eval 'quiet on 2 backup restore cluster-records -o "$work/records" &&
+    test "$(head -c 8 "$work/records")" = FERRYBAK && grep -aq "$uuid" "$work/records"'
+first=$(status db id)
+make_old db
+check "a backup that is due is made" eval 'await nothing_is_due && test "$(status db id)" != "$first"'
+check "on the machine's new host, from its changes" test "$(status db 'ended[0].summary.incremental')" = true
+check "and the old one is removed" await has_backups db 1
+check "the metrics are valid" eval 'metrics | tests/cluster/metrics_check.py'
+says "and have the age" 0 "*ferry_backup_age_seconds{machine=\"db\"} *ferry_backup_due{machine=\"db\",repository=\"$nas\"} 0*" metrics
+says "a repository with a schedule stays" 1 "*remove the schedule first*" on 1 backup repository rm "$nas"
+check "the schedule is removed" quiet on 2 backup schedule rm --all --to "$nas"
+
+# ---- never twice ----
+says "a restore doesn't replace a living machine" 1 "*there is a machine named 'db'*" on 1 backup restore db
+says "nor can it be declared dead" 1 "*delete it first*" on 1 backup restore db --name twin --declare-dead
+says "under another name, it is a copy" 0 "*restored as a copy*" as olga backup restore db --name twin --pool data
+invariant "with its own UUID and address" test "$(machine_field twin uuid)" != "$uuid" -a "$(mac_of twin)" != "$(mac_of db)"
+check "and the backup's data" cmp "$work/saved" "$(disk_of twin)"
+quiet on 1 vm kill twin db
+check "a stopped machine is backed up, too" quiet on 2 backup db --to "$nas"
+quiet on 1 vm delete twin db --wait
+check "a restored machine is deleted with all its files" await pools_are_empty
+quiet on 1 cluster drain h1
+check "a deleted machine is restored" quiet on 1 vm backup restore db
+check "with its UUID and address" test "$(machine_field db uuid) $(mac_of db)" = "$uuid 52:54:00:00:00:07"
+quiet on 1 cluster undrain h1
+
+# ---- its host is lost ----
+scribble db
+newer=$(disk_of db)
+cp "$newer" "$work/newer"
+power_off 2
+await hosts_alive 1
+says "ferry vm why names the backup and the command" 0 \
+    "*newest backup is $(status db 'id[:8]')*declare-dead h2 && ferry vm backup restore db --from $nas" on 1 vm why db
+says "a silent host isn't enough" 1 "*may come back with host 'h2'*" on 1 vm backup restore db --from "$nas"
+quiet on 1 cluster declare-dead h2 --yes 2>/dev/null
+check "after the declaration, the machine starts from its backup" quiet on 1 vm backup restore db --from "$nas"
+check "as the same machine" test "$(machine_field db uuid) $(host_of db)" = "$uuid 1"
+check "with the backup's data" cmp "$work/saved" "$(disk_of db)"
+host_boot 2
+check "the host returns" await hosts_alive 2
+invariant "and keeps its newer disk" cmp "$work/newer" "$newer"
+says "for an operator" 0 "*$(basename "$(dirname "$newer")")*" on 1 api disk.list host=h2
+check "which is no obstacle to a migration" quiet on 1 vm migrate db --wait
+invariant "and outlasts it" cmp "$work/newer" "$newer"
+
+invariant "no machine ran twice" check_traces
+finish

@@ -1,0 +1,92 @@
+#!/bin/sh
+# test: soak namespaces
+# Backups in a cluster with a client host: tenants, backups from elsewhere, and jobs that fail.
+security=
+. tests/lib/hosts.sh
+. tests/lib/cluster_copies.sh
+echo "a very secret password" >"$work/password"
+require "a host forms a cluster" hosts_start 1
+members=2
+network_add 2
+host_boot 2 --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+require "a client host joins" await hosts_alive 2
+nas=$work/nas
+tests/lib/restic_repository.py "$nas" "$(cat "$work/password")"
+tests/lib/restic_repository.py "$work/acme" "$(cat "$work/password")"
+add() { quiet on 1 backup repository add "$@" --password-file "$work/password"; }
+has_no_job() { [ "$(status "$1" 'job == ""')" = true ]; }
+
+# ---- from a single host ----
+alone() { LD_PRELOAD=$stand_in "$ferry" "$@" --runtime-dir "$work/alone"; }
+quiet alone run --kernel "$guest" --append test=idle --memory 32M --disk "$work/raw" --name solo -d
+uuid=$(alone inspect solo | jq -r .uuid)
+quiet alone kill solo
+check "a single host makes a backup" quiet alone backup solo --to "$nas" --password-file "$work/password"
+says "a client host adds no repository" 1 "*client host*" on 2 backup repository add "$nas" --password-file "$work/password"
+quiet on 1 cluster drain h1
+says "the cluster restores an unknown machine as a copy" 0 "*as a copy*" \
+    on 1 vm backup restore solo --from "$nas" --password-file "$work/password"
+check "on the client host" eval 'test "$(host_of solo)" = 2 && cmp "$work/raw" "$(disk_of solo)"'
+check "which has no password on its disk" test ! -e "$work/data2/backup-secrets"
+on 1 vm backup restore "$uuid" --name one --declare-dead >"$work/one" 2>&1 &
+racer=$!
+on 1 vm backup restore "$uuid" --name two --declare-dead >"$work/two" 2>&1
+wait $racer
+invariant "of two declarations at once, one gets the UUID" test "$(cat "$work/one" "$work/two" | grep -c 'is restored,')" = 1
+check "and runs" machine_is "$uuid" running
+
+# ---- jobs ----
+job_pid() { pgrep --ns "$(ferryd_pid 2)" --nslist pid -x ferry-job; }
+begin_stuck_job() { # the job waits for the machine's answer
+    process=$(pgrep -of "ferry-machine $(machine_field solo uuid) ")
+    kill -STOP "$process" && quiet on 1 api vm.backup.create name=solo "location=$nas" && await job_pid
+}
+check "a job begins" begin_stuck_job
+says "a second one has to wait" 1 "*another backup*" on 1 api vm.backup.create name=solo "location=$nas"
+kill -KILL "$(job_pid)"
+kill -CONT "$process"
+await has_no_job solo
+says "a killed job has failed" 0 "0 *interrupted*" status solo ' | "\(.good_ms) \(.failure)"'
+begin_stuck_job
+ferryd_kill 2
+kill -CONT "$process"
+ferryd_start 2
+check "a job outlives ferryd" eval 'await has_no_job solo && test "$(status solo good_ms)" -gt 0'
+mv "$nas" "$nas.away"
+says "a missing repository fails a backup" 1 "*$nas*" on 1 backup solo --to "$nas"
+check "and isn't made again" test ! -e "$nas"
+quiet on 1 backup schedule "$uuid" --to "$nas"
+check "a schedule shows its failure" await eval 'on 1 backup schedule ls --format json | jq -e ".[0].failure != \"\""'
+mv "$nas.away" "$nas"
+quiet on 1 vm delete "$uuid" --wait
+check "it ends with its machine" quiet on 1 backup repository rm "$nas"
+add "$nas"
+
+# ---- tenants ----
+quiet "$ferry" image import "$work/raw" --name own --image-dir "$work/images2" --quiet
+export FERRY_IMAGE_DIR="$work/images2"
+quiet on 1 cluster tenant set acme --disk 5M
+quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
+require "a tenant has a machine" create box idle --tenant acme --image own --pool near --disk-size 2M --net none
+check "and a repository" add "$work/acme" --tenant acme
+says "it can't use the operators' repository" 1 "*has no repository*" as ada vm backup restore solo --from "$nas"
+says "nor be given it" 1 "*must not read*" on 1 backup repository add "$nas" --tenant acme
+says "its repository gets no other machines" 1 "*isn't its machine*" on 1 backup solo --to "$work/acme"
+check "it adds a schedule" quiet as ada backup schedule --all --to "$work/acme"
+await eval 'as ada backup schedule ls --format json | jq -e ".[0].due == 0"'
+invariant "which backs up only its own machine" test "$(as ada backup ls --format json | jq -c '[.[].machine] | unique')" = '["acme/box"]'
+quiet on 1 backup acme/box --to "$nas"
+check "it doesn't learn where operators keep backups" eval '! as ada api vm.backup.status name=box | grep "$nas"'
+check "it restores a copy" quiet as ada backup restore box --name copy
+check "with a new seed" grep -aq "$(machine_field acme/copy uuid)" "$(disk_of acme/copy 1)"
+says "within its quota" 1 "*limit of tenant 'acme' for disk*" as ada backup restore box --name third
+quiet on 1 cluster undrain h1
+check "a restored machine migrates with its local disks" quiet on 1 vm migrate acme/copy --wait
+
+# ---- damage ----
+printf damage | dd of="$(find "$nas/data" -type f -size +500k | head -n 1)" bs=1 seek=1000 conv=notrunc status=none
+says "a damaged backup doesn't start" 1 "*doesn't start*" on 1 vm backup restore solo --name broken --from "$nas"
+check "and leaves no disk" test ! -e "$(disk_of broken)"
+
+invariant "no machine ran twice" check_traces
+finish

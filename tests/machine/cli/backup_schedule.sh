@@ -1,0 +1,51 @@
+#!/bin/sh
+# test: check kvm network
+# Scheduled backups on one host. A script stands in for systemctl, and the test calls what the service would.
+. tests/lib/machine.sh
+echo "a very secret password" >"$work/password"
+nas=$work/nas
+tests/lib/restic_repository.py "$nas" "$(cat "$work/password")"
+mkdir "$work/bin" "$work/systemd"
+require "the test has its own units" mount --bind "$work/systemd" /etc/systemd
+printf '#!/bin/sh\necho "$*" >>%s/calls\ntest ! -e %s/no-systemd\n' "$work" "$work" >"$work/bin/systemctl"
+chmod +x "$work/bin/systemctl"
+PATH=$work/bin:$PATH
+schedule() { ferry backup schedule "$@" --to "$nas" --at "$(date -d +12hours +%R)" --password-file "$work/password"; }
+has_no_units() { [ -z "$(find "$work/systemd" -type f)" ]; }
+tick() { eval "env -i PATH=\"\$PATH\" $(sed -n 's/^\(Environment\|ExecStart\)=//p' "$work"/systemd/system/*.service | tr '\n' ' ')"; }
+backups() { ferry backup ls --format json | jq -r '[.[].machine] | sort | join(" ")'; }
+pass_days() {
+    for file in "$FERRY_RUNTIME_DIR"/.machines/.backup-schedules/*-*.json; do
+        jq '.[] |= with_entries(if .key | endswith("_ms") then .value -= 172800000 end)' "$file" >"$work/older"
+        mv "$work/older" "$file"
+    done
+}
+
+require "a machine runs" run web idle --disk "$work/web.img,size=1M"
+says "a schedule needs machines" 2 "*name or --all*" schedule
+says "that exist" 1 "*no machine named 'none'*" schedule none
+touch "$work/no-systemd"
+says "without systemd, it is refused" 1 "*--no-timer*" schedule --all
+check "and leaves nothing" eval 'has_no_units && test "$(ferry backup schedule ls --format json | jq length)" = 0'
+rm "$work/no-systemd"
+says "a schedule is added" 0 "all machines of this host*" schedule --all --keep 1
+check "its timer is enabled" grep -q 'enable --now ferry-backup.*timer' "$work/calls"
+require "a later machine is stopped" eval 'run db idle --disk "$work/db.img,size=1M" && ferry kill db'
+check "and gets a schedule of its own" schedule add db
+says "the service backs up both" 0 "*web: backup*db: backup*" tick
+says "once in an interval" 0 "" tick
+pass_days
+says "ferry ps shows their age" 0 "*BACKUP*db*2d00h ago*web*2d00h ago*" ferry ps --all
+mv "$nas" "$nas.away"
+says "the service fails without the repository" 1 "*web: *$nas*" tick
+check "and makes no new one" test ! -e "$nas"
+says "the list has the failure" 0 "*(all)*web: *$nas*" ferry backup schedule list
+mv "$nas.away" "$nas"
+pass_days
+check "a later attempt succeeds" tick
+check "each machine keeps what its schedule says" test "$(backups)" = "db db web"
+ferry rm db >/dev/null
+says "a schedule misses its removed machine" 1 "*db: *" tick
+check "until it is removed, too" eval 'ferry backup schedule remove db --to "$nas" && tick'
+check "the timer goes with the last schedule" eval 'ferry backup schedule rm --all --to "$nas" && has_no_units'
+finish
