@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/files/file_range.h"
+#include "devices/block/block_image.h"
 
 enum { PIECE_SIZE = 128 << 10, UNSENT_LIMIT = 4 << 20 };
 
@@ -110,6 +111,9 @@ void libvirt_streams_receive(struct libvirt_streams *streams, const struct libvi
             stream = &streams->list[i];
     if (header->status == LIBVIRT_CONTINUE) { // data may follow an error that is still on its way
         int r = stream ? stream_write(stream, header->type == LIBVIRT_STREAM_HOLE, body) : 0;
+        // Vagrant never finishes its upload, and then starts a domain with the volume.
+        if (!r && stream && stream->is_file && !stream->left)
+            r = fdatasync(stream->fd) != 0 ? -errno : block_image_unlock(stream->fd);
         if (r)
             stream_end(streams->client, stream, r);
     } else if (stream) {

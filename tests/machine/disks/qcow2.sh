@@ -65,7 +65,8 @@ check "but shares the backing files" qemu-io -c 'write 0 512' second.qcow2
 says "a second machine can't have the disk" 1 "*in use by*" run two idle --disk "web.qcow2,$backing"
 says "or write to a backing file" 1 "*in use by*" run two idle --disk base.img
 says "the inventory has the disk" 0 '*"format": "qcow2"*"size_bytes": 33554432*middle.qcow2*' ferry disk inspect web/disk0
-for command in "snapshot web one" "snapshot web ./state" "migrate web tcp://127.0.0.1:1" "device resize web disk0 1G"; do
+for command in "snapshot web one" "snapshot web ./state" "clone web" \
+    "migrate web tcp://127.0.0.1:1" "device resize web disk0 1G"; do
     # shellcheck disable=SC2086 # several words
     says "ferry $command names the conversion" 1 '*`ferry disk convert web`*' ferry $command
 done

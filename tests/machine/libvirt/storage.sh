@@ -35,6 +35,14 @@ says "shrinking must be asked for" 1 "*--shrink*" volume resize b.img 1k
 check "a volume grows" volume resize b.img 324k --delta
 says "by that much" 0 1048576 stat -c %s "$pool/b.img"
 
+check "a complete upload frees the volume, even if the client never finishes the stream" /usr/bin/python3 -c '
+import libvirt
+connection = libvirt.open()
+volume, stream = connection.storagePoolLookupByName("images").storageVolLookupByName("b.img"), connection.newStream()
+volume.upload(stream, 512, 4)
+stream.send(b"data")
+volume.resize(1 << 20)'
+
 # ---- qcow2 ----
 check "an overlay" virsh vol-create-as images top 1M --format qcow2 --backing-vol b.img --backing-vol-format raw
 check "keeps its format under any name" has_format top qcow2
