@@ -134,6 +134,7 @@ for command in $(sed -n 's,^Exec[A-Za-z]*=-/usr/bin/,,p' packaging/systemd/ferry
 done
 
 if command -v systemd-analyze >/dev/null; then
+    cp packaging/systemd/*.socket "$work"
     for unit in packaging/systemd/*.service; do
         sed "s,/usr/bin/ferry,$PWD/build/ferry," "$unit" >"$work/${unit##*/}"
         says "${unit##*/} is right" 0 "" systemd-analyze verify --man=no "$work/${unit##*/}"
