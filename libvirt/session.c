@@ -47,7 +47,7 @@ static struct libvirt_job *session_find_free_job(struct libvirt_session *session
 
 static void session_finish_job(const struct libvirt_session *session, struct libvirt_job *job)
 {
-    auto_close int process = job->process, reply = job->reply;
+    auto_close int reply = job->reply;
     auto_free char *bytes = NULL;
     size_t length = 0;
     int status = 0;
@@ -56,6 +56,7 @@ static void session_finish_job(const struct libvirt_session *session, struct lib
         file_stream_write(session->client, bytes, length))
         libvirt_message_send_error(session->client, job->header, LIBVIRT_FAILED,
                                    "the process that served this call has ended without a result");
+    cleanup_close(&job->process);
     job->pid = 0;
 }
 

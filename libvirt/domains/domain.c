@@ -200,8 +200,9 @@ static void domain_connect(const struct libvirt_call *call, struct domain *domai
         control_client_close(domain->client);
         domain->client = NULL;
         if (r == -ETIMEDOUT || r == -ENODATA || tries == SETTLE_TRIES) {
-            auto_close int process =
+            const int process =
                 machine_client_open_process(call->dir, domain->machine, &domain->id);
+            cleanup_close(&process);
             domain->state = DOMAIN_NO_STATE;
             return;
         }

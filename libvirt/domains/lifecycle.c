@@ -83,7 +83,8 @@ static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
                            : machine_spawn(&config, &request, call->err);
     if (status != STATUS_OK)
         return -EIO;
-    auto_close int process = machine_client_open_process(call->dir, domain->machine, &domain->id);
+    const int process = machine_client_open_process(call->dir, domain->machine, &domain->id);
+    cleanup_close(&process);
     return call->flags & START_PAUSED
                ? machine_client_call(call->dir, domain->machine, "pause", NULL, call->err)
                : 0;

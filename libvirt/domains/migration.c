@@ -243,8 +243,9 @@ static int transfer_perform(struct libvirt_call *call, struct domain *domain)
     if (!port)
         return -EINVAL;
     migration->request.client = domain->client;
-    json_auto_t *plan = migration_request_plan(
-        &migration->request, &(struct migration_answer){.host = host, .answer = cookie});
+    // Planning adds an obstacle if the machine has changed since Begin.
+    json_decref(migration_request_plan(&migration->request,
+                                       &(struct migration_answer){.host = host, .answer = cookie}));
     if (transfer_check_obstacles(call, migration->request.obstacles, "source") ||
         domain_call(call, domain, "events.subscribe", NULL, NULL) ||
         transfer_start(call, domain, migration, host, port) || transfer_await(call, domain))
