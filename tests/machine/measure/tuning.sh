@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# test[hugepages]: check in-lab boot=one -- --hugepages
+# test[hugepages]: soak in-lab -- --hugepages
 # The options for quiet measurements have their effect, also after a reset, a restore and a migration.
 . tests/lib/migration.sh
 use_fake_ssh
