@@ -26,7 +26,7 @@ enum { UNRECORDED_SECONDS = 600 };
 // Returns the directory, locked against other threads, or -1 with errno.
 static int backup_secrets_open(const struct api *api, bool create)
 {
-    char path[PATH_MAX];
+    char path[PATH_MAX + sizeof("/.backup-secrets")];
     snprintf(path, sizeof(path), "%s/%sbackup-secrets",
              api->client_host ? api->dir->path : api->data, api->client_host ? "." : "");
     if (create && mkdir(path, 0700) == 0)

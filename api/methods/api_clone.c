@@ -199,7 +199,7 @@ static int api_clone_create(struct cloning *cloning, const char *name)
                  json_field_text(plan.copy, "state")) >= RECORD_FILES_SIZE)
         return error_set(&call->err, ENAMETOOLONG,
                          "the path of the machine's first disk is too long");
-    snprintf(machine.name, sizeof(machine.name), "%s", name);
+    snprintf(machine.name, sizeof(machine.name), "%.*s", (int)sizeof(machine.name) - 1, name);
     memcpy(machine.tenant, original->tenant, sizeof(machine.tenant));
     memcpy(machine.host, original->host, sizeof(machine.host));
     int r = copy_plan_finish(&plan, &machine, &call->err);
