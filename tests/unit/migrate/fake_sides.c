@@ -11,6 +11,7 @@
 #include "tests/unit/await.h"
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine_forwarding.h"
+#include "vmm/machine_guest.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
@@ -246,6 +247,14 @@ void machine_disk_track(struct machine *m, unsigned index, struct block_changes 
     pthread_mutex_lock(&m->lock);
     m->changes = changes;
     pthread_mutex_unlock(&m->lock);
+}
+enum machine_state machine_state(const struct machine *m)
+{
+    return m->state;
+}
+struct guest_hub *machine_guest_hub(const struct machine *m)
+{
+    return NULL;
 }
 bool machine_changes_has_map(const struct machine *m, unsigned index)
 {
