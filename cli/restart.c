@@ -4,6 +4,7 @@
 #include "cli/start.h"
 #include "cli/stop.h"
 #include "host/machines/saved_machine.h"
+#include "libvirt/domains/transient.h"
 
 // Checks that the machine can start again, before it is stopped.
 static int restart_check(const char *runtime_dir, const char *name, struct error *err)
@@ -19,6 +20,9 @@ static int restart_check(const char *runtime_dir, const char *name, struct error
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (!r && config.temporary)
         r = error_set(err, EINVAL, "'%s' is temporary (--rm): stopping it removes it", name);
+    json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
+    if (transient_is_set(labels))
+        r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
     machine_config_free(&config);
     return r;
 }

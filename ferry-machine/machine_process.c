@@ -353,7 +353,7 @@ static int process_start_machine(struct process *p, struct error *err)
     if (r)
         return r;
     process_pass_changes(p);
-    if (p->request->offline)
+    if (p->request->offline || p->request->paused)
         return machine_start_loaded(p->machine, false, err);
     return p->request->snapshot
                ? machine_start_loaded(

@@ -140,6 +140,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
                                       .force = machine_program_flag(document, "force"),
                                       .save = machine_program_flag(document, "save"),
                                       .again = machine_program_flag(document, "again"),
+                                      .paused = machine_program_flag(document, "paused"),
                                       .offline = machine_program_flag(document, "offline"),
                                       .record = (int)json_field_number(document, "record"),
                                       .observer = (int)json_field_number(document, "observer"),

@@ -141,6 +141,7 @@ static struct spawn_document spawn_begin(const struct start_request *request)
                                                {"force", json_boolean(request->force)},
                                                {"save", json_boolean(request->save)},
                                                {"again", json_boolean(request->again)},
+                                               {"paused", json_boolean(request->paused)},
                                                {"offline", json_boolean(request->offline)},
                                                {"sandbox_off", json_boolean(request->sandbox_off)},
                                                {0}});

@@ -47,7 +47,8 @@ struct start_request {
     bool force;
     // Keep the description for `ferry start` (host/machines/saved_machine.h).
     bool save;
-    bool again; // the description is a saved one
+    bool paused; // the guest doesn't run until it is resumed
+    bool again;  // the description is a saved one
     // The guest doesn't run: the machine is paused from its start, migrates, and ends. Set on both
     // source and target.
     bool offline;

@@ -88,7 +88,11 @@ static int change_attach(struct libvirt_call *call, struct domain *domain)
     int r = running ? change_plug(call, domain, xml.description, &added) : 0;
     if (r || !domain->saved)
         return r;
-    r = saved ? definition_save(call, domain, saved) : domain_save_labels(call, domain, running) ?: device_record_disks(call->runtime_dir, &added, call->err);
+    if (saved)
+        r = definition_save(call, domain, saved);
+    else
+        r = domain_save_labels(call, domain, running)
+                ?: device_record_disks(call->runtime_dir, &added, call->err);
     if (r && running)
         device_call_remove(domain->client, json_field_text(device.object, "id"), true,
                            DEVICE_REMOVE_NS, &(struct error){0});

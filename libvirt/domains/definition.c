@@ -9,6 +9,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/networks/network.h"
 #include "host/snapshots/snapshots.h"
+#include "libvirt/domains/transient.h"
 #include "libvirt/networks/networks.h"
 #include "libvirt/storage/volume.h"
 #include "vmm/cpu/cpu_model.h"
@@ -241,7 +242,6 @@ json_t *definition_merge(struct libvirt_call *call, const struct domain *domain,
         domain->saved ? json_copy(domain->saved)
                       : json_pack("{s:s, s:s, s:s}", "name", domain->machine, "uuid",
                                   uuid_format(&domain->uuid, uuid), "on_triple_fault", "reset");
-    json_object_del(old, "temporary");
     json_object_update_missing(description, old);
     for (const char *line = xml->dropped, *end; (end = strchr(line, '\n')); line = end + 1)
         log_info("%s: dropped: %.*s", domain->machine, (int)(end - line), line);
@@ -345,8 +345,14 @@ int definition_change(struct libvirt_call *call, const struct domain *domain, js
 
 // ---- removal ----
 
+static bool definition_has_sent_snapshots(const struct libvirt_call *call, const char *machine)
+{
+    json_auto_t *end = runtime_dir_read_exit(call->dir, machine);
+    return json_is_true(json_object_get(json_object_get(end, "migration"), "snapshots_sent"));
+}
+
 static int definition_check_removal(struct libvirt_call *call, const struct domain *domain,
-                                    bool with_snapshots)
+                                    bool has_just_migrated)
 {
     auto_inventory struct inventory inventory = {0};
     int r = saved_machine_inventory(call->runtime_dir, domain->machine, INVENTORY_EVERYTHING,
@@ -361,27 +367,37 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
                             domain->name);
     for (size_t i = 0; i < machine->disk_count; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
-        if (disk->made_by_ferry && !disk->is_missing && !disk->is_forgotten)
+        if (disk->made_by_ferry && !disk->is_missing && !disk->is_forgotten &&
+            !(has_just_migrated && disk->state == DISK_STATE_OLD))
             return libvirt_fail(call, LIBVIRT_WRONG_STATE,
                                 "the disk '%s' would be deleted with the domain, because ferry has "
                                 "made it: use `ferry rm %s` if you want that",
                                 disk->path, domain->machine);
     }
-    if (json_array_size(machine->snapshots) && !with_snapshots)
+    if (json_array_size(machine->snapshots) &&
+        !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain has snapshots: delete them first, or with the domain "
-                            "(--snapshots-metadata)");
+                            "the domain has snapshots, whose data would be deleted with it: use "
+                            "`virsh snapshot-delete` or `ferry rm %s` if you want that",
+                            domain->machine);
     return inventory_check_removal(&inventory, machine, call->err);
 }
 
-int definition_remove(struct libvirt_call *call, const struct domain *domain, bool with_snapshots)
+static int definition_make_transient(struct libvirt_call *call, const struct domain *domain)
 {
-    int r = definition_check_removal(call, domain, with_snapshots && !domain->running);
-    if (r)
-        return r;
-    if (domain->running)
-        return definition_change(call, domain,
-                                 json_pack("{s:b, s:s}", "temporary", true, "restart", "no"));
+    transient_set(domain, true);
+    int r = definition_change(call, domain, json_pack("{s:s}", "restart", "no"));
+    if (!r)
+        transient_await_end(call, domain->machine);
+    return r;
+}
+
+int definition_remove(struct libvirt_call *call, const struct domain *domain,
+                      bool has_just_migrated)
+{
+    int r = definition_check_removal(call, domain, has_just_migrated);
+    if (r || domain->running)
+        return r ?: definition_make_transient(call, domain);
     // The user's files stay, so an interrupted restore must not leave them half done.
     r = snapshot_restore_recover(SNAPSHOTS_OF(call->runtime_dir, domain->machine), call->err);
     return r ? r

@@ -23,7 +23,9 @@ int definition_save(struct libvirt_call *call, const struct domain *domain,
                     const json_t *description);
 // Changes members of the saved description. Takes ownership of `changes`.
 int definition_change(struct libvirt_call *call, const struct domain *domain, json_t *changes);
-// Removes a stopped domain, or makes a running one transient. Fails if a disk would be deleted.
-int definition_remove(struct libvirt_call *call, const struct domain *domain, bool with_snapshots);
+// Removes a stopped domain, or makes a running one transient. Fails if a disk or a snapshot would
+// be deleted. `has_just_migrated`: those that the target has received may be deleted.
+int definition_remove(struct libvirt_call *call, const struct domain *domain,
+                      bool has_just_migrated);
 // Whether the UEFI variables are in the machine's data directory.
 bool definition_has_own_variables(const json_t *description);

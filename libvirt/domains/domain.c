@@ -13,6 +13,7 @@
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "libvirt/domains/definition.h"
+#include "libvirt/domains/transient.h"
 
 #define LABELS_FILE "description.libvirt"
 
@@ -122,14 +123,13 @@ bool domain_has_autostart(const struct domain *domain)
 // ---- labels ----
 
 // `ferry run` can replace a machine, whose labels then stay in the directory.
-static json_t *domain_read_labels(const struct libvirt_call *call, const struct domain *domain)
+json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid)
 {
-    char path[PATH_MAX], uuid[UUID_TEXT_SIZE];
-    json_auto_t *labels =
-        saved_machine_path(call->runtime_dir, domain->machine, LABELS_FILE, path, NULL)
-            ? NULL
-            : json_load_file(path, 0, NULL);
-    return strcmp(json_field_text(labels, "uuid"), uuid_format(&domain->uuid, uuid)) == 0
+    char path[PATH_MAX], text[UUID_TEXT_SIZE];
+    json_auto_t *labels = saved_machine_path(runtime_dir, machine, LABELS_FILE, path, NULL)
+                              ? NULL
+                              : json_load_file(path, 0, NULL);
+    return strcmp(json_field_text(labels, "uuid"), uuid_format(uuid, text)) == 0
                ? json_incref(labels)
                : json_object();
 }
@@ -235,12 +235,12 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
     if (r && !domain->client)
         return r;
     domain->uuid = domain->client ? running.uuid : saved.uuid;
-    domain->labels = domain_read_labels(call, domain);
+    domain->labels = domain_read_labels(call->runtime_dir, domain->machine, &domain->uuid);
     if (!r && uuid_equal(&saved.uuid, &domain->uuid))
         domain->saved = domain_describe(&saved, domain->labels);
     if (domain->id >= 0)
         domain->running = domain_describe(domain->client ? &running : &saved, domain->labels);
-    domain->is_persistent = domain->saved && !saved.temporary;
+    domain->is_persistent = domain->saved && !saved.temporary && !transient_is_set(domain->labels);
     domain_choose_name(domain);
     *call->err = (struct error){0};
     return 0;
@@ -257,11 +257,11 @@ static void domain_forget(struct domain *domain)
 }
 
 // Removes a transient domain that has ended, and returns -ENOENT. A domain whose removal would lose
-// data stays, and counts as persistent.
+// data stays, and becomes persistent.
 static int domain_reap(struct libvirt_call *call, struct domain *domain)
 {
-    // The machines of `ferry run --rm` have no labels, and their supervisors remove them.
-    if (!json_object_size(domain->labels)) {
+    // The machines of `ferry run --rm` are removed by their supervisors.
+    if (!transient_is_set(domain->labels)) {
         domain_forget(domain);
         return -ENOENT;
     }
@@ -273,8 +273,11 @@ static int domain_reap(struct libvirt_call *call, struct domain *domain)
         return r;
     domain->is_persistent = definition_remove(call, domain, false) != 0;
     call->code = 0;
-    if (domain->is_persistent)
+    if (domain->is_persistent) {
+        transient_set(domain, false);
+        domain_save_labels(call, domain, NULL);
         return 0;
+    }
     domain_forget(domain);
     return error_set(call->err, ENOENT, "the transient domain '%s' has ended", domain->name);
 }

@@ -81,6 +81,8 @@ json_t *domain_find_disk(struct libvirt_call *call, const json_t *description, c
 // The name by which clients know a card.
 const char *domain_card_target(const json_t *card);
 
+// Returns a new object, which is empty if the machine has no labels.
+json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid);
 // Saves domain->labels, with the targets of the disks in `description`, which may be NULL.
 int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
                        const json_t *description);

@@ -7,10 +7,11 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
 #include "libvirt/domains/definition.h"
+#include "libvirt/domains/transient.h"
 #include "libvirt/procedures.h"
 
 enum { DEFINE_VALIDATE = 1, START_PAUSED = 1, START_FORCE_BOOT = 8, START_VALIDATE = 16 };
-enum { UNDEFINE_SNAPSHOTS = 2, UNDEFINE_KEEP_NVRAM = 8, UNDEFINE_ALL_FLAGS = 0x7f };
+enum { UNDEFINE_KEEP_NVRAM = 8, UNDEFINE_ALL_FLAGS = 0x7f };
 enum { DESTROY_GRACEFUL = 1, BY_POWER_BUTTON = 1 };
 
 static int lifecycle_check_unique(struct libvirt_call *call, struct domain *other, void *opaque)
@@ -62,6 +63,7 @@ static int lifecycle_define(struct libvirt_call *call)
     if (!description)
         return -EINVAL;
     json_object_update(domain.labels, xml.labels);
+    transient_set(&domain, false);
     return definition_save(call, &domain, description) ?: domain_reply(call, &domain);
 }
 
@@ -69,8 +71,10 @@ static int lifecycle_define(struct libvirt_call *call)
 static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
                            const json_t *description)
 {
-    const struct start_request request = {
-        .runtime_dir = call->runtime_dir, .save = true, .again = true};
+    const struct start_request request = {.runtime_dir = call->runtime_dir,
+                                          .save = true,
+                                          .again = true,
+                                          .paused = call->flags & START_PAUSED};
     auto_config struct machine_config config = {0};
     if (domain->running)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "domain is already running");
@@ -85,9 +89,7 @@ static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
         return -EIO;
     const int process = machine_client_open_process(call->dir, domain->machine, &domain->id);
     cleanup_close(&process);
-    return call->flags & START_PAUSED
-               ? machine_client_call(call->dir, domain->machine, "pause", NULL, call->err)
-               : 0;
+    return 0;
 }
 
 static int lifecycle_start(struct libvirt_call *call, struct domain *domain)
@@ -96,8 +98,6 @@ static int lifecycle_start(struct libvirt_call *call, struct domain *domain)
     return r || !call->procedure->variant ? r : domain_reply(call, domain);
 }
 
-// Only the saved description of a transient domain is temporary. Its process doesn't know that, so
-// a later definition can make the domain persistent.
 static int lifecycle_create(struct libvirt_call *call)
 {
     auto_domain_xml struct domain_xml xml = {0};
@@ -109,16 +109,17 @@ static int lifecycle_create(struct libvirt_call *call)
         return -EINVAL;
     if (domain.saved || domain.running)
         return lifecycle_spawn(call, &domain, description) ?: domain_reply(call, &domain);
-    json_auto_t *temporary = json_pack("{s:b}", "temporary", true);
-    json_object_update(temporary, description);
+    transient_set(&domain, true);
     json_object_update(domain.labels, xml.labels);
-    r = definition_save(call, &domain, temporary);
+    r = definition_save(call, &domain, description);
     if (r)
         return r;
     r = lifecycle_spawn(call, &domain, description);
     if (r)
         saved_machine_remove_whole(call->dir, call->runtime_dir, domain.machine,
                                    &(struct error){0});
+    else
+        transient_await_end(call, domain.machine);
     return r ? r : domain_reply(call, &domain);
 }
 
@@ -144,7 +145,7 @@ static int lifecycle_undefine(struct libvirt_call *call, struct domain *domain)
             call, LIBVIRT_WRONG_STATE,
             "'%s' is deleted with the domain: copy the file, and leave out --keep-nvram",
             variables);
-    return definition_remove(call, domain, call->flags & UNDEFINE_SNAPSHOTS);
+    return definition_remove(call, domain, false);
 }
 
 static int lifecycle_set_autostart(struct libvirt_call *call, struct domain *domain)
@@ -178,8 +179,7 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
      .flags = START_PAUSED | START_VALIDATE},
     {9, "DomainCreate", "D", .on_domain = lifecycle_start, DOMAIN_EDITS},
     {196, "DomainCreateWithFlags", "Df", .on_domain = lifecycle_start, DOMAIN_EDITS,
-     .variant = true, .flags = START_PAUSED | START_FORCE_BOOT,
-     .note = "a guest that starts paused has run for a moment"},
+     .variant = true, .flags = START_PAUSED | START_FORCE_BOOT},
     {34, "DomainSuspend", "D", FORWARD(PAUSE)},
     {28, "DomainResume", "D", FORWARD(RESUME)},
     {245, "DomainReset", "Df", FORWARD(RESET)},
@@ -193,7 +193,7 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
      .note = "refused if ferry has made one of the disks"},
     {231, "DomainUndefineFlags", "Df", .on_domain = lifecycle_undefine, DOMAIN_EDITS,
      .flags = UNDEFINE_ALL_FLAGS,
-     .note = "snapshots are deleted with their metadata. A file that `<nvram>` names always stays"},
+     .note = "refused while the domain has snapshots. A file that `<nvram>` names always stays"},
     {29, "DomainSetAutostart", "Du", .on_domain = lifecycle_set_autostart, DOMAIN_EDITS,
      .note = "the restart policy `on-boot`"},
     {0},

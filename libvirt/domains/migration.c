@@ -10,7 +10,6 @@
 #include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/files/json_file.h"
-#include "base/log.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/text/text_list.h"
@@ -20,6 +19,7 @@
 #include "host/outgoing/migration_request.h"
 #include "host/outgoing/migration_start.h"
 #include "libvirt/domains/definition.h"
+#include "libvirt/domains/transient.h"
 #include "libvirt/procedures.h"
 #include "libvirt/session.h"
 #include "migrate/channel.h"
@@ -217,16 +217,15 @@ static int transfer_await(struct libvirt_call *call, const struct domain *domain
     }
 }
 
-// A failure here must not make the client believe that the migration has failed.
-static void transfer_remove_source(struct libvirt_call *call, const char *machine)
+static int transfer_remove_source(struct libvirt_call *call, const struct domain *before)
 {
     auto_domain struct domain domain = {0};
-    json_auto_t *end = runtime_dir_read_exit(call->dir, machine);
-    const bool has_sent_snapshots =
-        json_is_true(json_object_get(json_object_get(end, "migration"), "snapshots_sent"));
-    if (domain_open(call, machine, true, &domain) == 0 && call->flags & MOVE_UNDEFINE_SOURCE &&
-        !domain.running && definition_remove(call, &domain, has_sent_snapshots))
-        log_warning("'%s' has migrated, but stays defined: %s", machine, call->err->message);
+    if (before->is_persistent && !(call->flags & MOVE_UNDEFINE_SOURCE))
+        return 0;
+    int r = domain_open(call, before->machine, true, &domain);
+    if (!r && domain.running)
+        return error_set(call->err, EBUSY, "its process has not ended");
+    return r == -ENOENT ? 0 : r ?: definition_remove(call, &domain, true);
 }
 
 static int transfer_perform(struct libvirt_call *call, struct domain *domain)
@@ -250,8 +249,12 @@ static int transfer_perform(struct libvirt_call *call, struct domain *domain)
         domain_call(call, domain, "events.subscribe", NULL, NULL) ||
         transfer_start(call, domain, migration, host, port) || transfer_await(call, domain))
         return -EIO;
-    transfer_remove_source(call, domain->machine);
-    return libvirt_reply_u32(call, 0); // an empty cookie
+    // An error of this call would tell the target that the migration has failed, and clients ignore
+    // errors of Confirm. So Finish reports a domain that stays.
+    const bool stays = transfer_remove_source(call, domain) && call->flags & MOVE_UNDEFINE_SOURCE;
+    json_auto_t *outcome =
+        json_pack("{s:o*}", "stays", stays ? json_string(call->err->message) : NULL);
+    return transfer_put_cookie(call, outcome);
 }
 
 // The two machines have agreed on the outcome themselves, so the client's opinion doesn't count.
@@ -396,15 +399,21 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
     int r = domain_open(call, migration->machine, true, &domain);
     if (!r && call->flags & MOVE_PAUSED)
         r = domain_call(call, &domain, "pause", NULL, NULL);
-    if (!r && migration->is_transient && domain.is_persistent)
-        r = definition_change(call, &domain, json_pack("{s:b}", "temporary", true));
     if (!r && domain.saved) {
         snprintf(domain.name, sizeof(domain.name), "%s", name);
         json_object_update(domain.labels, migration->labels);
+        transient_set(&domain, migration->is_transient && domain.is_persistent);
         r = domain_save_labels(call, &domain, NULL);
     }
+    if (!r && transient_is_set(domain.labels))
+        transient_await_end(call, domain.machine);
     if (r)
         return error_prefix(call->err, "the machine has migrated, but then");
+    json_auto_t *outcome = json_loads(call->arguments[1].text, 0, NULL);
+    if (json_object_get(outcome, "stays"))
+        return error_set(call->err, EBUSY,
+                         "the domain has migrated, but stays defined on the source: %s",
+                         json_field_text(outcome, "stays"));
     domain_reply(call, &domain);
     return libvirt_reply_u32(call, 0); // an empty cookie
 }

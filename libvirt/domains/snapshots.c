@@ -316,7 +316,8 @@ static int domain_snapshots_revert(struct libvirt_call *call, struct domain *dom
                                              .machine = domain->machine,
                                              .name = json_field_text(snapshot, "name"),
                                              .stays_paused = call->flags & REVERT_PAUSED};
-    const struct start_request start = {.runtime_dir = call->runtime_dir};
+    const struct start_request start = {.runtime_dir = call->runtime_dir,
+                                        .paused = request.stays_paused};
     json_auto_t *notes = json_array();
     int r = snapshot ? machine_snapshot_restore(&request, notes, call->err) : -EINVAL;
     for (size_t i = 0; i < json_array_size(notes); i++)

@@ -108,6 +108,14 @@ static enum volume_format volume_declared_format(const struct storage *storage, 
     return object_is(record, "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
 }
 
+// Whether the file is meant to be a qcow2 image, whatever it contains now.
+static bool volume_is_meant_as_qcow2(const struct storage *storage, const char *path)
+{
+    const enum volume_format format = volume_declared_format(storage, path);
+    return format == VOLUME_QCOW2 ||
+           (format == VOLUME_UNKNOWN && strcmp(strrchr(path, '.') ?: "", ".qcow2") == 0);
+}
+
 void volume_describe(const struct storage *storage, const char *path, struct storage_volume *volume)
 {
     *volume = (struct storage_volume){.pool = storage_pools_find_file(&storage->pools, path),
@@ -116,7 +124,7 @@ void volume_describe(const struct storage *storage, const char *path, struct sto
     if (stat(path, &volume->st) != 0 || volume->format == VOLUME_RAW ||
         qcow2_chain_peek(path, &volume->header, volume->backing, &(struct error){0}) != 0)
         volume->format = VOLUME_RAW;
-    else if (strcmp(strrchr(path, '.') ?: "", ".qcow2") == 0)
+    else if (volume_is_meant_as_qcow2(storage, path))
         volume->format = VOLUME_QCOW2;
     volume->capacity =
         volume->format == VOLUME_QCOW2 ? volume->header.size : (uint64_t)volume->st.st_size;
@@ -218,7 +226,11 @@ static int storage_resolve_disk(const struct storage *storage, json_t *disk)
     json_object_del(disk, "untyped");
     if (is_volume)
         json_object_set_new(disk, "path", json_string(volume.path));
-    if (is_untyped && volume.format == VOLUME_QCOW2)
+    if (S_ISFIFO(volume.st.st_mode)) // opening it would block, with the domain's lock held
+        return error_set(storage->call->err, EINVAL, "'%s' is neither a file nor a block device",
+                         volume.path);
+    // A guest that got such a file as a raw disk could write the header for the next definition.
+    if (is_untyped && *volume.path == '/' && volume_is_meant_as_qcow2(storage, volume.path))
         json_object_set_new(disk, "format", json_string("qcow2"));
     if (is_untyped && volume.format == VOLUME_UNKNOWN)
         return libvirt_fail(storage->call, LIBVIRT_UNSUPPORTED_XML,

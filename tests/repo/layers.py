@@ -127,6 +127,7 @@ FORKS = {
     "libvirt/server.c": (1, "the server itself, for one connection"),
     "libvirt/session.c": (1, "the server itself, for one slow call"),
     "libvirt/domains/events.c": (1, "the server itself, which watches the machines"),
+    "libvirt/domains/transient.c": (1, "the server itself, which waits for a machine's end"),
     "libvirt/domains/migration.c": (1, "executes ferry-machine"),
     "host/machines/supervisor.c": (1, "the part of a machine that stays outside the sandbox"),
     "host/provision/boot_reader.c": (2, "the command continues in the background, and executes ferry-machine"),

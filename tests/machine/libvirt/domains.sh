@@ -26,6 +26,10 @@ says "a host device is refused" 1 "*unsupported configuration: <hostdev*" virsh 
 says "and a TPM" 1 "*<tpm*no TPM*" virsh define "$(domain_xml web idle '<tpm/>')"
 says "and a packet filter" 1 "*<filterref*" virsh define "$(domain_xml web idle "<interface type='user'><filterref/></interface>")"
 says "a transient domain that can't start" 1 "*missing*No such file*" virsh create "$(domain_xml web idle "$(disk_xml missing vda)")"
+mkfifo "$work/pipe"
+says "a pipe is no disk" 1 "*neither a file*" virsh define "$(domain_xml web idle "$(disk_xml pipe vda)")"
+truncate -s 1M "$work/raw.qcow2"
+says "contents don't choose a format" 1 "*not in the qcow2*" virsh create "$(domain_xml web idle "$(disk_xml raw.qcow2 vda)")"
 says "they leave nothing behind" 0 "" ls "$FERRY_DATA_DIR/machines"
 require "define" virsh define "$(domain_xml web "power exit=s5" "$(disk_xml b vdc)$(disk_xml a vda)<controller type='usb'/>" \
     "<title>A &amp; B</title><metadata><app:x  y='1'/></metadata>")"
@@ -76,7 +80,7 @@ echo changed | dd of="$work/a" conv=notrunc status=none
 says "revert" 0 "*running*warm*" virsh 'snapshot-revert web warm; domstate web; snapshot-current web --name'
 check "brings the disk back" cmp "$work/a" "$work/c"
 says "to a stopped state" 0 "*shut off*" virsh 'snapshot-revert web "Cold 1.0"; domstate web'
-says "undefine spares snapshots" 1 "*has snapshots*" virsh undefine web
+says "undefine spares snapshots" 1 "*has snapshots*" virsh undefine web --snapshots-metadata
 check "delete" virsh snapshot-delete web "Cold 1.0" --children
 
 # ---- undefine, and transient domains ----
@@ -88,7 +92,15 @@ ferry set own --disk "$FERRY_DATA_DIR/machines/own/disk1,size=1M" >/dev/null
 says "a disk in the machine's directory" 1 "*disk1*" virsh undefine own
 invariant "stays" ls "$FERRY_DATA_DIR/machines/own/disk1"
 check "create" virsh create "$(domain_xml brief "hello exit=s5")"
-check "the domain goes with its guest" await not virsh domstate brief
+check "the domain goes with its guest" await not ferry inspect brief
+says "a paused start" 0 "*paused*" virsh "create $work/brief.xml --paused; domstate brief"
+says "has run nothing" 0 "" ferry logs brief
+says "a restart would remove the domain" 1 "*transient*" ferry restart brief
+check "a transient domain ends after a revert" virsh 'snapshot-create-as brief kept; snapshot-revert brief kept --running'
+await domain_is brief "shut off"
+check "its guest has run" has_printed brief hello
+ferry start --at-boot
+says "its snapshot survives, also a boot of the host" 0 "*kept*" ferry snapshot ls brief
 virsh create "$(domain_xml setup "power exit=s5" '' '<on_reboot>destroy</on_reboot>')" >/dev/null
 check "a transient domain gets another description" virsh define "$(domain_xml setup idle '' "<uuid>$(virsh domuuid setup)</uuid>")"
 says "and has both" 0 "*test=power*test=idle*" virsh 'dumpxml setup; dumpxml setup --inactive'

@@ -42,7 +42,8 @@ says "the target runs it" 0 "*Web*running*shop*vda*/shared*vdd*/data-b/*" virsh 
 check "with a copy of the disk that it doesn't reach" cmp "$work/disks/own" "$work/data-b/machines/web/disk1"
 says "the source can't run it again" 1 "*shut off (migrated)*was migrated to another host*" virsh 'domstate Web --reason; start Web'
 says "undefine spares the copy" 1 "*would be deleted*" virsh -c "$b" undefine Web
-check "back" virsh -c "$b" migrate --live Web "$a" $to --suspend
+check "back" virsh -c "$b" migrate --live Web "$a" $to --suspend --undefinesource
+check "without leaving the old copy" not test -e "$work/data-b/machines/web"
 check "and paused" domain_is Web paused
 
 virsh create "$(domain_xml brief idle)" >/dev/null
@@ -53,4 +54,8 @@ check "until it is made persistent" virsh -c "$b" migrate --live short "$a" $to 
 check "--undefinesource" virsh migrate --live short "$b" $to --undefinesource
 check "removes it here" not ferry inspect short
 check "and it runs there" on_b is_state short running
+touch "$work/data-b/machines/short/notes"
+says "a source that can't be undefined" 1 "*has migrated, but stays defined*notes*" \
+    virsh -c "$b" migrate --live short "$a" $to --undefinesource
+check "doesn't harm the domain" domain_is short running
 finish
