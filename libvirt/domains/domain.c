@@ -51,18 +51,28 @@ static json_t *domain_choose_target(const json_t *disks, unsigned number)
     }
 }
 
+// The ID counts for a disk that has got a new UUID, as from `ferry disk convert`.
+static const char *const target_keys[] = {"uuid", "id", NULL};
+
+static void domain_recall_targets(const json_t *disks, const json_t *targets, const char *key)
+{
+    json_t *disk;
+    size_t i;
+    json_array_foreach (disks, i, disk) {
+        const char *target = json_field_text(targets, json_field_text(disk, key));
+        if (*target && !json_object_get(disk, "target") && !json_list_find(disks, "target", target))
+            json_object_set_new(disk, "target", json_string(target));
+    }
+}
+
 json_t *domain_describe(const struct machine_config *config, const json_t *labels)
 {
     json_t *description = machine_config_to_json(config), *device;
     json_t *disks = json_object_get(description, "disks"),
            *cards = json_object_get(description, "nets");
     size_t i;
-    json_array_foreach (disks, i, device) {
-        const char *target =
-            json_field_text(json_object_get(labels, "targets"), json_field_text(device, "uuid"));
-        if (*target && !json_list_find(disks, "target", target))
-            json_object_set_new(device, "target", json_string(target));
-    }
+    for (const char *const *key = target_keys; *key; key++)
+        domain_recall_targets(disks, json_object_get(labels, "targets"), *key);
     json_array_foreach (disks, i, device)
         if (!json_object_get(device, "target"))
             json_object_set_new(device, "target",
@@ -143,9 +153,10 @@ int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
     const json_t *disk;
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk)
-        if (json_object_get(disk, "uuid"))
-            json_object_set(json_object_get(news, "targets"), json_field_text(disk, "uuid"),
-                            json_object_get(disk, "target"));
+        for (const char *const *key = target_keys; *key; key++)
+            if (json_object_get(disk, *key))
+                json_object_set(json_object_get(news, "targets"), json_field_text(disk, *key),
+                                json_object_get(disk, "target"));
     int r = saved_machine_path(call->runtime_dir, domain->machine, NULL, directory, call->err);
     if (r)
         return r;

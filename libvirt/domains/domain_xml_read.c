@@ -10,6 +10,8 @@
 
 enum { TEXT_LIMIT = 1 << 20 };
 
+#define NETWORK_DISK "*://*|rbd:*"
+
 struct reading {
     struct appliance appliance; // first, because the rules only get this member
     json_t *description;
@@ -61,13 +63,15 @@ static uint64_t reading_boot_order(const struct xml_node *disk)
 static json_t *reading_describe_disk(const struct xml_node *node)
 {
     const bool is_cdrom = xml_is(node, "@device", "cdrom");
-    const char *path = reading_optional(node, "source/@file") ?: reading_optional(node, "source/@dev") ?: reading_optional(node, "source/@name");
+    const char *path = reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev");
+    if (!*path && xml_is(node, "source/@name", NETWORK_DISK))
+        path = xml_text(node, "source/@name");
     const char *cache = xml_is(node, "driver/@cache", "none|directsync") ? "none"
                         : xml_is(node, "driver/@cache", "unsafe")        ? "unsafe"
                                                                          : "writeback";
     json_t *disk = json_from_fields(
         (struct json_field[]){{"target", json_string(xml_text(node, "target/@dev"))},
-                              {"path", json_string(path ?: "")},
+                              {"path", json_string(path)},
                               {"read_only", json_boolean(is_cdrom || xml_find(node, "readonly"))},
                               {"cache", json_string(cache)},
                               {"cdrom", json_boolean(is_cdrom)},
@@ -200,7 +204,7 @@ static const struct appliance_rule in_place_rules[] = {
 
     {RULE_MAPPED, "domain/devices/disk", .when = {"@type", "|file|block|volume"},
      .take = reading_take_disk},
-    {RULE_MAPPED, "domain/devices/disk", .when = {"source/@name", "*://*|rbd:*"},
+    {RULE_MAPPED, "domain/devices/disk", .when = {"source/@name", NETWORK_DISK},
      .take = reading_take_disk},
     {RULE_REFUSED, "devices/disk",
      .text = "use a file, a block device or a volume, or add the disk with `ferry set`"},

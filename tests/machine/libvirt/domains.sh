@@ -50,6 +50,12 @@ check "the XML of ferry's own machine can be defined again" virsh define "$work/
 ferry inspect own >"$work/after"
 check "which changes nothing" diff "$work/before" "$work/after"
 
+qemu-img create -q -f qcow2 "$work/raw.qcow2" 1M
+virsh define "$(domain_xml converted idle "$(disk_xml raw.qcow2 vdc)")" >/dev/null
+ferry disk convert converted >/dev/null
+says "a converted disk keeps its target" 0 "*vdc*raw.img*" virsh domblklist converted
+check "a source's name is no path" not virsh define "$(domain_xml odd idle "<disk><source name='a'/><target dev='vda'/></disk>")"
+
 # ---- the life cycle ----
 says "a stopped domain can't pause" 1 "*not valid: domain is not running*" virsh suspend web
 says "sizes" 0 "*CPU(s): *2*Max memory: *49152 KiB*Persistent: *yes*Autostart: *enable*" \
