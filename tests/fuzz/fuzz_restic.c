@@ -8,7 +8,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static void fuzz_index(struct byte_reader in)
 {
     // The storage has one pack, whose ID is zero.
-    struct restic_index index = {.packs = {calloc(1, sizeof(struct restic_id)), 1, 1}};
+    struct restic_index index = {.packs = {calloc(1, sizeof(struct restic_entry)), 1, 1}};
+    index.packs.entries->size = UINT32_MAX;
     restic_index_parse(&index, &in);
     for (const struct restic_blob *blob = index.blobs; blob && blob < index.blobs + index.count;
          blob++)
@@ -31,12 +32,12 @@ static void fuzz_tree(struct byte_reader in)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     struct byte_reader in = {.data = data, .length = size};
-    struct restic_ids list = {0};
+    struct restic_folder list = {0};
     char text[RESTIC_TIME_SIZE] = "";
     fuzz_index(in);
     fuzz_tree(in);
     restic_rest_parse_list(&in, &list);
-    free(list.ids);
+    free(list.entries);
     memcpy(text, data, size < sizeof(text) ? size : sizeof(text) - 1);
     const uint64_t ns = restic_time_parse(text);
     if (restic_time_parse(restic_time_format(ns, text)) != ns)

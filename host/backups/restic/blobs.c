@@ -110,6 +110,16 @@ static int blobs_store_new(struct restic_blobs *blobs, struct restic_session *se
     return is_full ? blobs_save_pack(blobs, session, &pack, err) : 0;
 }
 
+// A second copy of a damaged blob wouldn't help, because `restic prune` might keep the first one.
+static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
+{
+    char name[RESTIC_ID_TEXT_SIZE];
+    return error_set(err, EBADMSG,
+                     "data/%s is damaged, and new backups would depend on it: move that file out "
+                     "of the repository, and run `restic rebuild-index`",
+                     restic_id_format(&pack->id, name));
+}
+
 int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *session, bool is_tree,
                        const void *bytes, size_t length, const struct restic_id *id,
                        struct error *err)
@@ -118,9 +128,12 @@ int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *sessio
         .id = *id, .pack = RESTIC_NEW_PACK, .plain_length = (uint32_t)length, .is_tree = is_tree};
     pthread_mutex_lock(&blobs->lock);
     int r = restic_index_add(&blobs->index, &blob);
+    const uint32_t pack =
+        r == -EEXIST ? restic_index_find(&blobs->index, id, is_tree)->pack : RESTIC_NEW_PACK;
+    const bool is_damaged = pack != RESTIC_NEW_PACK && blobs->index.packs.entries[pack].is_damaged;
     pthread_mutex_unlock(&blobs->lock);
     if (r == -EEXIST)
-        return 0;
+        return is_damaged ? blobs_refuse_pack(&blobs->index.packs.entries[pack], err) : 0;
     r = r ? error_set(err, ENOMEM, "out of memory")
           : blobs_store_new(blobs, session, &blob, bytes, err);
     if (r)
@@ -173,14 +186,16 @@ int restic_blobs_load(struct restic_blobs *blobs, struct restic_session *session
     if (blob.plain_length > limit ||
         blob.length - RESTIC_OVERHEAD > (blob.plain_length ? limit + limit / 64 + 128 : limit))
         return error_set(err, EBADMSG, "the blob %.8s is too long", restic_id_format(id, name));
-    const struct restic_id *pack = &blobs->index.packs.ids[blob.pack];
+    struct restic_entry *pack = &blobs->index.packs.entries[blob.pack];
     const struct restic_range range = {.offset = blob.offset, .length = blob.length};
-    int r =
-        session->storage.ops->load(&session->storage, "data", pack, range, &session->stored, err);
-    if (r)
+    int r = session->storage.ops->load(&session->storage, "data", &pack->id, range,
+                                       &session->stored, err);
+    if (!r && (r = blobs_decode(session, &blob, plain)) && r != -EBADMSG)
+        return error_set(err, ENOMEM, "out of memory");
+    if (r != -EBADMSG)
         return r;
-    r = blobs_decode(session, &blob, plain);
-    if (r == -EBADMSG)
-        return error_set(err, EBADMSG, "data/%s is damaged", restic_id_format(pack, name));
-    return r ? error_set(err, ENOMEM, "out of memory") : 0;
+    pthread_mutex_lock(&blobs->lock);
+    pack->is_damaged = true;
+    pthread_mutex_unlock(&blobs->lock);
+    return blobs_refuse_pack(pack, err);
 }

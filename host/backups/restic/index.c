@@ -54,7 +54,7 @@ int restic_index_add(struct restic_index *index, const struct restic_blob *blob)
 
 void restic_index_free(struct restic_index *index)
 {
-    free(index->packs.ids);
+    free(index->packs.entries);
     free(index->blobs);
     free(index->table);
 }
@@ -83,14 +83,16 @@ static struct restic_blob index_parse_blob(struct byte_reader *in)
 }
 
 // Reads ahead in a copy of the cursor, because the ID may follow the blobs.
-static const struct restic_id *index_find_pack(struct restic_index *index, struct byte_reader in)
+static const struct restic_entry *index_find_pack(struct restic_index *index, struct byte_reader in)
 {
     char name[RESTIC_ID_TEXT_SIZE];
     for (scan_expect(&in, '{'); scan_next(&in, '}') && !scan_key(&in, "id");)
         scan_skip_member(&in);
-    const struct restic_id id = scan_id(&in), *pack = NULL;
+    const struct restic_id id = scan_id(&in);
+    const struct restic_entry *pack = NULL;
     if (index->packs.count)
-        pack = bsearch(&id, index->packs.ids, index->packs.count, sizeof(id), restic_id_compare);
+        pack = bsearch(&id, index->packs.entries, index->packs.count, sizeof(*pack),
+                       restic_id_compare);
     if (!pack)
         error_set(&index->damage, EBADMSG, "data/%s is missing", restic_id_format(&id, name));
     return pack;
@@ -98,7 +100,8 @@ static const struct restic_id *index_find_pack(struct restic_index *index, struc
 
 static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
 {
-    const struct restic_id *pack = index_find_pack(index, *in);
+    char name[RESTIC_ID_TEXT_SIZE];
+    const struct restic_entry *pack = index_find_pack(index, *in);
     for (scan_expect(in, '{'); scan_next(in, '}');) {
         if (!pack || !scan_key(in, "blobs")) {
             scan_skip_member(in);
@@ -106,8 +109,11 @@ static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
         }
         for (scan_expect(in, '['); scan_next(in, ']');) {
             struct restic_blob blob = index_parse_blob(in);
-            blob.pack = (uint32_t)(pack - index->packs.ids);
-            if (!in->failed && restic_index_add(index, &blob) == -ENOMEM)
+            blob.pack = (uint32_t)(pack - index->packs.entries);
+            if ((uint64_t)blob.offset + blob.length > pack->size)
+                error_set(&index->damage, EBADMSG, "data/%s is damaged (too short)",
+                          restic_id_format(&pack->id, name));
+            else if (!in->failed && restic_index_add(index, &blob) == -ENOMEM)
                 return -ENOMEM;
         }
     }
@@ -137,16 +143,17 @@ int restic_index_load(struct restic_index *index, struct restic_session *session
     const struct restic_visit visit = {"index", INDEX_FILE_LIMIT, index_visit_file, index,
                                        .damage = &index->damage};
     struct restic_storage *storage = &session->storage;
-    struct restic_ids files = {0};
+    struct restic_folder files = {0};
     // Other backups write a pack before its index. In this order, none of their packs seems
     // missing.
     int r = storage->ops->list(storage, "index", &files, err);
     if (!r)
         r = storage->ops->list(storage, "data", &index->packs, err);
     if (!r && index->packs.count)
-        qsort(index->packs.ids, index->packs.count, sizeof(struct restic_id), restic_id_compare);
+        qsort(index->packs.entries, index->packs.count, sizeof(struct restic_entry),
+              restic_id_compare);
     if (!r)
         r = restic_session_visit(session, &files, &visit, err);
-    free(files.ids);
+    free(files.entries);
     return r;
 }

@@ -15,7 +15,7 @@ struct restic_blob {
 
 // Initialise with {0}.
 struct restic_index {
-    struct restic_ids packs; // those that the storage has, sorted
+    struct restic_folder packs; // those that the storage has, sorted
     struct restic_blob *blobs;
     size_t count, capacity;
     uint32_t *table; // a hash table of positions in `blobs`, plus 1

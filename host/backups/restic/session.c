@@ -102,7 +102,7 @@ int restic_session_save_json(struct restic_session *session, const char *folder,
 
 struct session_loading {
     struct restic_session model;
-    const struct restic_ids *files;
+    const struct restic_folder *files;
     const struct restic_visit *visit;
     pthread_mutex_t lock; // guards the members below, and the calls of visit()
     size_t next;
@@ -114,7 +114,7 @@ static void session_load_files(struct session_loading *loading, struct restic_se
     const struct restic_visit *visit = loading->visit;
     pthread_mutex_lock(&loading->lock);
     while (!loading->failure.code && loading->next < loading->files->count) {
-        const struct restic_id *id = &loading->files->ids[loading->next++];
+        const struct restic_id *id = &loading->files->entries[loading->next++].id;
         struct byte_reader text;
         struct error why = {0};
         pthread_mutex_unlock(&loading->lock);
@@ -137,10 +137,10 @@ static void *session_loading_thread(void *opaque)
     return NULL;
 }
 
-int restic_session_visit(struct restic_session *session, const struct restic_ids *files,
+int restic_session_visit(struct restic_session *session, const struct restic_folder *files,
                          const struct restic_visit *visit, struct error *err)
 {
-    struct restic_ids all = {0};
+    struct restic_folder all = {0};
     int r = files ? 0 : session->storage.ops->list(&session->storage, visit->folder, &all, err);
     struct session_loading loading = {restic_session_copy(session), files ? files : &all, visit,
                                       .lock = PTHREAD_MUTEX_INITIALIZER};
@@ -153,7 +153,7 @@ int restic_session_visit(struct restic_session *session, const struct restic_ids
         session_load_files(&loading, session);
     while (count)
         pthread_join(threads[--count], NULL);
-    free(all.ids);
+    free(all.entries);
     if (loading.failure.code)
         *err = loading.failure;
     return r ? r : -loading.failure.code;
@@ -205,12 +205,12 @@ static bool session_derive_key(const json_t *file, const char *password, struct 
 }
 
 // Without a password, only tries *derived.
-static int session_find_key(struct restic_session *session, const struct restic_ids *keys,
+static int session_find_key(struct restic_session *session, const struct restic_folder *keys,
                             const char *password, struct restic_key *derived, struct error *err)
 {
     bool all_usable = keys->count && keys->count <= KEYS_LIMIT;
     for (size_t i = 0; i < keys->count && i < KEYS_LIMIT; i++) {
-        int r = session_fetch(session, "keys", &keys->ids[i], RESTIC_SMALL_FILE_LIMIT, err);
+        int r = session_fetch(session, "keys", &keys->entries[i].id, RESTIC_SMALL_FILE_LIMIT, err);
         if (r && r != -EBADMSG && r != -ENOENT)
             return r;
         json_auto_t *file =
@@ -244,7 +244,7 @@ static int session_check_version(struct restic_session *session, struct error *e
 int restic_session_open(struct restic_session *session, const char *password,
                         struct restic_key *derived, struct error *err)
 {
-    struct restic_ids keys = {0};
+    struct restic_folder keys = {0};
     int r = session->storage.ops->list(&session->storage, "keys", &keys, err);
     if (!r)
         r = session_fetch(session, "config", NULL, RESTIC_SMALL_FILE_LIMIT, err);
@@ -260,7 +260,7 @@ int restic_session_open(struct restic_session *session, const char *password,
         r = session_find_key(session, &keys, NULL, derived, err);
     if (r == -EKEYREJECTED)
         r = session_find_key(session, &keys, password, derived, err);
-    free(keys.ids);
+    free(keys.entries);
     return r ? r : session_check_version(session, err);
 }
 

@@ -48,7 +48,7 @@ struct restic_visit {
     bool may_vanish;      // a listed file that is missing doesn't count as damaged
 };
 // Loads these files, or with NULL all of the folder, several at a time.
-int restic_session_visit(struct restic_session *session, const struct restic_ids *files,
+int restic_session_visit(struct restic_session *session, const struct restic_folder *files,
                          const struct restic_visit *visit, struct error *err);
 
 // Convert between RFC 3339 and nanoseconds since 1970. An invalid text gives 0.

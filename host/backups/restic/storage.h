@@ -24,9 +24,15 @@ struct restic_storage {
     atomic_uint *activity; // is increased whenever the storage answers
 };
 
-// Initialise with {0}, and free `ids`.
-struct restic_ids {
-    struct restic_id *ids;
+struct restic_entry {
+    struct restic_id id; // comes first, for restic_id_compare()
+    uint64_t size;       // bytes; UINT64_MAX if the storage doesn't say
+    bool is_damaged;     // a pack, of which a blob couldn't be read
+};
+
+// The files of a folder. Initialise with {0}, and free `entries`.
+struct restic_folder {
+    struct restic_entry *entries;
     size_t count, capacity;
 };
 
@@ -38,7 +44,7 @@ struct restic_range {
 
 struct restic_storage_ops {
     // A missing folder is empty.
-    int (*list)(struct restic_storage *storage, const char *folder, struct restic_ids *list,
+    int (*list)(struct restic_storage *storage, const char *folder, struct restic_folder *list,
                 struct error *err);
     // Replaces the contents of `out`. Returns -EBADMSG if the file is too short or too long.
     int (*load)(struct restic_storage *storage, const char *folder, const struct restic_id *id,
@@ -52,7 +58,7 @@ struct restic_storage_ops {
 };
 extern const struct restic_storage_ops restic_directory_ops, restic_rest_ops;
 
-// Adds a file's name to the list, unless it is no ID. Returns 0, -E2BIG or -ENOMEM.
-int restic_ids_add_name(struct restic_ids *list, const char *name, size_t length);
-// Adds the names in a server's answer. Returns 0 or -errno.
-int restic_rest_parse_list(struct byte_reader *in, struct restic_ids *list);
+// Adds a file to the list, unless its name is no ID. Returns 0, -E2BIG or -ENOMEM.
+int restic_folder_add(struct restic_folder *list, const char *name, size_t length, uint64_t size);
+// Adds the files in a server's answer. Returns 0 or -errno.
+int restic_rest_parse_list(struct byte_reader *in, struct restic_folder *list);

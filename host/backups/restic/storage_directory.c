@@ -8,13 +8,14 @@
 #include "base/files/regular_file.h"
 #include "host/backups/restic/storage.h"
 
-int restic_ids_add_name(struct restic_ids *list, const char *name, size_t length)
+int restic_folder_add(struct restic_folder *list, const char *name, size_t length, uint64_t size)
 {
     if (list->count == RESTIC_FILES_LIMIT)
         return -E2BIG;
-    int r = array_reserve(list->ids, list->count, list->capacity);
-    if (!r && restic_id_parse(name, length, &list->ids[list->count]))
-        list->count++;
+    struct restic_entry entry = {.size = size};
+    int r = array_reserve(list->entries, list->count, list->capacity);
+    if (!r && restic_id_parse(name, length, &entry.id))
+        list->entries[list->count++] = entry;
     return r;
 }
 
@@ -55,7 +56,7 @@ static int directory_open_parent(struct restic_storage *storage, const char *fol
 }
 
 // Takes over `fd`, which may be -errno.
-static int directory_add_names(int fd, struct restic_ids *list)
+static int directory_add_names(int fd, struct restic_folder *list)
 {
     if (fd < 0)
         return fd == -ENOENT ? 0 : fd;
@@ -67,14 +68,19 @@ static int directory_add_names(int fd, struct restic_ids *list)
     for (;;) {
         errno = 0;
         const struct dirent *entry = readdir(dir);
-        int r = entry ? restic_ids_add_name(list, entry->d_name, strlen(entry->d_name)) : -errno;
-        if (r || !entry)
+        struct stat st;
+        if (!entry)
+            return -errno;
+        const bool has_size = fstatat(fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0;
+        int r = restic_folder_add(list, entry->d_name, strlen(entry->d_name),
+                                  has_size ? (uint64_t)st.st_size : UINT64_MAX);
+        if (r)
             return r;
     }
 }
 
 static int directory_list(struct restic_storage *storage, const char *folder,
-                          struct restic_ids *list, struct error *err)
+                          struct restic_folder *list, struct error *err)
 {
     const unsigned parts = strcmp(folder, "data") == 0 ? 256 : 1;
     int r = 0;

@@ -17,6 +17,8 @@ enum {
     MESSAGE_LIMIT = 64 << 10, // of a body that isn't used
 };
 
+#define FILE_SIZE_LIMIT (UINT64_C(1) << 50)
+
 struct rest_call {
     struct restic_storage *storage;
     const char *method, *folder;
@@ -159,7 +161,7 @@ static int rest_call(struct rest_call *call, struct error *err)
 }
 
 // Version 1 of the protocol has a list of names, and version 2 a list of objects.
-int restic_rest_parse_list(struct byte_reader *in, struct restic_ids *list)
+int restic_rest_parse_list(struct byte_reader *in, struct restic_folder *list)
 {
     int r = 0;
     if (scan_null(in))
@@ -167,15 +169,18 @@ int restic_rest_parse_list(struct byte_reader *in, struct restic_ids *list)
     const bool has_objects = in->length && memchr(in->data, '{', in->length);
     for (scan_expect(in, '['); !r && scan_next(in, ']');) {
         size_t length = 0;
+        uint64_t size = UINT64_MAX;
         const char *name = has_objects ? "" : scan_string(in, &length);
         if (has_objects)
             scan_expect(in, '{');
         while (has_objects && scan_next(in, '}'))
             if (scan_key(in, "name"))
                 name = scan_string(in, &length);
+            else if (scan_key(in, "size"))
+                size = scan_number(in, FILE_SIZE_LIMIT);
             else
                 scan_skip_member(in);
-        r = restic_ids_add_name(list, name, length);
+        r = restic_folder_add(list, name, length, size);
     }
     return in->failed ? -EPROTO : r;
 }
@@ -187,7 +192,7 @@ static int rest_load(struct restic_storage *storage, const char *folder, const s
                      err);
 }
 
-static int rest_list(struct restic_storage *storage, const char *folder, struct restic_ids *list,
+static int rest_list(struct restic_storage *storage, const char *folder, struct restic_folder *list,
                      struct error *err)
 {
     struct byte_writer answer = {0};

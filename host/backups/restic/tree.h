@@ -7,6 +7,11 @@
 #include "host/backups/restic/blobs.h"
 #include "host/backups/restic/protocol.h"
 
+struct restic_ids {
+    struct restic_id *ids;
+    size_t count, capacity;
+};
+
 struct restic_file {
     char name[RESTIC_NAME_SIZE];
     uint64_t size;

@@ -74,6 +74,15 @@ def damage_each_file():
     check("and leaves no machine", not Path("run/.machines/copy").exists())
 
 
+def back_up_after_damage():
+    os.truncate(files("data")[-1], 1 << 20)
+    says("a backup doesn't build on a pack that is cut off", 0, "needs a repair.*too short", BACKUP)
+    says("so it is intact", 0, "is intact", VERIFY)
+    reset()
+    files("data")[-1].write_bytes(bytes(files("data")[-1].stat().st_size))
+    says("nor on a pack that it has found damaged", 1, "move that file", BACKUP)
+
+
 def back_up_after_losses():
     says("a second backup", 0, "0 B read", BACKUP)
     files("data")[-1].unlink()
@@ -221,7 +230,8 @@ with tempfile.TemporaryDirectory(prefix="ferry-hostile.") as work:
         restic.create(REPOSITORY, "password")
         says("it is backed up", 0, "is complete", BACKUP)
         shutil.copytree(REPOSITORY, "intact")
-        for step in damage_each_file, back_up_after_losses, attack_the_helper, forge_descriptions, meet_locks, meet_servers:
+        for step in (damage_each_file, back_up_after_damage, back_up_after_losses, attack_the_helper, forge_descriptions, meet_locks,
+                     meet_servers):
             step()
             reset()
     finally:
