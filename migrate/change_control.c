@@ -29,7 +29,7 @@ struct change_request {
     struct machine *machine;
     unsigned disk;
     const struct change_map *map;
-    struct stat file;
+    struct stat file, overlay; // of the image, and of its map if it is an overlay
     struct error err;
 };
 
@@ -44,7 +44,7 @@ static int change_request_begin(struct change_request *c, const struct change_co
         return -c->err.code;
     if (disk < 0)
         return error_set(&c->err, EINVAL, "the machine doesn't write to a disk '%s'", path);
-    if (fstat(fd, &c->file) != 0)
+    if (fstat(fd, &c->file) != 0 || (map_fd >= 0 && fstat(map_fd, &c->overlay) != 0))
         return error_set_errno(&c->err, errno, "disk '%s'", path);
     c->map = machine_changes_get(c->machine, c->disk, &c->err);
     return -c->err.code;
@@ -103,6 +103,7 @@ static void change_control_since(void *opaque, struct control_request *request, 
         return;
     }
     json_t *result = change_request_result(&c, "point", now);
+    json_object_set_new(result, "overlay_inode", json_integer((json_int_t)c.overlay.st_ino));
     json_object_set_new(result, "loss", json_integer(machine_changes_loss(c.machine, c.disk)));
     control_request_reply(request, result);
 }

@@ -121,6 +121,13 @@ static int source_running_check_file(const struct source_disk *disk, const json_
             err, ESTALE,
             "'%s' is no longer the file that the machine writes to: put that file back",
             disk->config->path);
+    if (disk->reader.layers->is_base &&
+        (fstat(disk->files.fds[BLOCK_IN_MAP], &st) != 0 ||
+         st.st_ino != (ino_t)json_integer_value(json_object_get(answer, "overlay_inode"))))
+        return error_set(
+            err, ESTALE,
+            "the map of '%s' is no longer the file that the machine writes to: put that file back",
+            disk->config->path);
     return lseek(image, 0, SEEK_END) == (off_t)disk->reader.size
                ? 0
                : source_running_interrupted(err, "a disk was resized");

@@ -58,6 +58,10 @@ says "a machine that has left isn't backed up" 1 "*migrat*" ferry backup web --t
 ferry rm --yes web >/dev/null 2>&1
 check "and its removal here proves nothing" json_is .copy ferry backup restore web
 
+require "a machine with an overlay runs" run thin idle --disk "$work/thin,base=$work/image.raw"
+cp "$work/thin.map" "$work/stale" && mv "$work/stale" "$work/thin.map"
+says "a replaced map would hide its writes" 1 "*map of*no longer the file*" ferry backup thin --to "$repository"
+
 unsaved=$(ferry run "$GUEST" --detach --append test=idle --memory 32M --disk "$work/changed")
 check "a machine without a saved description is backed up" ferry backup "$unsaved" --to "$repository"
 check "with its disk" restic_has "$work/changed"
