@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/file.h>
+#include <sys/param.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -145,12 +146,13 @@ int backup_histories_add(const char *runtime_dir, const struct uuid *machine, co
         return directory;
     json_auto_t *histories = json_object();
     json_object_update_new(histories, backup_histories_read(runtime_dir, machine));
+    const uint64_t now_ms = clock_realtime_ns() / NSEC_PER_MSEC;
+    // A backup that has inherited a date in the future would look fresh, and be due, all the time.
     if (summary)
-        backup_history_add_success(histories, location,
-                                   json_field_number(summary, "time_ns") / NSEC_PER_MSEC,
-                                   json_field_text(summary, "id"));
+        backup_history_add_success(
+            histories, location, MIN(json_field_number(summary, "time_ns") / NSEC_PER_MSEC, now_ms),
+            json_field_text(summary, "id"));
     else
-        backup_history_add_failure(histories, location, clock_realtime_ns() / NSEC_PER_MSEC,
-                                   failure);
+        backup_history_add_failure(histories, location, now_ms, failure);
     return backup_schedules_save(directory, backup_histories_name(machine, name), histories, err);
 }

@@ -143,6 +143,13 @@ def forge_descriptions():
     check("and none has left a machine", sorted(path.name for path in Path("run/.machines").glob("[!.]*")) == ["greedy", "web"])
 
 
+def meet_wrong_clock():
+    restic.forge(REPOSITORY, "web", json.load(start("inspect web").stdout)["uuid"], {"kernel": b"k"}, time="2100-01-01T00:00:00Z")
+    says("a date in the future stops the removal of old backups", 1, "is complete.*aren't removed.*future", f"{BACKUP} --keep 7d")
+    says("a schedule is added", 0, "is set", "backup schedule web --every 366d --no-timer --to repository")
+    says("for which that backup counts", 0, "^$", "backup schedule run")
+
+
 def meet_locks():
     lock = {"time": time.strftime("%FT%TZ", time.gmtime()), "exclusive": True, "hostname": "elsewhere", "pid": 1}
     held = restic.save_json(REPOSITORY, "locks", lock)
@@ -231,7 +238,7 @@ with tempfile.TemporaryDirectory(prefix="ferry-hostile.") as work:
         says("it is backed up", 0, "is complete", BACKUP)
         shutil.copytree(REPOSITORY, "intact")
         for step in (damage_each_file, back_up_after_damage, back_up_after_losses, attack_the_helper, forge_descriptions, meet_locks,
-                     meet_servers):
+                     meet_wrong_clock, meet_servers):
             step()
             reset()
     finally:
