@@ -254,8 +254,14 @@ static int schedule_add_here(const struct schedule_options *o, json_t *schedule,
 {
     const struct common_options *common = &o->backup.common;
     const char *name = o->all ? "" : common->arguments[0];
-    if ((!o->all && backups_check_machine(common->runtime_dir, name, err)) ||
-        backups_prepare_target(&o->backup, target, err))
+    if (!o->all && backups_check_machine(common->runtime_dir, name, err))
+        return -err->code;
+    if (!o->all && !saved_machine_exists(common->runtime_dir, name))
+        return error_set(
+            err, EINVAL,
+            "'%s' has no saved description, which a schedule needs: start the machine with --name",
+            name);
+    if (backups_prepare_target(&o->backup, target, err))
         return -err->code;
     if (json_object_update_missing_new(schedule,
                                        json_pack("{s:s, s:s, s:s}", "machine", name, "location",

@@ -49,8 +49,22 @@ static bool trial_has_booted(struct boot_trial *trial)
                            AGENT_ANSWER_MS, NULL, &ignored) == 0;
 }
 
+static int trial_make_temporary(struct machine_config *config, void *opaque, struct error *err)
+{
+    config->temporary = true;
+    return 0;
+}
+
 static int trial_await_boot(struct boot_trial *trial, struct error *err)
 {
+    // Schedules leave temporary machines out. If the copy had started as one, its console's output
+    // would disappear with its end.
+    auto_config struct machine_config config;
+    if (machine_config_init(&config))
+        return error_set(err, ENOMEM, "out of memory");
+    if (saved_machine_edit(trial->options->common.runtime_dir, trial->name, &config,
+                           trial_make_temporary, NULL, err))
+        return -err->code;
     const uint64_t deadline = clock_monotonic_ns() + trial->options->timeout_ns;
     for (;;) {
         const bool has_ended = machine_client_await_end(&trial->dir, trial->name, POLL_MS);
@@ -72,10 +86,13 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
 static int trial_run(struct boot_trial *trial, struct error *err)
 {
     const char *runtime_dir = trial->options->common.runtime_dir;
+    // The timeout ends the copy if this command is killed.
+    const struct start_request request = {.runtime_dir = runtime_dir,
+                                          .timeout_ns = trial->options->timeout_ns +
+                                                        BOOT_SECONDS * NSEC_PER_SEC};
     struct error why = {0};
     int r =
-        machine_spawn_saved(trial->name, &(struct start_request){.runtime_dir = runtime_dir},
-                            &why) == STATUS_OK
+        machine_spawn_saved(trial->name, &request, &why) == STATUS_OK
             ? trial_await_boot(trial, err)
             : error_set(err, EIO, "the backup's data is intact, but the machine doesn't start: %s",
                         why.message);

@@ -71,7 +71,7 @@ static void backup_timer_escape(FILE *out, const char *text)
     }
 }
 
-static void backup_timer_put_directory(FILE *out, const char *variable, const char *path)
+static void backup_timer_put_path(FILE *out, const char *variable, const char *path)
 {
     char real[PATH_MAX];
     if (!path && !(path = backup_timer_variable(variable)))
@@ -84,6 +84,9 @@ static void backup_timer_put_directory(FILE *out, const char *variable, const ch
 // Returns the service's text, which the caller frees, or NULL.
 static char *backup_timer_describe_service(const char *runtime_dir)
 {
+    // The service must find the machines, and reach the repository as this command has done.
+    static const char *const inherited[] = {"FERRY_DATA_DIR",  "XDG_DATA_HOME", "HOME",
+                                            "XDG_CONFIG_HOME", "RCLONE_CONFIG", "SSL_CERT_FILE"};
     char program[PATH_MAX], *text = NULL;
     size_t length;
     FILE *out = realpath(PROGRAM_SELF, program) ? open_memstream(&text, &length) : NULL;
@@ -92,10 +95,9 @@ static char *backup_timer_describe_service(const char *runtime_dir)
     fputs(UNIT_HEAD "After=network-online.target remote-fs.target "
                     "ferry-machines.service\n\n[Service]\nType=oneshot\n",
           out);
-    backup_timer_put_directory(out, "FERRY_RUNTIME_DIR", runtime_dir);
-    backup_timer_put_directory(out, "FERRY_DATA_DIR", NULL);
-    backup_timer_put_directory(out, "XDG_DATA_HOME", NULL);
-    backup_timer_put_directory(out, "HOME", NULL); // for the configuration of ssh and rclone
+    backup_timer_put_path(out, "FERRY_RUNTIME_DIR", runtime_dir);
+    for (size_t i = 0; i < sizeof(inherited) / sizeof(inherited[0]); i++)
+        backup_timer_put_path(out, inherited[i], NULL);
     fputs("ExecStart=\"", out);
     backup_timer_escape(out, program);
     fputs("\" backup schedule run\n", out);

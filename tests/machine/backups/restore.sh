@@ -28,6 +28,7 @@ says "a guest without a login prompt fails it" 1 "*--timeout passed*login:*" fer
 ferry backup verify web --boot 2>"$work/trial" &
 await sh -c 'ferry ps | grep ^verify-'
 check "a trial has no network" jq -e '.nets | all(.kind == "none")' "$machines"/verify-*/description.json
+check "and is temporary, so that no schedule backs it up" await jq -e .temporary "$machines"/verify-*/description.json
 kill $! && wait $! 2>/dev/null
 check "no trial remains, even after a signal" json_is 'map(.name) | sort == ["two", "web"]' ferry ps -a
 
@@ -65,6 +66,7 @@ says "a replaced map would hide its writes" 1 "*map of*no longer the file*" ferr
 unsaved=$(ferry run "$GUEST" --detach --append test=idle --memory 32M --disk "$work/changed")
 check "a machine without a saved description is backed up" ferry backup "$unsaved" --to "$repository"
 check "with its disk" restic_has "$work/changed"
+says "but gets no schedule" 1 "*--name*" ferry backup schedule "$unsaved" --no-timer --to "$repository"
 
 mkdir "$work/small" && mount -t tmpfs -o size=1600K,mode=700 none "$work/small"
 at_exit 'umount "$work/small"'

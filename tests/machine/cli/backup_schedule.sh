@@ -28,7 +28,9 @@ touch "$work/no-systemd"
 says "without systemd, it is refused" 1 "*--no-timer*" schedule --all
 check "and leaves nothing" eval 'has_no_units && test "$(ferry backup schedule ls --format json | jq length)" = 0'
 rm "$work/no-systemd"
+export SSL_CERT_FILE="$work/ca.pem"
 says "a schedule is added" 0 "all machines of this host*" schedule --all --keep 1
+check "its service trusts the same CA" grep -q "SSL_CERT_FILE=$work/ca.pem" "$work"/systemd/system/*.service
 check "its timer is enabled" grep -q 'enable --now ferry-backup.*timer' "$work/calls"
 require "a later machine is stopped" eval 'run db idle --disk "$work/db.img,size=1M" && ferry kill db'
 check "and gets a schedule of its own" schedule add db
