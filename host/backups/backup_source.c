@@ -2,10 +2,7 @@
 
 #include <fcntl.h>
 #include <inttypes.h>
-#include <linux/ioprio.h>
-#include <sched.h>
 #include <sys/param.h>
-#include <sys/syscall.h>
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
@@ -13,6 +10,7 @@
 #include "devices/block/block_incomplete.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "host/backups/backup_priority.h"
 #include "host/backups/source_internal.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/saved_changes.h"
@@ -321,23 +319,12 @@ static int backup_source_copy_stopped(struct backup_source *source, struct error
     return r ? r : backup_source_round(source, err);
 }
 
-// This thread doesn't preempt a guest when it wakes up, and its reads come last. A policy that the
-// user has chosen stays.
-static void backup_source_yield_to_guests(void)
-{
-    if (sched_getscheduler(0) == SCHED_OTHER)
-        sched_setscheduler(0, SCHED_BATCH, &(struct sched_param){0});
-    if (IOPRIO_PRIO_CLASS(syscall(SYS_ioprio_get, IOPRIO_WHO_PROCESS, 0)) == IOPRIO_CLASS_NONE)
-        syscall(SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0,
-                IOPRIO_PRIO_VALUE(IOPRIO_CLASS_BE, IOPRIO_BE_NR - 1));
-}
-
 int backup_source_copy(struct backup_source *source, const struct backup_source_options *options,
                        struct error *err)
 {
     struct backup_reading *b = source->reading;
     b->options = options;
-    backup_source_yield_to_guests();
+    backup_priority_yield();
     int r = b->client ? source_running_copy(source, err) : backup_source_copy_stopped(source, err);
     return r ? r : backup_source_check_unchanged(b, err);
 }

@@ -93,7 +93,8 @@ static char *backup_timer_describe_service(const char *runtime_dir)
     if (!out)
         return NULL;
     fputs(UNIT_HEAD "After=network-online.target remote-fs.target "
-                    "ferry-machines.service\n\n[Service]\nType=oneshot\n",
+                    "ferry-machines.service\n\n[Service]\nType=oneshot\n"
+                    "Nice=10\nCPUWeight=10\nIOSchedulingPriority=7\n",
           out);
     backup_timer_put_path(out, "FERRY_RUNTIME_DIR", runtime_dir);
     for (size_t i = 0; i < sizeof(inherited) / sizeof(inherited[0]); i++)

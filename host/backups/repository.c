@@ -138,7 +138,8 @@ static int repository_call(struct repository *repository, enum restic_operation 
 
 // ---- opening ----
 
-static int repository_start_helper(struct repository *repository, struct error *err)
+static int repository_start_helper(struct repository *repository, enum repository_use use,
+                                   struct error *err)
 {
     const struct backup_target *target = &repository->target;
     const bool is_directory = *target->location == '/';
@@ -157,7 +158,8 @@ static int repository_start_helper(struct repository *repository, struct error *
         return error_set_errno(err, errno, "allocating memory for a backup");
     repository->shared = shared;
     hex_parse(target->key, &repository->shared->derived, sizeof(struct restic_key));
-    struct restic_arguments arguments = {.server = repository->route.server};
+    struct restic_arguments arguments = {.server = repository->route.server,
+                                         .has_low_priority = use == REPOSITORY_WRITE};
     snprintf(arguments.password, sizeof(arguments.password), "%s", target->password);
     return restic_helper_start(&arguments, memory, directory, &repository->socket, err);
 }
@@ -198,7 +200,7 @@ int repository_open(struct repository **out, const struct backup_target *target,
         .target = *target, .observer = observer ? observer : &silent, .socket = -1};
     int r = backup_route_open(&repository->route, &repository->target, err);
     if (!r)
-        r = repository_start_helper(repository, err);
+        r = repository_start_helper(repository, use, err);
     if (!r)
         r = repository_call(repository, RESTIC_OPEN, NULL, NULL, err);
     if (r == -ENOENT)

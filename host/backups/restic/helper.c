@@ -10,6 +10,7 @@
 #include "base/net/curl_library.h"
 #include "base/sandbox/helper_process.h"
 #include "base/wait_ready.h"
+#include "host/backups/backup_priority.h"
 #include "host/backups/restic/lock.h"
 #include "host/backups/restic/tree.h"
 
@@ -352,7 +353,6 @@ static int restic_helper_start_threads(struct restic_helper *helper, struct erro
     // Two more than there are CPUs, because some threads wait for the storage.
     const int wanted =
         sched_getaffinity(0, sizeof(cpus), &cpus) ? THREADS_LIMIT : CPU_COUNT(&cpus) + 2;
-    sched_setscheduler(0, SCHED_BATCH, &(struct sched_param){0}); // waking up preempts no guest
     for (int i = 0; i < wanted && i < THREADS_LIMIT; i++) {
         int code = pthread_create(&thread, NULL, restic_helper_serve, helper);
         if (code)
@@ -394,6 +394,15 @@ static int restic_helper_run(void *opaque, struct error *err)
     return r;
 }
 
+static int restic_helper_prepare(const struct restic_arguments *arguments, struct error *err)
+{
+    if (arguments->has_low_priority)
+        backup_priority_lower();
+    else
+        backup_priority_yield();
+    return restic_codec_load(err);
+}
+
 static int restic_helper_prepare_directory(void *arguments, struct error *err)
 {
     static const struct sandbox_readable nothing[] = {{0}};
@@ -401,13 +410,13 @@ static int restic_helper_prepare_directory(void *arguments, struct error *err)
                                            .has_file_tree = true,
                                            .readable = nothing,
                                            .capabilities = UINT64_C(1) << CAP_DAC_OVERRIDE};
-    int r = restic_codec_load(err);
+    int r = restic_helper_prepare(arguments, err);
     return r ? r : helper_enter_sandbox(&allowed, err);
 }
 
 static int restic_helper_prepare_server(void *arguments, struct error *err)
 {
-    int r = restic_codec_load(err);
+    int r = restic_helper_prepare(arguments, err);
     return r ? r : curl_library_enter_sandbox(err);
 }
 

@@ -212,6 +212,8 @@ def meet_servers():
     process = start(f"backup web --to {REST}")
     wait_until(hung.is_set, "the pack")
     check("a running backup has a lock", len(files("locks")) == 1)
+    writer = int(subprocess.check_output(["pgrep", "-nf", f"^ferry-repo-rest --helper-of {process.pid}$"]))
+    check("and a low priority", os.getpriority(os.PRIO_PROCESS, writer) >= 10)
     process.kill()
     process.wait()
     wait_until(lambda: not files("locks"), "the helper of a killed command to remove its lock")
