@@ -159,7 +159,7 @@ static int repository_start_helper(struct repository *repository, enum repositor
     repository->shared = shared;
     hex_parse(target->key, &repository->shared->derived, sizeof(struct restic_key));
     struct restic_arguments arguments = {.server = repository->route.server,
-                                         .has_low_priority = use == REPOSITORY_WRITE};
+                                         .is_writer = use == REPOSITORY_WRITE};
     snprintf(arguments.password, sizeof(arguments.password), "%s", target->password);
     return restic_helper_start(&arguments, memory, directory, &repository->socket, err);
 }

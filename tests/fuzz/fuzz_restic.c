@@ -9,7 +9,8 @@ static void fuzz_index(struct byte_reader in)
 {
     // The storage has one pack, whose ID is zero.
     struct restic_index index = {.packs = {calloc(1, sizeof(struct restic_entry)), 1, 1}};
-    index.packs.entries->size = UINT32_MAX;
+    index.packs.entries->size = 1 << 20;
+    index.is_for_writing = true;
     restic_index_parse(&index, &in);
     for (const struct restic_blob *blob = index.blobs; blob && blob < index.blobs + index.count;
          blob++)

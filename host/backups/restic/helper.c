@@ -142,6 +142,7 @@ static int restic_serve_list(struct restic_job *job, struct error *err)
 static int restic_serve_index(struct restic_job *job, struct error *err)
 {
     struct restic_index *index = &job->helper->blobs.index;
+    index->is_for_writing = job->helper->arguments->is_writer;
     int r = restic_index_load(index, &job->session, err);
     return r ? r : restic_job_write(job, json_pack("{s:s}", "damage", index->damage.message), err);
 }
@@ -396,7 +397,7 @@ static int restic_helper_run(void *opaque, struct error *err)
 
 static int restic_helper_prepare(const struct restic_arguments *arguments, struct error *err)
 {
-    if (arguments->has_low_priority)
+    if (arguments->is_writer)
         backup_priority_lower();
     else
         backup_priority_yield();

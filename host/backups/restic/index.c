@@ -5,6 +5,7 @@
 #include "host/backups/restic/scan.h"
 
 enum { INDEX_FILE_LIMIT = 256 << 20, BLOBS_LIMIT = 1 << 28, FIRST_TABLE_SIZE = 1024 };
+enum { ENTRY_SIZE = 37, COMPRESSED_ENTRY_SIZE = 41 }; // bytes for a blob in its pack's header
 
 // Returns the blob's entry, or the empty one where it belongs.
 static uint32_t *index_probe(const struct restic_index *index, const struct restic_id *id,
@@ -50,6 +51,13 @@ int restic_index_add(struct restic_index *index, const struct restic_blob *blob)
     index->blobs[index->count++] = *blob;
     *entry = (uint32_t)index->count;
     return 0;
+}
+
+// Only the last blob can be removed, because no search for another blob passes its entry.
+static void index_remove_last(struct restic_index *index)
+{
+    const struct restic_blob *blob = &index->blobs[--index->count];
+    *index_probe(index, &blob->id, blob->is_tree) = 0;
 }
 
 void restic_index_free(struct restic_index *index)
@@ -102,6 +110,8 @@ static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
 {
     char name[RESTIC_ID_TEXT_SIZE];
     const struct restic_entry *pack = index_find_pack(index, *in);
+    const size_t count_before = index->count;
+    uint64_t size = RESTIC_OVERHEAD + sizeof(uint32_t); // of a pack without blobs
     for (scan_expect(in, '{'); scan_next(in, '}');) {
         if (!pack || !scan_key(in, "blobs")) {
             scan_skip_member(in);
@@ -110,13 +120,19 @@ static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
         for (scan_expect(in, '['); scan_next(in, ']');) {
             struct restic_blob blob = index_parse_blob(in);
             blob.pack = (uint32_t)(pack - index->packs.entries);
-            if ((uint64_t)blob.offset + blob.length > pack->size)
-                error_set(&index->damage, EBADMSG, "data/%s is damaged (too short)",
-                          restic_id_format(&pack->id, name));
-            else if (!in->failed && restic_index_add(index, &blob) == -ENOMEM)
+            size +=
+                (uint64_t)blob.length + (blob.plain_length ? COMPRESSED_ENTRY_SIZE : ENTRY_SIZE);
+            if (!in->failed && (uint64_t)blob.offset + blob.length <= pack->size &&
+                restic_index_add(index, &blob) == -ENOMEM)
                 return -ENOMEM;
         }
     }
+    if (!pack || size <= pack->size)
+        return 0;
+    error_set(&index->damage, EBADMSG, "data/%s is damaged (too short)",
+              restic_id_format(&pack->id, name));
+    while (index->is_for_writing && index->count > count_before)
+        index_remove_last(index);
     return 0;
 }
 

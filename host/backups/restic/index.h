@@ -20,6 +20,7 @@ struct restic_index {
     size_t count, capacity;
     uint32_t *table; // a hash table of positions in `blobs`, plus 1
     size_t table_size;
+    bool is_for_writing; // leaves out all of a pack that is cut off, as a repair would
     struct error damage; // about an index file or a pack whose blobs were left out
 };
 

@@ -67,7 +67,7 @@ struct restic_shared {
 struct restic_arguments {
     struct restic_server server; // unused for a directory
     char password[256];
-    bool has_low_priority;
+    bool is_writer;
 };
 
 // Starts the helper for the directory, or with -1 for the server. `memory` is a file with a struct

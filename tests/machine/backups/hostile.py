@@ -75,11 +75,14 @@ def damage_each_file():
 
 
 def back_up_after_damage():
-    os.truncate(files("data")[-1], 1 << 20)
+    pack = files("data")[-1]
+    os.truncate(pack, 1 << 20)
     says("a backup doesn't build on a pack that is cut off", 0, "needs a repair.*too short", BACKUP)
     says("so it is intact", 0, "is intact", VERIFY)
+    pack.unlink()
+    says("also without the rest of that pack", 0, "is intact", VERIFY)
     reset()
-    files("data")[-1].write_bytes(bytes(files("data")[-1].stat().st_size))
+    pack.write_bytes(bytes(pack.stat().st_size))
     says("nor on a pack that it has found damaged", 1, "move that file", BACKUP)
 
 
