@@ -1,6 +1,8 @@
 #include "cli/cluster/vm_clone.h"
 
+#include <signal.h>
 #include <stdio.h>
+#include <unistd.h>
 
 #include "base/clock.h"
 #include "base/json_fields.h"
@@ -48,6 +50,16 @@ static int vm_clone_undo(const struct common_options *common, const json_t *clon
     return error_prefix(err, "no clone was made");
 }
 
+// On a single host, an interruption removes the clones. Here it only ends the wait.
+static void vm_clone_on_interrupt(int number)
+{
+    static const char text[] = "\nThe cluster goes on starting the clones: `ferry vm ls` shows "
+                               "them, and `ferry vm delete` removes them.\n";
+    (void)!write(STDERR_FILENO, text, sizeof(text) - 1);
+    signal(number, SIG_DFL);
+    raise(number);
+}
+
 int vm_clone(const struct common_options *common, json_t *params, struct error *err)
 {
     json_auto_t *owned = params, *result = NULL;
@@ -56,6 +68,8 @@ int vm_clone(const struct common_options *common, json_t *params, struct error *
     int r = vm_clone_create(common, owned, &result, err);
     if (r)
         return r;
+    signal(SIGINT, vm_clone_on_interrupt);
+    signal(SIGTERM, vm_clone_on_interrupt);
     const json_t *clones = json_object_get(result, "clones"),
                  *notes = json_object_get(result, "notes");
     for (size_t i = 0; i < json_array_size(clones) && !r; i++)
