@@ -201,7 +201,9 @@ int backup_job_start(struct api_call *call, const char *subject, const struct re
 static json_t *backup_job_describe_machine(const struct machine_record *machine)
 {
     json_auto_t *description = json_loads(machine->description, 0, NULL);
-    json_object_del(json_object_get(json_object_get(description, "image"), "seed"), "user_data");
+    json_t *image = json_object_get(description, "image");
+    json_object_del(json_object_get(image, "seed"), "user_data");
+    json_object_del(image, "copy"); // a tenant must not learn the operators' repository
     return json_pack("{s:O*, s:o*, s:s, s:b}", "settings", description, "placement",
                      machine->placement ? json_loads(machine->placement, 0, NULL) : NULL, "restart",
                      cluster_restart_name(machine->restart), "ha", !machine->no_ha);

@@ -14,11 +14,13 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "host/disks/inventory.h"
 #include "host/pools/pools.h"
 #include "vmm/config/guest_hardware.h"
 
 // Starts and takeovers that are under way can still raise the epoch of a deleted machine.
 enum { EPOCH_MARGIN = 1000 };
+enum { UNCOUNTED_SIZE = 4 << 20 };
 
 int backup_restore_note_deletion(struct api_call *call, const struct machine_entry *entry,
                                  struct change *change)
@@ -102,11 +104,13 @@ struct restoring {
     json_t *notes;
 };
 
-// A machine whose restore has failed may get another backup, since it hasn't written anything.
+// A machine whose restore has failed may get another backup, since it hasn't written anything. The
+// records of a restored cluster can't prove that.
 static bool restore_may_replace(const struct record_view *view, const struct machine_entry *entry)
 {
     json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
-    const bool has_failed = !entry->owner.ran && entry->owner.stage == OWNER_NONE &&
+    const bool has_failed = !view->settings.held && !entry->owner.ran &&
+                            entry->owner.stage == OWNER_NONE &&
                             json_object_get(cluster_copy_of(description), "location");
     return has_failed || backup_judge_disks(view, entry) == DISKS_LOST;
 }
@@ -375,6 +379,21 @@ static int restore_plan_disks(const struct restoring *restoring, struct copy_pla
                 : 0;
 }
 
+// Whoever writes a backup chooses the sizes of its read-only disks, its kernel and its seed. So
+// they count for the quota, too, unless they are as small as those of a machine from an image.
+static void restore_plan_extra_size(const struct restoring *restoring, struct copy_plan *plan)
+{
+    const json_t *file;
+    uint64_t size = 0;
+    size_t i;
+    json_array_foreach (json_object_get(plan->copy, "files"), i, file) {
+        if (!inventory_is_disk_name(json_field_text(file, "name")))
+            size += json_field_number(restoring->files, json_field_text(file, "file"));
+    }
+    if (size > UNCOUNTED_SIZE)
+        json_object_set_new(plan->copy, "extra_size", json_integer((json_int_t)size));
+}
+
 static int restore_plan(const struct restoring *restoring, struct copy_plan *plan,
                         struct error *err)
 {
@@ -401,10 +420,37 @@ static int restore_plan(const struct restoring *restoring, struct copy_plan *pla
                                      restoring->repository.value.repository.location, "machine",
                                      json_field_text(restoring->summary, "uuid"), "id",
                                      json_field_text(restoring->summary, "id")));
-    return restore_plan_disks(restoring, plan, err);
+    int r = restore_plan_disks(restoring, plan, err);
+    restore_plan_extra_size(restoring, plan);
+    return r;
 }
 
 // ---- its records ----
+
+// Tells the user about the disks that have survived their machine's host, or that the backup lacks.
+static void restore_note_former_disks(const struct restoring *restoring)
+{
+    const struct host_entry *here =
+        record_view_host(&restoring->call->view, restoring->call->api->host);
+    json_auto_t *facts = here ? json_loads(here->host.facts, 0, NULL) : NULL;
+    json_auto_t *description = restore_describe(restoring);
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+        const char *id = json_field_text(disk, "id"), *path = json_field_text(disk, "path");
+        json_auto_t *file = json_sprintf("%s.raw", id);
+        if (!json_object_get(restoring->files, json_string_value(file)))
+            json_array_append_new(
+                restoring->notes,
+                json_sprintf("the backup lacks %s, so '%s' is detached", id, path));
+        else if (!json_is_true(json_object_get(disk, "read_only")) &&
+                 json_is_true(json_object_get(facts_find_pool(facts, path), "shared")))
+            json_array_append_new(
+                restoring->notes,
+                json_sprintf("%s is restored, too. Its newer data stays in '%s', which is detached",
+                             id, path));
+    }
+}
 
 // The new epoch, without a `kept_epoch`, ends a paused process that the old host may still have.
 static int restore_fill_replacement(struct restoring *restoring, struct change *change)
@@ -434,6 +480,8 @@ static int restore_fill_replacement(struct restoring *restoring, struct change *
     owner->epoch = (entry->owner.epoch > first ? entry->owner.epoch : first) + 1;
     cleanup_hosts_add_owner(&call->view, &owner->pending_cleanup, &entry->owner);
     change_remove(change, RECORD_STATE, entry->uuid);
+    if (entry->owner.ran)
+        restore_note_former_disks(restoring);
     json_decref(call->result);
     call->result = json_pack("{s:s, s:s, s:s}", "uuid", entry->uuid, "name", machine->name,
                              "tenant", machine->tenant);

@@ -175,6 +175,8 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
                                      json_field_text(cloning->template, "host"), "state",
                                      json_object_get(state, "path"), "preload",
                                      json_object_get(cloning->call->params, "preload")));
+    json_object_set(plan->copy, "extra_size",
+                    json_object_get(cluster_copy_of(cloning->description), "extra_size"));
     json_array_clear(cloning->notes);
     if (state && !config->guest_program)
         json_array_append_new(

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "cluster/records/facts.h"
 #include "cluster/worker/cluster_copy.h"
@@ -110,14 +111,14 @@ static void quota_add(json_t *use, const char *key, uint64_t amount)
 }
 
 // Returns the size of all disks that a machine can write, as far as its description states the
-// sizes. Sets `unknown` if a size is missing.
+// sizes, and of the other files that were copied for it. Sets `unknown` if a size is missing.
 static uint64_t disk_size(const json_t *description, bool *unknown)
 {
     // The first disk of a machine from an image is made for it, with this size.
     const json_t *image =
         cluster_copy_of(description) ? NULL : json_object_get(description, "image");
     const json_t *disk;
-    uint64_t sum = 0;
+    uint64_t sum = json_field_number(cluster_copy_of(description), "extra_size");
     size_t i;
     json_array_foreach (json_object_get(description, "disks"), i, disk) {
         if (json_is_true(json_object_get(disk, "read_only")))

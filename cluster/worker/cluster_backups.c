@@ -64,7 +64,8 @@ struct backup_worker {
     struct backup_target target;
     struct snapshot_op op;
     json_t *summary, *notes;
-    uint64_t reported_ns;
+    uint64_t reported_ns, asked_ns;
+    bool gives_way; // the stopped machine needs its disks
 };
 
 // Takes ownership of `report`. Without a last report, the job counts as interrupted.
@@ -94,6 +95,24 @@ static void backup_worker_note(void *opaque, const char *text)
         json_array_append_new(worker->notes, json_string(text));
 }
 
+// The backup of a stopped machine locks its disks, perhaps for hours. That must not delay a start,
+// above all after the loss of a host.
+static bool backup_worker_must_give_way(void *opaque)
+{
+    struct backup_worker *worker = opaque;
+    json_auto_t *machine = NULL;
+    if (worker->op.client || worker->gives_way ||
+        clock_monotonic_ns() - worker->asked_ns < NSEC_PER_SEC)
+        return worker->gives_way;
+    cluster_backups_call_daemon(
+        json_field_text(worker->request, "runtime_dir"), "vm.show",
+        json_pack("{s:s}", "name", json_field_text(worker->request, "subject")), &machine,
+        &(struct error){0});
+    worker->asked_ns = clock_monotonic_ns();
+    worker->gives_way = strcmp(json_field_text(machine, "state"), "starting") == 0;
+    return worker->gives_way;
+}
+
 static int backup_worker_freeze(void *opaque, struct error *err)
 {
     return snapshot_op_freeze(&((struct backup_worker *)opaque)->op, err);
@@ -120,9 +139,14 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
         .buffer_size = json_field_number(options, "buffer"),
         .freeze = backup_worker_freeze,
         .thaw = backup_worker_thaw,
-        .observer = {backup_worker_progress, backup_worker_note, .opaque = worker},
+        .observer = {backup_worker_progress, backup_worker_note, backup_worker_must_give_way,
+                     worker},
     };
-    return backup_make(&request, &worker->summary, err);
+    int r = backup_make(&request, &worker->summary, err);
+    return r && worker->gives_way
+               ? error_set(err, EAGAIN,
+                           "the machine is starting, so the backup is incomplete: try again")
+               : r;
 }
 
 static int backup_worker_save_machine(struct backup_worker *worker, json_t *machine,

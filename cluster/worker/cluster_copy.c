@@ -58,6 +58,10 @@ static int cluster_copy_from_backup(struct copying *copying, const char *file, i
          backup_open(&copying->backup, &copying->target, json_field_text(copy, "machine"),
                      json_field_text(copy, "id"), err)))
         return -err->code;
+    // Operators write descriptions, and only administrators may read the cluster's records.
+    if (!copying->backup.record)
+        return error_set(err, EPERM,
+                         "the backup has a cluster's records, which no machine may get");
     copying->backup.observer =
         (struct backup_observer){.progress = cluster_copy_show_progress, .opaque = copying};
     return backup_extract(&copying->backup, file, to, err);

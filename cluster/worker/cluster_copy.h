@@ -4,6 +4,7 @@
 //   directory    the new directory for the files
 //   files        each has its "name" there, and its source: a "path", or a "file" of the backup
 //   new_seed     write a seed as "image" describes it
+//   extra_size   for the quota: the bytes of the files that aren't writable disks
 //   location, machine, id   the backup
 //   template, host          the clone's template (cluster_templates.h), and the host that made it
 //   state, preload          the template's memory, as the machine's record names it for the start

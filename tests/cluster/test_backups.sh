@@ -44,6 +44,12 @@ check "an operator adds a schedule" quiet as olga backup schedule --all --every 
 check "which includes the cluster's records" eval 'await nothing_is_due && await has_backups cluster-records 1'
 check "in the form for ferry cluster restore" eval 'quiet on 2 backup restore cluster-records -o "$work/records" &&
     test "$(head -c 8 "$work/records")" = FERRYBAK && grep -aq "$uuid" "$work/records"'
+spy=$(on 1 backup ls cluster-records --format json | jq -c --arg nas "$nas" --arg guest "$guest" '.[0] |
+    {memory: 33554432, cpus: 1, kernel: $guest, disks: [{path: "data:spy-12345678/disk"}], image: {copy: {
+        id, machine, location: $nas, directory: "data:spy-12345678", files: [{name: "disk", file: "cluster.backup"}]}}}')
+quiet on 1 api vm.create name=spy "description=$spy"
+check "which no description gets as a disk" await eval 'machine_field spy reason | grep "no machine may get"'
+quiet on 1 vm delete spy --wait
 first=$(status db id)
 make_old db
 check "a backup that is due is made" eval 'await nothing_is_due && test "$(status db id)" != "$first"'
@@ -70,6 +76,7 @@ check "with its UUID and address" test "$(machine_field db uuid) $(mac_of db)" =
 quiet on 1 cluster undrain h1
 
 # ---- its host is lost ----
+quiet on 1 device add db --disk data:1M
 scribble db
 newer=$(disk_of db)
 cp "$newer" "$work/newer"
@@ -79,7 +86,8 @@ says "ferry vm why names the backup and the command" 0 \
     "*newest backup is $(status db 'id[:8]')*declare-dead h2 && ferry vm backup restore db --from $nas" on 1 vm why db
 says "a silent host isn't enough" 1 "*may come back with host 'h2'*" on 1 vm backup restore db --from "$nas"
 quiet on 1 cluster declare-dead h2 --yes 2>/dev/null
-check "after the declaration, the machine starts from its backup" quiet on 1 vm backup restore db --from "$nas"
+says "after the declaration, the machine starts from its backup" 0 "*lacks disk2, so 'data:db-*' is detached*" \
+    on 1 vm backup restore db --from "$nas"
 check "as the same machine" test "$(machine_field db uuid) $(host_of db)" = "$uuid 1"
 check "with the backup's data" cmp "$work/saved" "$(disk_of db)"
 host_boot 2

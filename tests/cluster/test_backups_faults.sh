@@ -52,6 +52,25 @@ ferryd_kill 2
 kill -CONT "$process"
 ferryd_start 2
 check "a job outlives ferryd" eval 'await has_no_job solo && test "$(status solo good_ms)" -gt 0'
+require "a machine has a large disk" create large idle --disk data:256M
+quiet on 1 vm kill large
+head -c 256M /dev/urandom 1<>"$(disk_of large)"
+stall_job() { # as soon as it reads the disk
+    stalled=$(pgrep --ns "$(ferryd_pid 2)" --nslist pid -r R,S,D -ox ferry-job) &&
+        grep -qa progress "/proc/$stalled/fd/3" && kill -STOP "$stalled"
+}
+tests/lib/restic_repository.py "$work/slow" "$(cat "$work/password")" && add "$work/slow"
+quiet on 1 api vm.backup.create name=large "location=$work/slow"
+check "the backup of the stopped machine is slow" await stall_job
+quiet on 1 vm start large
+await eval 'machine_field large reason | grep "in use"'
+sleep 1 # the job asks ferryd once a second
+kill -CONT "$stalled"
+check "the machine starts" await machine_is large running
+await has_no_job large
+says "because the backup gives way" 0 "the machine is starting*" status large failure
+quiet on 1 vm delete large --wait
+quiet on 1 backup repository rm "$work/slow"
 mv "$nas" "$nas.away"
 says "a missing repository fails a backup" 1 "*$nas*" on 1 backup solo --to "$nas"
 check "and isn't made again" test ! -e "$nas"
@@ -80,6 +99,11 @@ check "it doesn't learn where operators keep backups" eval '! as ada api vm.back
 check "it restores a copy" quiet as ada backup restore box --name copy
 check "with a new seed" grep -aq "$(machine_field acme/copy uuid)" "$(disk_of acme/copy 1)"
 says "within its quota" 1 "*limit of tenant 'acme' for disk*" as ada backup restore box --name third
+truncate -s 6M "$work/cd"
+quiet alone run --kernel "$guest" --append test=idle --memory 32M --disk "$work/cd,ro,format=raw" --name cd -d
+quiet alone kill cd
+quiet alone backup cd --to "$work/acme" --password-file "$work/password" 2>/dev/null
+says "which counts read-only disks" 1 "*limit of tenant 'acme' for disk*" as ada backup restore cd --pool near
 quiet on 1 cluster undrain h1
 check "a restored machine migrates with its local disks" quiet on 1 vm migrate acme/copy --wait
 
