@@ -126,4 +126,4 @@ renew_cards
 # The new identity must also survive a reset.
 sync -f /etc /var
 # journalctl finds the journal by the machine ID.
-! has_systemd || systemctl --no-block try-restart systemd-journald.service
+! has_systemd || systemctl --no-block try-restart systemd-journald.service || :
