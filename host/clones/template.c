@@ -287,7 +287,7 @@ static int template_of_snapshot(struct clone_template *t, const struct template_
         return r;
     const bool has_memory = source.has_memory && !request->disks_only;
     json_auto_t *key = template_key_of_snapshot(&source, has_memory);
-    auto_close int turn = template_lock_key(t, key, F_OFD_SETLKW);
+    __attribute__((unused)) auto_close int turn = template_lock_key(t, key, F_OFD_SETLKW);
     if (template_search(t, key))
         return 0;
     r = template_create_directory(t, request, err);
