@@ -6,6 +6,7 @@ security=
 . tests/lib/cluster_copies.sh
 echo "a very secret password" >"$work/password"
 echo --metrics 10.77.0.1:7002 >>"$work/facts1"
+lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # with 2 s, migrations fail on a busy computer
 require "two hosts form a cluster" hosts_start 2 1
 nas=$work/nas
 tests/lib/restic_repository.py "$nas" "$(cat "$work/password")"
@@ -39,7 +40,7 @@ says "nor chooses a directory" 1 "*has no repository*" as olga backup db --to "$
 says "but lists the backups" 0 "*db*$nas*" as olga backup ls db
 
 # ---- a schedule ----
-quiet on 1 vm migrate db --wait
+check "the machine migrates" quiet on 1 vm migrate db --wait
 check "an operator adds a schedule" quiet as olga backup schedule --all --every day --at "$(date -d +12hours +%R)" --keep 1 --to "$nas"
 check "which includes the cluster's records" eval 'await nothing_is_due && await has_backups cluster-records 1'
 check "in the form for ferry cluster restore" eval 'quiet on 2 backup restore cluster-records -o "$work/records" &&
