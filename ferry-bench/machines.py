@@ -11,6 +11,7 @@ from errors import Failure
 SNAPSHOT = "ready"
 BOOT_TIMEOUT = "30m"
 END_SECONDS = 30
+DISK_OPTIONS = ("--disk-size=", "--user=", "--user-data=")  # their effects stay on the disk of the set-up
 
 
 def last_words(text):
@@ -53,7 +54,8 @@ class Machines:
         return json.loads(self.call(*words, "--format=json"))
 
     def own_names(self, *listing):
-        return [each["name"] for each in self.ask(*listing) if each["name"].startswith(self.prefix)]
+        """Images with equal contents are one entry with several names."""
+        return [name for each in self.ask(*listing) for name in each.get("names", [each["name"]]) if name.startswith(self.prefix)]
 
     def name_for(self, kind, *contents):
         return f"{self.prefix}{kind}{hashlib.sha256(json.dumps(contents).encode()).hexdigest()[:8]}"
@@ -72,8 +74,9 @@ class Machines:
         return self.own_names("ps", "--all"), self.own_names("image", "ls")
 
     def run_scripts(self, name, combination, kind):
+        timeout = combination["timeout"] if kind == "prepare" else []
         for script in combination[kind]:
-            self.call("exec", *combination["environment"], name, "--", "sh", "-c", script, what=f"--{kind}")
+            self.call("exec", *combination["environment"], *timeout, name, "--", "sh", "-c", script, what=f"--{kind}")
 
     def boot(self, name, image, combination, inputs):
         """Returns the path of the image's disk."""
@@ -87,7 +90,8 @@ class Machines:
 
     def set_up(self, combination, digests):
         """Returns an image of the disk after --setup. Only an image can boot with any options of `ferry run`."""
-        name = self.name_for("s", *(combination[key] for key in ("image", "inputs", "setup")))
+        name = self.name_for("s", *(combination[key] for key in ("image", "inputs", "setup", "environment")),
+                             [word for word in combination["machine_options"] if word.startswith(DISK_OPTIONS)])
         if name in self.own_names("image", "ls"):
             return name
         self.announce("running the set-up")

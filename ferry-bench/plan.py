@@ -53,14 +53,15 @@ def read_parameters(request):
         check_unique(f"in the parameter {name}, the value", values)
         if not re.fullmatch(r"[\w-]+", name) or name == "machine":
             raise UsageError(f"a parameter can't have the name '{name}'")
-        if name not in request["run-options"] and not mentions(request, name, "arguments options command setup prepare at"):
+        if name not in request["run-options"] and not mentions(request, name):
             raise UsageError(f"the parameter '{name}' has no effect: name an option of `ferry run` that applies to clones, "
                              f"or write {{{name}}} in the command")
     return dict(lists)
 
 
-def mentions(request, parameter, keys):
-    return f"{{{parameter}}}" in json.dumps([request.get(key) for key in keys.split()], ensure_ascii=False)
+def mentions(request, parameter):
+    keys = ("arguments", "options", "command", "setup", "prepare", "at")
+    return f"{{{parameter}}}" in json.dumps([request.get(key) for key in keys], ensure_ascii=False)
 
 
 def option_words(request, options):
@@ -89,8 +90,9 @@ def combine(request, values):
         return re.sub(r"\{([\w-]+)\}", lambda found: values.get(found[1], found[0]), text)
 
     options = [(name, fill(value)) for name, value in request.get("options", [])]
-    options += [(name, value) for name, value in values.items()
-                if name in request["run-options"] and not mentions(request, name, "options")]
+    # As in -L kernel old,new --kernel '{kernel}/vmlinuz', the user may place an option's own parameter.
+    placed = {name for name, value in request.get("options", []) if f"{{{name}}}" in value}
+    options += [(name, value) for name, value in values.items() if name in request["run-options"] and name not in placed]
     program = fill(request["command"][0])
     if program.startswith("./") and ":" not in program and "workdir" not in dict(options) and Path(program).is_file():
         options.insert(0, ("in", program))  # as `ferry run` does

@@ -37,6 +37,11 @@ echo >>job
 says "nor continued with a changed file" 2 "*other arguments or input files*" first -r 3
 says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3%
 
+says "--timeout limits --prepare" 1 "*--prepare has failed with status 124*" bench --out other -r 1 --timeout 200ms \
+    -L cpus 1,2 --env 'N={cpus}' --setup 'echo $N >>setups' --prepare 'sleep 1000' -- true
+says "each environment has its own set-up" 0 "1 2" xargs -a "$guest_home/setups"
+check "a parameter that another option uses stays an option" has other/results.json '.combinations[1].machine_options | index("--cpus=2")'
+
 says "failed runs are recorded" 1 "*all runs failed*" bench --out failed -r 1 --metric n=. -L how 'echo 1,echo \<b\> >&2; exit 3,true' -- sh -c '{how}'
 check "with their reasons" has failed/results.json '[.combinations[].runs[0].error] |
     .[0] == null and (.[1] | test("exited with 3: <b>")) and (.[2] | test("finds nothing"))'
