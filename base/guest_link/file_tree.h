@@ -7,9 +7,10 @@
 
 #include "base/guest_link/guest_message.h"
 
-enum { FILE_TREE_DEPTH_LIMIT = 100 };
+enum { FILE_TREE_DEPTH_LIMIT = 100, FILE_TREE_SKIPPED = ENOMSG };
 
-// Follows `path` if it is a symbolic link, but no link below it.
+// Follows `path` if it is a symbolic link, but no link below it. Returns -FILE_TREE_SKIPPED after
+// sending a tree without the entries that can't be opened.
 int file_tree_send(struct guest_channel *channel, const char *path, struct error *err);
 
 struct file_tree_target {

@@ -4,6 +4,8 @@
 #include <inttypes.h>
 #include <libgen.h>
 #include <limits.h>
+#include <poll.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 
@@ -13,10 +15,12 @@
 #include "base/guest_link/file_tree.h"
 
 enum { ENTRY_COST = 4096 }; // bytes that an entry takes besides its contents
+enum { FIFO_POLL_MS = 50 };
 
 struct tree_receiver {
     struct guest_channel *channel;
     bool is_untrusted;
+    bool is_stream; // the target is a pipe or the like
     uint64_t bytes_left, entries_left;
     char unfinished[48];  // the name of a file until it is complete
     struct error skipped; // about the last skipped entry
@@ -66,6 +70,23 @@ static int tree_fail(struct tree_receiver *t, int code, const struct tree_entry 
 
 // ---- files and links ----
 
+// A pipe that is writable takes PIPE_BUF bytes at once. So a stalled reader can't delay a signal.
+static int tree_write(struct tree_receiver *t, int fd, const struct tree_entry *entry)
+{
+    struct guest_channel limits = *t->channel;
+    const struct byte_reader *body = &t->channel->body;
+    const size_t step = t->is_stream ? PIPE_BUF : body->length;
+    limits.silence_ms = -1; // a pager may wait for hours
+    for (size_t done = 0; done < body->length; done += step) {
+        int r = t->is_stream ? guest_channel_await(&limits, fd, POLLOUT, t->err) : 0;
+        if (!r)
+            r = file_stream_write(fd, body->data + done, MIN(step, body->length - done));
+        if (r)
+            return tree_fail(t, -r, entry);
+    }
+    return 0;
+}
+
 static int tree_receive_contents(struct tree_receiver *t, int fd, const struct tree_entry *entry)
 {
     const struct byte_reader *body = &t->channel->body;
@@ -75,12 +96,9 @@ static int tree_receive_contents(struct tree_receiver *t, int fd, const struct t
             return r;
         if (t->channel->type != GUEST_MESSAGE_CONTENTS || !body->length)
             return guest_message_refuse(t->err);
-        r = tree_charge(t, body->length, 0);
+        r = tree_charge(t, body->length, 0) ?: tree_write(t, fd, entry);
         if (r)
             return r;
-        r = file_stream_write(fd, body->data, body->length);
-        if (r)
-            return tree_fail(t, -r, entry);
     }
 }
 
@@ -231,18 +249,48 @@ static void tree_limit_space(struct tree_receiver *t, const char *path)
     t->entries_left = fs.f_files ? fs.f_favail / 10 * 9 : UINT64_MAX;
 }
 
+// /dev/stdout may lead to a log file, which must not be replaced. Returns a descriptor, or -1.
+static int tree_find_own_output(const struct stat *file)
+{
+    struct stat st;
+    for (int fd = STDOUT_FILENO; fd <= STDERR_FILENO; fd++)
+        if (fstat(fd, &st) == 0 && st.st_dev == file->st_dev && st.st_ino == file->st_ino &&
+            !S_ISCHR(st.st_mode))
+            return fd;
+    return -1;
+}
+
+// Like open(), but the wait for a FIFO's reader obeys signals and the deadline.
+static int tree_open_stream(const struct tree_receiver *t, const char *path, mode_t mode)
+{
+    const int flags = O_WRONLY | O_CLOEXEC | O_NOCTTY | (S_ISFIFO(mode) ? O_NONBLOCK : 0);
+    struct pollfd stop = {.fd = t->channel->stop_fd, .events = POLLIN};
+    int fd;
+    while ((fd = open(path, flags)) < 0 && errno == ENXIO && S_ISFIFO(mode))
+        if (poll(&stop, 1, FIFO_POLL_MS) > 0 || clock_monotonic_ns() >= t->channel->deadline_ns) {
+            errno = stop.revents ? EINTR : ETIMEDOUT;
+            return -1;
+        }
+    if (fd >= 0)
+        fcntl(fd, F_SETFL, 0);
+    return fd;
+}
+
 static int tree_receive_top(struct tree_receiver *t, char *path, struct tree_entry *entry)
 {
     struct stat st;
     const bool exists = stat(path, &st) == 0;
     if (snprintf(entry->name, sizeof(entry->name), "%s", basename(path)) > NAME_MAX)
         return tree_fail(t, ENAMETOOLONG, entry);
-    if (exists && S_ISREG(entry->mode) && !S_ISREG(st.st_mode)) { // such as /dev/stdout
-        auto_close int fd = open(path, O_WRONLY | O_CLOEXEC | O_NOCTTY);
+    if (exists && (S_ISREG(st.st_mode) || S_ISDIR(st.st_mode))) // it may be a mount point
+        tree_limit_space(t, path);
+    const int own = exists ? tree_find_own_output(&st) : -1;
+    t->is_stream = exists && S_ISREG(entry->mode) && (own >= 0 || !S_ISREG(st.st_mode));
+    if (t->is_stream) {
+        auto_close int fd =
+            own >= 0 ? fcntl(own, F_DUPFD_CLOEXEC, 0) : tree_open_stream(t, path, st.st_mode);
         return fd < 0 ? tree_fail(t, errno, entry) : tree_receive_contents(t, fd, entry);
     }
-    if (exists) // it may be a mount point
-        tree_limit_space(t, path);
     const char *parent = dirname(path);
     if (!exists)
         tree_limit_space(t, parent);
@@ -271,7 +319,6 @@ int file_tree_receive(struct guest_channel *channel, const struct file_tree_targ
     if (!r)
         r = tree_receive_top(&t, path, &entry);
     if (!r && t.skipped.code)
-        r = error_set(err, EPERM, "%s: such entries were skipped, and all others were copied",
-                      t.skipped.message);
+        r = error_set(err, EPERM, "%s: such entries were skipped", t.skipped.message);
     return r;
 }

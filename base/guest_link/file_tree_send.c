@@ -6,9 +6,6 @@
 #include "base/files/directory_names.h"
 #include "base/guest_link/file_tree.h"
 
-static int tree_send_entry(struct guest_channel *channel, int dir, const char *name, unsigned depth,
-                           struct error *err);
-
 static int tree_send_contents(struct guest_channel *channel, int fd, const char *name,
                               struct error *err)
 {
@@ -17,20 +14,6 @@ static int tree_send_contents(struct guest_channel *channel, int fd, const char 
     for (ssize_t n; !r && (n = read(fd, chunk, GUEST_CHUNK_SIZE)) != 0;)
         r = n < 0 ? error_set_errno(err, errno, "reading '%s'", name)
                   : guest_message_send(channel, GUEST_MESSAGE_CONTENTS, chunk, (size_t)n, err);
-    return r;
-}
-
-static int tree_send_children(struct guest_channel *channel, int fd, const char *name,
-                              unsigned depth, struct error *err)
-{
-    if (depth == FILE_TREE_DEPTH_LIMIT)
-        return error_set(err, ELOOP, "'%s' is below too many directories", name);
-    auto_free char **names = directory_names(fd, ".");
-    if (!names)
-        return error_set_errno(err, errno, "listing '%s'", name);
-    int r = 0;
-    for (char **child = names; *child && !r; child++)
-        r = tree_send_entry(channel, fd, *child, depth + 1, err);
     return r;
 }
 
@@ -49,25 +32,51 @@ static int tree_send_header(struct guest_channel *channel, int dir, const char *
     return guest_message_send_writer(channel, GUEST_MESSAGE_ENTRY, &body, err);
 }
 
-static int tree_send_entry(struct guest_channel *channel, int dir, const char *name, unsigned depth,
-                           struct error *err)
-{
+struct tree_source {
     struct stat st;
-    if (fstatat(dir, name, &st, depth ? AT_SYMLINK_NOFOLLOW : 0) != 0)
+    int fd;          // of a file or a directory, or -1
+    char **children; // of a directory, or NULL
+};
+
+static int tree_open_source(struct tree_source *source, int dir, const char *name, unsigned depth,
+                            struct error *err)
+{
+    if (fstatat(dir, name, &source->st, depth ? AT_SYMLINK_NOFOLLOW : 0) != 0)
         return error_set_errno(err, errno, "'%s'", name);
-    const bool has_contents = S_ISREG(st.st_mode) || S_ISDIR(st.st_mode);
-    const int flags = O_RDONLY | O_CLOEXEC | O_NONBLOCK | (depth ? O_NOFOLLOW : 0);
-    auto_close int fd = has_contents ? openat(dir, name, flags) : -1;
-    if (has_contents && fd < 0)
+    const bool is_directory = S_ISDIR(source->st.st_mode);
+    if (!is_directory && !S_ISREG(source->st.st_mode))
+        return 0;
+    if (is_directory && depth == FILE_TREE_DEPTH_LIMIT)
+        return error_set(err, ELOOP, "'%s' is below too many directories", name);
+    source->fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK | (depth ? O_NOFOLLOW : 0));
+    if (source->fd < 0 || (is_directory && !(source->children = directory_names(source->fd, "."))))
         return error_set_errno(err, errno, "opening '%s'", name);
-    int r = tree_send_header(channel, dir, name, &st, err);
-    if (!r && has_contents)
-        r = S_ISDIR(st.st_mode) ? tree_send_children(channel, fd, name, depth, err)
-                                : tree_send_contents(channel, fd, name, err);
+    return 0;
+}
+
+// `skipped` gets the reason why an entry below the top can't be opened.
+static int tree_send_entry(struct guest_channel *channel, int dir, const char *name, unsigned depth,
+                           struct error *skipped, struct error *err)
+{
+    struct tree_source source = {.fd = -1};
+    int r = tree_open_source(&source, dir, name, depth, depth ? skipped : err);
+    auto_close int fd = source.fd;
+    auto_free char **children = source.children;
+    if (r)
+        return depth ? 0 : r;
+    r = tree_send_header(channel, dir, name, &source.st, err);
+    for (char **child = children; child && *child && !r; child++)
+        r = tree_send_entry(channel, fd, *child, depth + 1, skipped, err);
+    if (!r && S_ISREG(source.st.st_mode))
+        r = tree_send_contents(channel, fd, name, err);
     return r ? r : guest_message_send(channel, GUEST_MESSAGE_ENTRY_END, NULL, 0, err);
 }
 
 int file_tree_send(struct guest_channel *channel, const char *path, struct error *err)
 {
-    return tree_send_entry(channel, AT_FDCWD, path, 0, err);
+    struct error skipped = {0};
+    int r = tree_send_entry(channel, AT_FDCWD, path, 0, &skipped, err);
+    return r || !skipped.code ? r
+                              : error_set(err, FILE_TREE_SKIPPED, "%s: such entries were skipped",
+                                          skipped.message);
 }

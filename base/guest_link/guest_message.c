@@ -24,9 +24,9 @@ void guest_channel_close(struct guest_channel *c)
 }
 
 // Comes before each transfer, so that the limits also hold for a guest that sends without end.
-static int guest_channel_await(const struct guest_channel *c, short events, struct error *err)
+int guest_channel_await(const struct guest_channel *c, int fd, short events, struct error *err)
 {
-    struct pollfd fds[] = {{.fd = c->fd, .events = events}, {.fd = c->stop_fd, .events = POLLIN}};
+    struct pollfd fds[] = {{.fd = fd, .events = events}, {.fd = c->stop_fd, .events = POLLIN}};
     uint64_t now = clock_monotonic_ns(), end = c->deadline_ns;
     if (c->silence_ms >= 0)
         end = MIN(end, now + (uint64_t)c->silence_ms * NSEC_PER_MSEC);
@@ -47,7 +47,7 @@ static int guest_channel_fill(struct guest_channel *c, size_t length, struct err
     if (c->buffer.length < length && !byte_writer_reserve(&c->buffer, length - c->buffer.length))
         return error_set(err, ENOMEM, "out of memory");
     while (c->filled < length) {
-        int r = guest_channel_await(c, POLLIN, err);
+        int r = guest_channel_await(c, c->fd, POLLIN, err);
         if (r)
             return r;
         ssize_t n = recv(c->fd, c->buffer.data + c->filled, length - c->filled, MSG_DONTWAIT);
@@ -88,7 +88,7 @@ static int guest_channel_write(struct guest_channel *c, const uint8_t *bytes, si
                                struct error *err)
 {
     for (size_t done = 0; done < length;) {
-        int r = guest_channel_await(c, POLLOUT, err);
+        int r = guest_channel_await(c, c->fd, POLLOUT, err);
         if (r)
             return r;
         ssize_t n = send(c->fd, bytes + done, length - done, MSG_DONTWAIT | MSG_NOSIGNAL);

@@ -65,3 +65,5 @@ int guest_message_receive(struct guest_channel *channel, struct error *err);
 int guest_message_expect(struct guest_channel *channel, uint8_t type, struct error *err);
 // Returns -EPROTO.
 int guest_message_refuse(struct error *err);
+// Waits until `fd` is ready, within the channel's limits.
+int guest_channel_await(const struct guest_channel *c, int fd, short events, struct error *err);

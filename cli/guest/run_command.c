@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/guest_link/file_tree.h"
 #include "cli/commands.h"
 #include "cli/guest/command_report.h"
 #include "cli/guest/guest_boot.h"
@@ -108,6 +109,11 @@ static int run_check_output(struct run_file *file, struct error *err)
 {
     struct stat st;
     char *path = file->host;
+    // The report may go into this directory, and the guest can't put a file in its place.
+    char inside[PATH_MAX + 1];
+    snprintf(inside, sizeof(inside), "%s/", path);
+    if (file->is_directory && file_tree_make_parents(inside, err) != 0)
+        return error_prefix(err, "--out");
     int r = stat(path, &st);
     if (!r && file->is_directory && !S_ISDIR(st.st_mode))
         return error_set_errno(err, ENOTDIR, "--out: '%s'", path);
@@ -119,7 +125,7 @@ static int run_check_output(struct run_file *file, struct error *err)
 int run_command_check(const struct run_command *command, struct error *err)
 {
     struct run_file file;
-    int r = command->options.report ? run_report_check_path(command->options.report, err) : 0;
+    int r = 0;
     for (unsigned i = 0; i < command->inputs.count && !r; i++) {
         run_file_parse(&file, command, command->inputs.texts[i]);
         r = access(file.host, R_OK) ? error_set_errno(err, errno, "--in: '%s'", file.host) : 0;
@@ -128,7 +134,7 @@ int run_command_check(const struct run_command *command, struct error *err)
         run_file_parse(&file, command, command->outputs.texts[i]);
         r = run_check_output(&file, err);
     }
-    return r;
+    return r || !command->options.report ? r : run_report_check_path(command->options.report, err);
 }
 
 static int run_copy_in(struct guest_client *client, const struct run_command *command,
@@ -243,21 +249,29 @@ static void run_end_machine(struct guest_client *client, const struct runtime_di
 
 // ---- the whole run ----
 
+// After a signal or the timeout, gives the next step a limited time.
+static void run_continue_after_stop(struct guest_client *client)
+{
+    const int stop = stop_signals_status();
+    if (!stop)
+        return;
+    const uint64_t seconds = stop == STATUS_TIMEOUT ? AFTER_TIMEOUT_S : AFTER_SIGNAL_S;
+    stop_signals_acknowledge();
+    guest_client_limit(client, stop_signals_fd(), clock_monotonic_ns() + seconds * NSEC_PER_SEC);
+}
+
 // Saves what the command has written, also if it has failed. Returns the final exit status.
 static int run_save_results(struct guest_client *client, const struct run_command *command,
                             const struct machine_config *config, bool has_run, int status)
 {
     const struct guest_state state = guest_client_state(client);
-    const int stop = stop_signals_status();
     if (status && (!state.program_runs || state.has_crashed || state.is_lost))
         return status;
-    if (stop) {
-        const uint64_t seconds = stop == STATUS_TIMEOUT ? AFTER_TIMEOUT_S : AFTER_SIGNAL_S;
-        stop_signals_acknowledge();
-        guest_client_limit(client, stop_signals_fd(),
-                           clock_monotonic_ns() + seconds * NSEC_PER_SEC);
-    }
-    bool is_saved = !has_run || stop > STATUS_SIGNAL || run_copy_outputs(client, command);
+    stop_signals_delay_timeout(AFTER_TIMEOUT_S);
+    run_continue_after_stop(client);
+    bool is_saved =
+        !has_run || stop_signals_status() > STATUS_SIGNAL || run_copy_outputs(client, command);
+    run_continue_after_stop(client);
     if (run_keeps_data(config))
         is_saved &= run_flush_disks(client);
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;

@@ -35,7 +35,8 @@ int run_command_add_file(void *files, const char *text, struct error *err);
 
 // Takes the words after "--" out of argv, before the options are parsed. Returns the new argc.
 int run_command_split(struct run_command *command, int argc, char **argv);
-// Checks the files of --in, --out and --report. Returns 0 or -errno with a message.
+// Checks the files of --in, --out and --report, and creates the directories of --out.
+// Returns 0 or -errno with a message.
 int run_command_check(const struct run_command *command, struct error *err);
 // A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
 // reboot instead, which ends the command. Returns 0 or -errno with a message.

@@ -37,6 +37,15 @@ int stop_signals_begin(uint64_t timeout_ns, struct error *err)
     return 0;
 }
 
+void stop_signals_delay_timeout(unsigned seconds)
+{
+    struct itimerval timer;
+    if (setitimer(ITIMER_REAL, &(struct itimerval){0}, &timer) != 0 || !timerisset(&timer.it_value))
+        return;
+    timer.it_value.tv_sec += seconds;
+    setitimer(ITIMER_REAL, &timer, NULL);
+}
+
 int stop_signals_fd(void)
 {
     return stop_fd;

@@ -8,6 +8,8 @@
 
 // `timeout_ns` counts from now; 0: none. Returns 0 or -errno with a message.
 int stop_signals_begin(uint64_t timeout_ns, struct error *err);
+// Does nothing if there is no timeout, or if it has expired.
+void stop_signals_delay_timeout(unsigned seconds);
 // Is readable from each request until stop_signals_acknowledge().
 int stop_signals_fd(void);
 void stop_signals_acknowledge(void);

@@ -100,6 +100,8 @@ int guest_copy_in(struct guest_client *client, const struct guest_copy *copy, st
                                 copy->is_exact ? "" : basename(source), &session, err);
     if (!r)
         r = file_tree_send(session, copy->host_path, err);
+    if (r == -FILE_TREE_SKIPPED) // the other files must still arrive
+        return request_end(client, session, 0, err) ?: r;
     // A program that has stopped reading has usually sent the reason.
     if (session && r == -ECONNRESET)
         r = guest_message_receive(session, err) ?: guest_message_refuse(err);

@@ -39,6 +39,16 @@ check "and out" ferry cp web:tree back
 check "with all its contents" diff -r --no-dereference tree back
 says "but without set-user-ID bits" 0 "7??" stat -c %a back/sub/tool
 says "a file goes to standard output" 0 "root:*" ferry cp web:/etc/passwd /dev/stdout
+echo earlier >log
+says "also if that is a log file" 0 "earlier?root:*" sh -c 'ferry cp web:/etc/passwd /dev/stdout >>log && cat log'
+says "SIGTERM ends a copy whose reader is missing" 124 "" timeout -k 60 0.3 ferry cp web:tree/data stalled
+says "or has stalled" 124 "" timeout -k 60 0.3 ferry cp web:tree/data stalled 3<>stalled
+for side in . "$guest_home"; do
+    mkdir -p "$side/deep/a/$(seq -s / 100)" "$side/deep/b/$(seq -s / 100)"
+done
+says "an entry that can't be sent is skipped" 1 "*too many directories*skipped" ferry cp web:deep rest
+says "in both directions" 1 "*too many directories*skipped" ferry cp deep web:rest
+check "and the others arrive" ls -d rest/a/1 rest/b/1 "$guest_home/rest/a/1" "$guest_home/rest/b/1"
 says "the guest's errors arrive" 1 "*in the guest*Read-only*" ferry cp tree/data web:/usr/
 ln -s /etc "$guest_home/tree/escape"
 says "links out of the copy are refused" 1 "*'escape' leads out*" ferry cp web:tree/. back

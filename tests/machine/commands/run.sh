@@ -32,6 +32,8 @@ says "./PROGRAM and --in arrive" 5 "" $once --in jobs/a --in jobs/a:/var/b/ --ou
 says "--out also works after a failure" 0 "job?job?log" cat results/both new/log
 says "a missing result is a failure" 125 "*--out absent: in the guest*No such file*" $once --out absent -- true
 says "a result that can't be written fails early" 125 "*--out: 'input/x'*" $once --out input/x -- true
+says "a directory of results can hold the report, and stays a directory" 125 "*Is a directory" \
+    $once --out both/ --report both/run.json -- sh -c 'rmdir both; : >both'
 
 # ---- signals ----
 start_waiting() { # OPTION...
@@ -60,6 +62,13 @@ check "a reset counts as a crash" ends_with 123
 start_waiting $once
 ferry kill job >/dev/null
 check "a killed machine is a failure" ends_with 125
+mkfifo unread
+ferry run $command_image --name copying --out first:/etc/passwd --out unread:/etc/passwd -- true 2>errors &
+await test -e first
+kill $!
+wait $!
+check "a signal during --out lets the guest write its caches" ls "$work"/guests/*/run/ferry-guest.freeze
+ferry rm --yes copying >/dev/null 2>&1
 # timeout(1) signals the whole process group, as Ctrl-C does.
 for delay in 0.02 0.03 0.045 0.07 0.1 0.15; do
     timeout -s INT $delay $once -- sleep 1000 </dev/null 2>/dev/null
