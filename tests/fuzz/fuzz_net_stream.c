@@ -6,6 +6,7 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -41,7 +42,8 @@ struct world {
     const uint8_t *data;
     size_t left;
     struct net_backend *backend;
-    int helper; // its end of the control socket; -1 when it's gone
+    int helper;  // its end of the control socket; -1 when it's gone
+    int control; // the backend's end
     struct wire wires[CONNECTIONS];
     unsigned made;
     // What the helper has sent and the backend hasn't taken: a connection's index, or -1 for words.
@@ -152,6 +154,16 @@ static void check_frame(struct world *w, ssize_t n, size_t capacity)
     wire->taken += LENGTH_SIZE + length;
 }
 
+static void take_message(struct world *w)
+{
+    if (w->queued == 0)
+        return;
+    int index = w->queue[0];
+    memmove(w->queue, w->queue + 1, --w->queued * sizeof(w->queue[0]));
+    if (index >= 0)
+        w->current = index;
+}
+
 static void receive(struct world *w)
 {
     size_t first = take(w, 2) % 100, second = take(w, 2);
@@ -173,12 +185,14 @@ static void receive(struct world *w)
         if (length == UINT32_MAX)
             w->current = -1; // it hangs up
     }
-    if (w->queued == 0)
-        return;
-    int index = w->queue[0];
-    memmove(w->queue, w->queue + 1, --w->queued * sizeof(w->queue[0]));
-    if (index >= 0)
-        w->current = index;
+    take_message(w);
+}
+
+static int unread_bytes(int fd)
+{
+    int count = 0;
+    ioctl(fd, FIONREAD, &count);
+    return count;
 }
 
 static void guest_sends(struct world *w)
@@ -188,7 +202,10 @@ static void guest_sends(struct world *w)
     size_t length = 14 + take(w, 2) % (NET_FRAME_LIMIT - 14);
     const struct iovec iov[3] = {
         {header, sizeof(header)}, {frame, length / 3}, {frame, length - length / 3}};
+    const int unread = unread_bytes(w->control);
     ssize_t n = w->backend->ops->send(w->backend, 0, iov, 3);
+    if (unread_bytes(w->control) < unread) // without a connection, the backend looks for one
+        take_message(w);
     assert(n < 0 || (size_t)n <= LENGTH_SIZE + length);
     // A peer that has gone: the backend may have noticed, with bytes of its still unread.
     if (n < 0 && n != -EAGAIN && w->current >= 0)
@@ -270,6 +287,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
         return 0;
     w.helper = ends[0];
+    w.control = ends[1];
     int rc = net_stream_create(&w.backend, ends[1], "net0", &err);
     assert(rc == 0);
     connect_it(&w);
