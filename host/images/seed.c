@@ -74,6 +74,16 @@ static json_t *make_metadata(const struct seed *seed)
                      "local-hostname", host, "public-keys", keys);
 }
 
+// If all cards were optional, systemd-networkd-wait-online would ignore them, and delay each boot
+// by its timeout of two minutes.
+static bool seed_card_is_optional(const struct seed *seed, unsigned index)
+{
+    for (unsigned i = 0; i < seed->network_count; i++)
+        if (!seed->networks[i].optional)
+            return seed->networks[index].optional;
+    return index != 0;
+}
+
 // Names the cards, so that the configuration works for all of cloud-init's back ends.
 static json_t *make_network(const struct seed *seed)
 {
@@ -85,7 +95,7 @@ static json_t *make_network(const struct seed *seed)
         json_object_set_new(cards, name,
                             json_pack("{s:{s:s}, s:s, s:b, s:b}", "match", "macaddress", address,
                                       "set-name", name, "dhcp4", 1, "optional",
-                                      (int)seed->networks[i].optional));
+                                      (int)seed_card_is_optional(seed, i)));
     }
     return json_pack("{s:i, s:o}", "version", 2, "ethernets", cards);
 }

@@ -20,7 +20,7 @@ enum {
 
 struct seed_network {
     uint8_t mac[6];
-    bool optional; // the boot does not wait for this card's address
+    bool optional; // the boot needn't wait for this card's address. It waits for at least one card
 };
 
 // A file system of the host (virtiofs), which the guest mounts at each boot.

@@ -141,6 +141,20 @@ START_TEST(networks)
 }
 END_TEST
 
+START_TEST(one_card_is_required)
+{
+    struct seed seed = make_seed();
+    seed.networks = (const struct seed_network[]){{.optional = true}, {.optional = true}};
+    write_seed(&seed);
+    json_auto_t *network = read_json("network-config");
+    int first, second;
+    ck_assert_int_eq(json_unpack(network, "{s:{s:{s:b}, s:{s:b}}}", "ethernets", "eth0", "optional",
+                                 &first, "eth1", "optional", &second),
+                     0);
+    ck_assert(!first && second);
+}
+END_TEST
+
 // The script that mounts folders, run with commands that only print their arguments.
 START_TEST(shares)
 {
@@ -279,6 +293,7 @@ int main(void)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, who_may_log_in);
     tcase_add_test(tests, networks);
+    tcase_add_test(tests, one_card_is_required);
     tcase_add_test(tests, guests_can_make_their_own_host_key);
     tcase_add_test(tests, shares);
     tcase_add_test(tests, user_data);
