@@ -1,6 +1,7 @@
 // The sender may be hostile. So each name is a single component, which is used relative to its
 // directory's descriptor, and no symbolic link below the target is ever followed.
 #include <fcntl.h>
+#include <ftw.h>
 #include <inttypes.h>
 #include <libgen.h>
 #include <limits.h>
@@ -15,12 +16,14 @@
 #include "base/guest_link/file_tree.h"
 
 enum { ENTRY_COST = 4096 }; // bytes that an entry takes besides its contents
-enum { FIFO_POLL_MS = 50 };
+enum { FIFO_POLL_MS = 50, OPEN_DIRECTORIES = 16 };
 
 struct tree_receiver {
     struct guest_channel *channel;
     bool is_untrusted;
-    bool is_stream; // the target is a pipe or the like
+    bool is_stream;                 // the target is a pipe or the like
+    bool has_searched, has_way_out; // see tree_has_way_out()
+    char top[PATH_MAX];
     uint64_t bytes_left, entries_left;
     char unfinished[48];  // the name of a file until it is complete
     struct error skipped; // about the last skipped entry
@@ -149,6 +152,24 @@ static bool tree_link_stays_inside(const char *link, unsigned depth)
     return depth != 0;
 }
 
+static int tree_is_way_out(const char *path, const struct stat *st, int type, struct FTW *place)
+{
+    char link[PATH_MAX] = "";
+    if (type != FTW_SL)
+        return type == FTW_DNR;
+    return readlink(path, link, sizeof(link) - 1) < 0 ||
+           !tree_link_stays_inside(link, (unsigned)place->level);
+}
+
+// A harmless link could lead through a link that was in the target before, and so out of the copy.
+static bool tree_has_way_out(struct tree_receiver *t)
+{
+    if (!t->has_searched)
+        t->has_way_out = nftw(t->top, tree_is_way_out, OPEN_DIRECTORIES, FTW_PHYS) != 0;
+    t->has_searched = true;
+    return t->has_way_out;
+}
+
 static int tree_receive_other(struct tree_receiver *t, int dir, const struct tree_entry *entry,
                               unsigned depth)
 {
@@ -159,6 +180,11 @@ static int tree_receive_other(struct tree_receiver *t, int dir, const struct tre
         error_set(&t->skipped, EPERM, "'%s' is a device, a socket or a pipe", entry->name);
     else if (t->is_untrusted && !tree_link_stays_inside(entry->link, depth))
         error_set(&t->skipped, EPERM, "the symbolic link '%s' leads out of the copy", entry->name);
+    else if (t->is_untrusted && tree_has_way_out(t))
+        error_set(&t->skipped, EPERM,
+                  "the symbolic link '%s' could lead out through another link in '%s' (use an "
+                  "empty directory)",
+                  entry->name, t->top);
     else if (symlinkat(entry->link, dir, t->unfinished) != 0)
         return tree_fail(t, errno, entry);
     else
@@ -276,9 +302,11 @@ static int tree_open_stream(const struct tree_receiver *t, const char *path, mod
     return fd;
 }
 
-static int tree_receive_top(struct tree_receiver *t, char *path, struct tree_entry *entry)
+static int tree_receive_top(struct tree_receiver *t, struct tree_entry *entry)
 {
     struct stat st;
+    char path[PATH_MAX];
+    strcpy(path, t->top);
     const bool exists = stat(path, &st) == 0;
     if (snprintf(entry->name, sizeof(entry->name), "%s", basename(path)) > NAME_MAX)
         return tree_fail(t, ENAMETOOLONG, entry);
@@ -308,16 +336,15 @@ int file_tree_receive(struct guest_channel *channel, const struct file_tree_targ
                               .entries_left = UINT64_MAX,
                               .err = err};
     struct tree_entry entry;
-    char path[PATH_MAX];
     snprintf(t.unfinished, sizeof(t.unfinished), ".ferry-copy-%d-%" PRIx64, (int)getpid(),
              clock_monotonic_ns());
     int r = guest_message_receive(channel, err);
     if (!r)
         r = tree_read_entry(&t, &entry);
     if (!r)
-        r = tree_choose_path(target, S_ISDIR(entry.mode), path, err);
+        r = tree_choose_path(target, S_ISDIR(entry.mode), t.top, err);
     if (!r)
-        r = tree_receive_top(&t, path, &entry);
+        r = tree_receive_top(&t, &entry);
     if (!r && t.skipped.code)
         r = error_set(err, EPERM, "%s: such entries were skipped", t.skipped.message);
     return r;

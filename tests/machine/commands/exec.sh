@@ -53,6 +53,9 @@ says "the guest's errors arrive" 1 "*in the guest*Read-only*" ferry cp tree/data
 ln -s /etc "$guest_home/tree/escape"
 says "links out of the copy are refused" 1 "*'escape' leads out*" ferry cp web:tree/. back
 check "and not created" test ! -L back/escape
+ln -s /etc back/own && ln -sfn own/passwd "$guest_home/tree/escape"
+says "nor may links lead through the user's own" 1 "*could lead out*" ferry cp web:tree/. back
+check "so there is none" test ! -L back/escape
 
 # ---- snapshots ----
 says "a snapshot freezes without QEMU's agent" 0 "*" ferry snapshot web one --freeze on
