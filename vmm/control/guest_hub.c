@@ -471,6 +471,14 @@ static bool hub_awaits_switch(const struct guest_hub *hub)
     return false;
 }
 
+// A client that is suspended can't answer, but its socket is usually between two frames.
+static bool hub_can_pass(const struct hub_peer *client)
+{
+    const struct user_stream *stream = &client->stream;
+    return client->is_switching ||
+           (!stream->tls && stream->in_start == stream->in_end && !user_stream_queued(stream));
+}
+
 static bool hub_pass_socket(const struct guest_hub *hub, const struct hub_socket *socket, int fd)
 {
     return descriptor_message_send(hub->relay, socket, sizeof(*socket), &fd, 1, MSG_DONTWAIT) > 0;
@@ -482,12 +490,14 @@ void guest_hub_pass_clients(struct guest_hub *hub)
         return;
     hub_broadcast(hub, &(struct guest_frame){.type = GUEST_FRAME_SWITCH});
     hub_serve_while(hub, hub_awaits_switch, SWITCH_MS);
+    for (unsigned i = 0; i < hub->client_count; i++)
+        hub->must_kill |= hub->clients[i]->socket.ends_machine && !hub_can_pass(hub->clients[i]);
     hub->next_socket.ends_machine = hub->must_kill;
     if (!hub_pass_socket(hub, &hub->next_socket, hub->next_link))
         return;
     for (unsigned i = hub->client_count; i-- > 0;) {
         const struct hub_peer *client = hub->clients[i];
-        if (client->is_switching && hub_pass_socket(hub, &client->socket, client->stream.fd))
+        if (hub_can_pass(client) && hub_pass_socket(hub, &client->socket, client->stream.fd))
             hub_remove_client(hub, i);
     }
     guest_hub_prepare_relay(hub, -1, -1, NULL);

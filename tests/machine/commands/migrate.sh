@@ -47,4 +47,17 @@ require "a machine migrates without TLS" ferry migrate plain "$place" --downtime
 check "its output arrives" await grep -q late "$work/output"
 kill -KILL $client
 check "and it ends with its killed client" await is_at b plain ended
+
+rm "$guest_home/waits" "$guest_home/go"
+ferry run $command_image --rm --name suspended -- sh -c ': >waits; until [ -e go ]; do sleep 0.1; done; exit 5' &
+client=$!
+await test -e "$guest_home/waits"
+kill -STOP $client
+require "a machine migrates while its client is suspended" ferry migrate suspended b --disks copy --downtime 10s
+await is_at a suspended ended
+: >"$guest_home/go"
+kill -CONT $client
+wait $client
+says "the client still gets the status" 0 5 echo $?
+check "and removes the machine" not at b ferry inspect suspended
 finish
