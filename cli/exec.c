@@ -317,8 +317,7 @@ static const struct option_spec options[] = {
                    "end the command after this time, with the exit status 124"),
     MEMBER_CALL_OPTION(
         "in", "PATH[:GUESTPATH]", run_command_add_file, struct exec_options, inputs,
-        "first copy a file or directory into the guest, as `ferry run` does; can be repeated",
-        .excludes = "user"),
+        "first copy a file or directory into the guest, as `ferry run` does; can be repeated"),
     OPTION_REPORT(struct exec_options, command.report, .scope = OPTION_HERE),
     FLAG_OPTION("kill", struct exec_options, kill,
                 "kill the machine when the command has ended, also on the target of a migration",

@@ -82,9 +82,10 @@ class Machines:
         """Returns the path of the image's disk."""
         self.call("run", f"--name={name}", "--detach", "--no-wait", *combination["machine_options"], image)
         self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what="the boot")
+        user = [word for word in combination["environment"] if word.startswith("--user=")]
         for option, _, directory in (word.partition("=") for word in combination["environment"]):
             if option == "--workdir":
-                self.call("exec", name, "--", "mkdir", "-p", "--", directory)
+                self.call("exec", *user, name, "--", "mkdir", "-p", "--", directory)
         self.call("exec", *combination["environment"], *(f"--in={path}" for path in inputs), name, "--", "true")
         return Path(self.ask("inspect", name)["disks"][0].get("base", ""))
 

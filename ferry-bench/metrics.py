@@ -15,7 +15,8 @@ JQ_COMPILE_ERROR = 3
 
 
 def is_number(value):
-    return type(value) in (int, float) and abs(value) < 1e100
+    """gnuplot can't scale an axis for more extreme values."""
+    return type(value) in (int, float) and (value == 0 or 1e-100 < abs(value) < 1e100)
 
 
 def pattern_of(text):

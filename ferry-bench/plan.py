@@ -104,7 +104,7 @@ def combine(request, values):
         options.append(("prealloc", "on"))
     return {"parameters": values, "image": fill(request["arguments"][0]),
             "machine_options": option_words(request, [o for o in options if o[0] not in (*COMMAND_OPTIONS, "in")]),
-            "environment": option_words(request, [o for o in options if o[0] in ("env", "workdir")]),
+            "environment": option_words(request, [o for o in options if o[0] in ("env", "workdir", "user")]),
             "timeout": option_words(request, [o for o in options if o[0] == "timeout"]),
             "inputs": [value for name, value in options if name == "in" and value],
             "files": [value.rsplit(":", 1)[0] if name == "in" else value for name, value in options

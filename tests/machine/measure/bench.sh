@@ -18,7 +18,8 @@ says "a parameter without effect is refused" 2 "*'cpu_s' has no effect*" bench -
 says "so is one without values" 2 "*-L needs NAME VALUES*" bench -L cpus -- true
 says "and a broken filter" 2 "*--metric n*" bench --metric 'n=.[' -- true
 says "a failed set-up says why" 125 "*--setup has failed with status 3: no luck*" bench --out one --setup 'echo no luck; exit 3' -- true
-check "and leaves nothing" is_clean
+says "--user applies to the commands" 125 "*no user 'anna'*" bench --out one --user anna -- true
+check "failures leave nothing" is_clean
 
 echo 'echo "$1" >>log; echo "{\"n\": $1, \"points\": [[0, 1], [0.1, 5]]}"; echo "took 7.5 ms" >&2' >job
 first() {
