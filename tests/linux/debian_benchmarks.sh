@@ -1,8 +1,10 @@
 #!/bin/sh
 # test: none
 # debian_benchmarks.sh NAME: the part of benchmarks_lab.sh in the lab.
+tests/linux/debian_host /mnt || exit
+chmod 755 /mnt
+TMPDIR=/mnt
 . tests/lib/migration.sh
-require "the image store is mounted" tests/linux/debian_host /mnt
 export FERRY_IMAGE_DIR=/mnt/images
 use_fake_ssh
 mkdir -m 700 "$work/host2"

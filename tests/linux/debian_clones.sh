@@ -17,8 +17,9 @@ describe() { # FILE MACHINE...
     for name; do
         # shellcheck disable=SC2016 # for the guest
         ferry ssh "$name" 'set -- $SSH_CONNECTION; echo $(uname -n) $3 $(cat /sys/class/net/eth0/address /etc/machine-id) \
-            $(cut -d" " -f2 /etc/ssh/ssh_host_ed25519_key.pub) $(cat /proc/sys/kernel/random/uuid)' </dev/null || return
+            $(sudo cut -d" " -f2 /etc/ssh/ssh_host_ed25519_key.pub) $(cat /proc/sys/kernel/random/uuid)' </dev/null || return
     done >"$file"
+    awk 'NF != 6 { print "a value is missing:", $0; exit 1 }' "$file"
 }
 distinct() { cut -d' ' -f"$2" "$work/original" "$work/$1" | sort -u | wc -l; }
 all_differ() {

@@ -36,7 +36,7 @@ check "no byte is lost or repeated" cmp "$work/input" "$work/output"
 FERRY_RUNTIME_DIR=$work/b
 require "the stopped machine starts again" ferry start job
 require "and so does the program" ferry wait --ready job
-says "the command's writes are on the disk" 0 "a file?ready" ferry exec job cat results/both
+says "the command's writes are on the disk" 0 "a file?ready" ferry exec -u anna job cat results/both
 check "whose journal was clean" not ferry exec job grep -i recover /run/initramfs/fsck.log
 check "a snapshot freezes" ferry snapshot job one --freeze on
 check "and thaws" ferry exec --timeout 5m job touch after
