@@ -145,8 +145,8 @@ static int check_access(struct api_call *call)
     return r ? r : api_each_token(&call->records, api_tenants_find_token, call, &call->err);
 }
 
-// Creating a network or token rewrites the tenant's record, as does creating a machine if the
-// tenant has limits. If that happens after these checks, the comparison makes the removal fail.
+// Creating a machine, network or token rewrites the tenant's record. If that happens after these
+// checks, the comparison makes the removal fail.
 int api_cluster_tenant_remove(struct api_call *call, struct change *change)
 {
     const char *name = api_text(call, "tenant");

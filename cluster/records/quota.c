@@ -276,8 +276,11 @@ int quota_reserve(const struct record_view *view, const char *uuid,
     int r = json_object_size(limits) ? quota_check(view, uuid, after, limits, err) : 0;
     if (!r)
         change_compare(change, RECORD_TENANT, name, tenant->tenant.mod);
-    // Without limits, concurrent changes needn't conflict on the tenant's record.
-    if (!r && json_object_size(limits)) {
+    // Without limits, only a new machine must conflict with another change: the tenant's removal.
+    const struct machine_entry *before = record_view_machine(view, uuid);
+    const bool is_new =
+        !before || !before->machine.mod || strcmp(before->machine.tenant, name) != 0;
+    if (!r && (is_new || json_object_size(limits))) {
         struct tenant_record *record = &change_put(change, RECORD_TENANT, name)->tenant;
         *record = tenant->tenant;
         record->changes++;

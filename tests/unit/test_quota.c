@@ -74,6 +74,7 @@ static const struct {
     int result;
 } changes[] = {
     {"{}", "new", 100, 0},
+    {"{}", "a", 100, 0},
     {"{\"cpus\":5}", "new", 2, 0},
     {"{\"cpus\":5}", "new", 3, -EDQUOT},
     {"{\"cpus\":5}", "a", 4, 0}, // it grows from 2
@@ -104,7 +105,8 @@ START_TEST(limits_are_for_all_machines_together)
     ck_assert_int_eq(change.compares[0].key.kind, RECORD_TENANT);
     ck_assert_uint_eq(change.compares[0].mod, 5);
     // Whoever else has read the record is refused.
-    ck_assert_uint_eq(change.put_count, strcmp(changes[_i].limits, "{}") != 0);
+    ck_assert_uint_eq(change.put_count, strcmp(changes[_i].limits, "{}") != 0 ||
+                                            strcmp(changes[_i].uuid, "new") == 0);
 }
 END_TEST
 
