@@ -78,6 +78,16 @@ def metric_section(document, metric):
             + (figure([plots.distribution(tables.title_of(metric), strips)], 75 + 38 * len(strips), caption) if strips else ""))
 
 
+def without_arrivals(samples):
+    """The CPU time that a migration's target has spent on receiving is counted all at once, and would look like a huge peak."""
+    result, skipped = samples[:1], 0
+    for before, after in zip(samples, samples[1:]):
+        if after.get("migrations") != before.get("migrations"):
+            skipped += after.get("ferry_ns", 0) - before.get("ferry_ns", 0)
+        result.append({**after, "ferry_ns": after.get("ferry_ns", 0) - skipped})
+    return result
+
+
 def timelines(results, combination, directory):
     """Shows a real run, because an average of runs would blur each spike."""
     name = results["metrics"][0]["name"]
@@ -87,6 +97,7 @@ def timelines(results, combination, directory):
     marks = [(event["label"], event["begin_s"], event["end_s"]) for event in typical["events"]]
     marks = marks or [("migration", before["elapsed_s"], after["elapsed_s"]) for before, after in zip(samples, samples[1:])
                       if after.get("migrations") != before.get("migrations")]
+    samples = without_arrivals(samples)
     samples = samples[:-1:len(samples) // STEPS_LIMIT + 1] + samples[-1:]
     end = samples[-1]["elapsed_s"] if samples else 0
     panels = [plots.timeline(series, [*(("", plots.COLOURS[0], run["series"][series]) for run in others[:FAINT_LINES_LIMIT]),

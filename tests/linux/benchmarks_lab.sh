@@ -14,7 +14,7 @@ mkdir "$work/example"
 awk -v out="--out $1/" '/^```/ { if (index(block, out)) printf "%s", block; block = ""; next } { block = block $0 "\n" }' docs/guide/benchmarks.md |
     sed "s/bench debian/& --memory 384M/; s/debian/debian:bookworm/; s/apt-get[^']*/fio --version/; s/--runs 10/--runs 2/; s/1,2,4/1,2/
         s/size=32M/size=2M/; s/count=1M/count=10K/; s/--kernel/--append 'quiet systemd.show_status=yes' &/
-        s/= 30, 0.01/= 90, 1/; s/migrate host2/& --downtime 5s/" >"$work/example/commands"
+        s/= 30, 0.01/= 240, 2/; s/migrate host2/& --downtime 5s/" >"$work/example/commands"
 
 # The two kernels are copies of the image's own, because the image has only its modules.
 if [ "$1" = kernels ]; then
