@@ -487,8 +487,13 @@ void machine_report_connections(struct machine *m)
     char reason[CONNECTION_REASON];
     for (struct device *d = m->devices; d; d = d->next) {
         struct connection_state *state = find_connection(m, d);
-        if (!state || !connection_state_take(state, &connected, reason) ||
-            !m->listener.device_event)
+        if (!state || !connection_state_take(state, &connected, reason))
+            continue;
+        // A new passt can't reach the guest before it has seen the guest's MAC address, and a
+        // restored guest has no reason to send anything.
+        if (connected && find_net(m, d->id) >= 0)
+            virtio_net_announce_for_guest(d);
+        if (!m->listener.device_event)
             continue;
         m->listener.device_event(m->listener.opaque,
                                  connected ? "device-connected" : "device-disconnected", d->id,

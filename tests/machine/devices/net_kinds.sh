@@ -63,6 +63,9 @@ ferry wait near >/dev/null 2>&1
 check "and answers again" says_console near "test=net .*result=pass"
 says "disks have no cable" 1 "*no network 'rng0'*" ferry device set far rng0 link=up
 says "a cable is in or out" 1 "*must be up or down*" ferry device set far net0 link=loose
+socat -u "UNIX:$work/wire" "CREATE:$work/frames" &
+announced() { od -An -v -tx1 "$work/frames" | tr -d ' \n' | grep -Eq 'f{12}.{12}8035'; }
+check "a new peer, such as passt after a restore, learns a silent guest's MAC address" await announced
 ferry kill far >/dev/null
 
 says "no such port" 2 "*99999*" net none "mode=echo" user,tcp=99999
