@@ -8,12 +8,10 @@ import time
 
 import metrics
 from errors import Failure
-from machines import BOOT_TIMEOUT, end_process, last_words
+from machines import end_process, last_words
 
 STATUSES = {123: "the guest has crashed", 124: "the command has timed out", 125: "ferry has failed"}
 POINTS_LIMIT = 600
-# A new clone restarts its journal in the background (guest/program/identity.sh). That work must not be measured.
-SETTLE = "if [ -d /run/systemd/system ]; then systemctl start systemd-journald.service; sync; fi"
 
 
 class Action(threading.Timer):
@@ -89,7 +87,6 @@ def measure(machines, template, combination, plan, folder):
     actions = [Action(machines, name, action) for action in combination["actions"]]
     status = None
     try:
-        machines.call("exec", "--timeout", BOOT_TIMEOUT, name, "--", "sh", "-c", SETTLE)
         machines.run_scripts(name, combination, "prepare")
         status = execute(machines, name, combination, actions, folder)
         return {"exit_status": status, **evaluate(plan, status, actions, folder)}

@@ -21,6 +21,16 @@ set_name() {
     [ ! -f /etc/hosts ] || [ "$old" = localhost ] || sed -i "/^127\.0\.1\.1/s/$old/$NAME/g" /etc/hosts
 }
 
+# journalctl finds the journal by the new machine ID, and the running journald by the old one.
+rename_journal() {
+    [ -f /etc/machine-id ] && read -r old </etc/machine-id && [ -n "$old" ] || return 0
+    for journal in /var/log/journal /run/log/journal; do
+        [ -d "$journal/$old" ] && [ ! -e "$journal/$MACHINE_ID" ] || continue
+        mv "$journal/$old" "$journal/$MACHINE_ID"
+        ln -s "$MACHINE_ID" "$journal/$old"
+    done
+}
+
 set_machine_id() {
     for file in /etc/machine-id /var/lib/dbus/machine-id; do
         [ -f $file ] && [ ! -L $file ] || continue
@@ -118,6 +128,7 @@ renew_cards() {
 }
 
 set_name
+rename_journal
 set_machine_id
 rename_cloud_instance
 set_host_key
@@ -125,5 +136,3 @@ set_host_key
 renew_cards
 # The new identity must also survive a reset.
 sync -f /etc /var
-# journalctl finds the journal by the machine ID.
-! has_systemd || systemctl --no-block try-restart systemd-journald.service || :

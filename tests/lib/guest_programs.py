@@ -17,7 +17,12 @@ BEGIN, END = b"\xf5", b"\xf6"
 READY = BEGIN + bytes([16]) + bytes(16) + END
 CONTAINER = """
 mkdir -p etc/ssh usr dev proc root run tmp var
-[ -e etc/passwd ] || { echo root:x:0:0::/root:/bin/sh >etc/passwd; : >etc/machine-id; ln -s usr/bin usr/sbin usr/lib usr/lib64 .; }
+if [ ! -e etc/passwd ]; then
+    echo root:x:0:0::/root:/bin/sh >etc/passwd
+    echo 0123 >etc/machine-id
+    mkdir -p run/log/journal/0123
+    ln -s usr/bin usr/sbin usr/lib usr/lib64 .
+fi
 cp -f "$0" ferry-guest
 mount --rbind -o ro /usr usr
 mount --rbind /dev dev
