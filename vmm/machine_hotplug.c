@@ -105,7 +105,8 @@ static void pin_slots(struct machine *m)
 static int finish_add(struct machine *m, const char *id, struct error *err)
 {
     struct device *d = machine_devices_find(m, id);
-    int rc = pci_bus_assign(&m->pci, err);
+    // With firmware, the guest places all BARs. pci_bus_assign() would move those that are in use.
+    int rc = m->config.firmware ? 0 : pci_bus_assign(&m->pci, err);
     if (rc < 0) {
         machine_devices_remove(m, d);
         return rc;
