@@ -491,8 +491,10 @@ void machine_report_connections(struct machine *m)
         if (!state || !connection_state_take(state, &connected, reason))
             continue;
         // A new passt can't reach the guest before it has seen the guest's MAC address, and a
-        // restored guest has no reason to send anything.
-        if (connected && find_net(m, d->id) >= 0)
+        // restored guest has no reason to send anything. But a switch behind a socket must not hear
+        // from the target of a migration while the guest still runs on the source.
+        const int net = connected ? find_net(m, d->id) : -1;
+        if (net >= 0 && (m->config.nets[net].kind == NET_USER || m->state == MACHINE_RUNNING))
             virtio_net_announce_for_guest(d);
         if (!m->listener.device_event)
             continue;
