@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-# test: soak background
+# test: check background
 """`ferry bench compare` with seeded samples: it finds planted differences, and false ones no more often than its level says."""
 
 import json
