@@ -5,12 +5,14 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/guest_link/file_tree.h"
 #include "cli/commands.h"
 #include "cli/guest/command_report.h"
 #include "cli/guest/guest_boot.h"
 #include "cli/guest/stop_signals.h"
+#include "cli/text/start_phases.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 
@@ -299,6 +301,7 @@ static int run_in_guest(struct guest_client *client, const struct run_command *c
     struct guest_exit end = {0};
     struct command_report report = {0};
     struct error err = {0};
+    auto_close int console = start_phases_open_console(dir, config->name);
     options.interactive |= options.terminal || !isatty(STDIN_FILENO);
     guest_client_own_machine(client);
     guest_client_limit(client, stop_signals_fd(), UINT64_MAX);
@@ -312,6 +315,8 @@ static int run_in_guest(struct guest_client *client, const struct run_command *c
         r = command_report_run(&report, client, &options, command->arguments, &end, &err);
     const int status =
         r || stop_signals_status() ? command_session_fail(&command_run, client, &err) : end.status;
+    if (has_run && r && status == STATUS_GUEST_CRASHED && !guest_client_state(client).has_migrated)
+        start_phases_print_crash(console);
     return command_report_end(&report, &command_run,
                               run_save_results(client, command, config, has_run, status));
 }

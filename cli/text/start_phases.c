@@ -95,9 +95,11 @@ void start_phases_read(struct start_phases *p, const void *bytes, size_t length)
     check_line(p);
 }
 
-static void print_last_lines(const struct start_phases *p)
+enum { FEW_LINES = 12 };
+
+static void print_last_lines(const struct start_phases *p, unsigned count)
 {
-    unsigned first = p->line < START_LINES ? 0 : p->line - START_LINES + 1;
+    unsigned first = p->line < count ? 0 : p->line - count + 1;
     for (unsigned i = first; i <= p->line; i++)
         if (p->lines[i % START_LINES][0])
             fprintf(stderr, "  | %s\n", p->lines[i % START_LINES]);
@@ -142,6 +144,21 @@ static void read_console(struct view *v)
         v->heard = clock_monotonic_ns();
         start_phases_read(&v->phases, block, (size_t)n);
     }
+}
+
+int start_phases_open_console(const struct runtime_dir *dir, const char *name)
+{
+    char path[PATH_MAX];
+    return dir && runtime_dir_path(dir, name, "console.log", path) == 0
+               ? regular_file_open(AT_FDCWD, path)
+               : -1;
+}
+
+void start_phases_print_crash(int console)
+{
+    struct view v = {.console = console};
+    read_console(&v);
+    print_last_lines(&v.phases, START_LINES);
 }
 
 // How long a connection waits for its greeting. passt asks the guest only once, so a connection
@@ -249,7 +266,7 @@ static int start_phases_fail(struct view *v, int code, const char *what, struct 
 {
     if (v->terminal && v->shown)
         fputc('\n', stderr);
-    print_last_lines(&v->phases);
+    print_last_lines(&v->phases, FEW_LINES);
     return error_set(err, code, "'%s' %s (phase: %s)", v->name, what,
                      start_phase_names[v->phases.phase]);
 }
@@ -295,7 +312,6 @@ static int start_phases_follow(struct view *v, struct error *err)
 int start_phases_show(const struct runtime_dir *dir, const char *name, enum start_phase first,
                       start_phases_finder *find, const void *opaque, struct error *err)
 {
-    char path[PATH_MAX];
     struct view v = {.dir = dir,
                      .name = name,
                      .phases.phase = first,
@@ -310,8 +326,7 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
         return 0;
     uint64_t age = age_of(&v, "control.sock");
     v.machine_begin = age < v.begin ? v.begin - age : v.begin;
-    if (runtime_dir_path(dir, name, "console.log", path) == 0)
-        v.console = regular_file_open(AT_FDCWD, path);
+    v.console = start_phases_open_console(dir, name);
     int r = start_phases_follow(&v, err);
     if (!r && v.terminal && v.shown)
         fprintf(stderr, "\r\033[K");
@@ -325,10 +340,7 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
 int start_phases_await(const struct runtime_dir *dir, const char *name, start_phases_step *step,
                        void *opaque, struct error *err)
 {
-    char path[PATH_MAX];
-    auto_close int console = dir && runtime_dir_path(dir, name, "console.log", path) == 0
-                                 ? regular_file_open(AT_FDCWD, path)
-                                 : -1;
+    auto_close int console = start_phases_open_console(dir, name);
     struct view v = {.name = name,
                      .console = console,
                      .begin = clock_monotonic_ns(),
@@ -347,6 +359,6 @@ int start_phases_await(const struct runtime_dir *dir, const char *name, start_ph
     if (v.shown)
         fprintf(stderr, "\r\033[K");
     if (r < 0 && r != -EINTR)
-        print_last_lines(&v.phases);
+        print_last_lines(&v.phases, r == -EOWNERDEAD || r == -ECONNRESET ? START_LINES : FEW_LINES);
     return r < 0 ? r : 0;
 }

@@ -21,7 +21,7 @@ enum start_phase {
 };
 extern const char *const start_phase_names[];
 
-enum { START_LINE_SIZE = 160, START_LINES = 12 };
+enum { START_LINE_SIZE = 160, START_LINES = 100 }; // enough for a kernel's report of a crash
 
 struct start_phases {
     enum start_phase phase;
@@ -60,3 +60,9 @@ typedef int start_phases_step(void *opaque, const struct start_phases *phases, s
 // `dir`, the console counts as silent.
 int start_phases_await(const struct runtime_dir *dir, const char *name, start_phases_step *step,
                        void *opaque, struct error *err);
+
+// Opens a machine's console log, which then stays readable after --rm has removed the machine.
+// Returns a descriptor that the caller closes, or a negative number. `dir` may be NULL.
+int start_phases_open_console(const struct runtime_dir *dir, const char *name);
+// Prints the end of that log on standard error, without control characters.
+void start_phases_print_crash(int console);

@@ -56,9 +56,11 @@ says "--out also works after the timeout" 0 "got it" cat late
 start_waiting $once
 kill -KILL $!
 check "SIGKILL leaves nothing either" await nothing_is_left
-start_waiting $once
+start_waiting $once 2>errors
+{ printf '%4000s\nBUG: the cause\n' "" && seq 50; } >>"$FERRY_RUNTIME_DIR/job/console.log"
 ferry reset job >/dev/null
 check "a reset counts as a crash" ends_with 123
+check "whose whole report is shown" grep -q "BUG: the cause" errors
 start_waiting $once
 ferry kill job >/dev/null
 check "a killed machine is a failure" ends_with 125
