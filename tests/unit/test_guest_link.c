@@ -126,7 +126,8 @@ END_TEST
 // ---- trees ----
 
 // Words: "dNAME" begins a directory, "fNAME" a file, "lNAME>TARGET" a link, "cNAME" a device, "x"
-// is contents, and "." ends an entry. The target "out" has the link "old" to the directory "safe".
+// is contents, and "." ends an entry. If the words name "old", the target "out" has such a link
+// to the directory "safe".
 static const struct {
     const char *words;
     int result;
@@ -139,7 +140,9 @@ static const struct {
     {"d fold/a x . .", -EPROTO},
     {"d d.. dsafe fa x . . . .", -EPROTO},
     {"d d. la>.. . . .", -EPROTO},
-    {"d la>old . da fb x . . .", -ENOTDIR},
+    {"d la>. . da fb x . . .", -ENOTDIR},
+    {"d la>old . da fb x . . .", -EPERM},
+    {"d la>b/old . lb>. . .", -EPERM},
     {"d la>../safe . .", -EPERM},
     {"d la>/etc . .", -EPERM},
     {"d la>. . dsub lb>../a/.. . . .", -EPERM},
@@ -173,8 +176,8 @@ START_TEST(trees_stay_inside)
     struct guest_channel guest, host;
     struct error err = {0};
     int ends[2];
-    ck_assert(mkdtemp(top) && !chdir(top) && !mkdir("safe", 0700) && !mkdir("out", 0700) &&
-              !symlink("../safe", "out/old"));
+    ck_assert(mkdtemp(top) && !chdir(top) && !mkdir("safe", 0700) && !mkdir("out", 0700));
+    ck_assert(!symlink(strstr(trees[_i].words, "old") ? "../safe" : "missing", "out/old"));
     ck_assert(!socketpair(AF_UNIX, SOCK_STREAM, 0, ends));
     guest_channel_open(&guest, ends[0]);
     guest_channel_open(&host, ends[1]);
