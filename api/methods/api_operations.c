@@ -183,8 +183,7 @@ static json_t *operation_json(const struct api_call *call, const struct record *
 }
 
 // Computes an operation's status. If the operation has ended, the result is stored, so that no
-// later answer contradicts it. Only the manager writes failures, because hosts report the reason a
-// moment later. Returns 1 if the record has changed meanwhile.
+// later answer contradicts it. Returns 1 if the record has changed meanwhile.
 static int api_operations_check(struct api_call *call, struct record *record,
                                 struct operation_status *status)
 {
@@ -192,10 +191,6 @@ static int api_operations_check(struct api_call *call, struct record *record,
     if (record->value.operation.state != OPERATION_RUNNING || status->state == OPERATION_RUNNING ||
         !record->value.operation.method[0])
         return 0;
-    if (status->state == OPERATION_FAILED) {
-        status->state = OPERATION_RUNNING;
-        return 0;
-    }
     switch (operation_end(&call->records, record, status, &call->err)) {
     case CHANGE_COMMITTED:
         record->value.operation.ended_ms = clock_realtime_ns() / NSEC_PER_MSEC;

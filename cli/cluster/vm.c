@@ -284,28 +284,21 @@ int vm_change_and_print(const struct vm_options *o, const char *name, const char
 
 // ---- migrate ----
 
-enum { REASON_POLLS = 30 };
-
 struct awaited_migration {
     const char *name, *to;
-    unsigned aborted; // polls since the migration was aborted
     bool offline;
     const char *before; // id of an earlier migration that was aborted, or ""
 };
 
-// The host reports the reason shortly after the end of the migration.
-static int report_abort(struct awaited_migration *awaited, const json_t *machine, struct error *err)
+static int report_abort(const char *name, const json_t *machine, struct error *err)
 {
-    const char *host = output_text_of(machine, "host"), *why = output_text_of(machine, "reason");
-    const char *is = host[0] ? "runs" : "is";
-    host = host[0] ? host : output_text_of(machine, "last_host");
-    if (why[0])
-        return error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before", why, awaited->name, is,
-                         host);
-    error_set(err, ECANCELED,
-              "the migration was aborted, and '%s' %s on '%s' (see the log of ferryd there)",
-              awaited->name, is, host);
-    return ++awaited->aborted < REASON_POLLS ? DAEMON_POLL : -ECANCELED;
+    const char *why = output_text_of(json_object_get(machine, "migration"), "failure");
+    const char *host = output_text_of(machine, "host");
+    error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before",
+              why[0] ? why : "the migration was aborted", name, host[0] ? "runs" : "is",
+              host[0] ? host : output_text_of(machine, "last_host"));
+    // An offline migration has no failure until its process has ended.
+    return !why[0] && output_text_of(machine, "leaves")[0] ? 1 : -ECANCELED;
 }
 
 static int vm_check_migration(void *opaque, const json_t *machine, struct error *err)
@@ -318,7 +311,7 @@ static int vm_check_migration(void *opaque, const json_t *machine, struct error 
     const char *stage = output_text_of(migration, "stage");
     if (strcmp(stage, "aborted") == 0 &&
         strcmp(output_text_of(migration, "id"), awaited->before) != 0)
-        return report_abort(awaited, machine, err);
+        return report_abort(awaited->name, machine, err);
     if (awaited->offline && !host[0] && !output_text_of(machine, "leaves")[0] &&
         strcmp(output_text_of(machine, "last_host"), awaited->to) == 0)
         return 0;

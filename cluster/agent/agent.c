@@ -238,7 +238,8 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
     enum migration_stage stage = s->owner->migration.stage;
     if (s->owner->offline && stage != MIGRATION_NONE && stage != MIGRATION_DONE) {
         owner->migration = s->owner->migration;
-        owner->migration.stage = MIGRATION_ABORTED;
+        if (stage != MIGRATION_ABORTED)
+            migration_abort(&owner->migration, s->local->failure);
     }
     change_machine(s, owner, stop_desired);
     return agent_commit(s);
@@ -283,6 +284,12 @@ static enum agent_action commit_migration(struct step *s, enum migration_stage s
         forget_migration(s, owner);
     else
         owner->migration.stage = stage;
+    return agent_commit(s);
+}
+
+static enum agent_action commit_abort(struct step *s, const char *reason)
+{
+    migration_abort(&agent_change_owner(s)->migration, reason);
     return agent_commit(s);
 }
 
@@ -477,13 +484,22 @@ static bool target_is_over(const struct step *s)
            incarnation_is_over(&target->status, migration->target_incarnation);
 }
 
-// A target whose ferryd is dead starts no receiver. It isn't fenced either, so the source would
-// wait forever.
-static bool target_takes_no_machines(const struct step *s)
+// Returns why the source has to cancel its migration, or NULL.
+static const char *reason_to_cancel(const struct step *s)
 {
-    const struct host_entry *target = record_view_host(s->view, s->owner->migration.target);
-    return target && (target->host.draining ||
-                      (target->host.unattended && s->owner->migration.stage == MIGRATION_RESERVED));
+    const struct migration_record *migration = &s->owner->migration;
+    const struct host_entry *target = record_view_host(s->view, migration->target);
+    if (strcmp(s->entry->machine.cancel_migration, migration->id) == 0)
+        return "it was cancelled";
+    // Copying disks can take hours, and the guest has to shut down before its host does.
+    if (migration->copies && host_is_stopping(s))
+        return "the source's host is shutting down";
+    if (target && target->host.draining)
+        return "the target is drained";
+    // Such a target starts no receiver. It isn't fenced either, so the source would wait forever.
+    if (target && target->host.unattended && migration->stage == MIGRATION_RESERVED)
+        return "ferryd isn't running on the target";
+    return NULL;
 }
 
 // This host is the source of a migration, and the process is alive.
@@ -491,15 +507,13 @@ static enum agent_action step_source(struct step *s)
 {
     const struct migration_record *migration = &s->owner->migration;
     bool started = strcmp(s->local->migration_id, migration->id) == 0;
-    bool cancelled = strcmp(s->entry->machine.cancel_migration, migration->id) == 0;
-    // Copying disks can take hours, and the guest has to shut down before its host does.
-    cancelled =
-        cancelled || (migration->copies && host_is_stopping(s)) || target_takes_no_machines(s);
+    const char *cancelled = reason_to_cancel(s);
+    const char *obstacle = !cancelled && target_is_over(s) ? "the target was lost" : cancelled;
     switch (migration->stage) {
     case MIGRATION_RESERVED:
     case MIGRATION_INCOMING:
-        if (target_is_over(s) || !should_run(s->entry) || cancelled)
-            return commit_migration(s, MIGRATION_ABORTED);
+        if (obstacle || !should_run(s->entry))
+            return commit_abort(s, obstacle ? obstacle : "the machine is being stopped");
         if (migration->awaits_source && s->local->ran) {
             agent_change_owner(s)->migration.awaits_source = false;
             return agent_commit(s);
@@ -511,9 +525,9 @@ static enum agent_action step_source(struct step *s)
         if (s->local->migrating && started)
             return cancelled ? AGENT_CANCEL_MIGRATION
                              : AGENT_WAIT; // the machine asks the arbiter at the end
-        if (!started && !cancelled && !target_is_over(s))
+        if (!started && !obstacle)
             return AGENT_MIGRATE;
-        return commit_migration(s, MIGRATION_ABORTED);
+        return commit_abort(s, obstacle ? obstacle : s->local->failure);
     default:
         return AGENT_WAIT;
     }
@@ -609,10 +623,10 @@ static enum agent_action step_target(struct step *s)
     // A source in another cluster would ask this cluster to take a machine whose memory is gone.
     if (local->process == LOCAL_NONE &&
         (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
-        return owner_is_arriving(s->owner) ? commit_migration(s, MIGRATION_ABORTED) : AGENT_WAIT;
+        return owner_is_arriving(s->owner) ? commit_abort(s, s->local->failure) : AGENT_WAIT;
     // If the receiver has failed to start, abort the migration. The source would wait for ever.
     if (local->process == LOCAL_NONE)
-        return ours ? commit_migration(s, MIGRATION_ABORTED) : AGENT_SPAWN_INCOMING;
+        return ours ? commit_abort(s, s->local->failure) : AGENT_SPAWN_INCOMING;
     if (local->process != LOCAL_INCOMING || !ours)
         return AGENT_DESTROY;
     if (migration->stage != MIGRATION_RESERVED || !local->address[0])
@@ -846,7 +860,9 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     struct owner_record *new = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *new = *owner;
     if (ask == ASK_ABORT) {
-        new->migration.stage = MIGRATION_ABORTED;
+        bool cancelled = strcmp(entry->machine.cancel_migration, migration->id) == 0;
+        migration_abort(&new->migration, cancelled ? "it was cancelled"
+                                                   : "the switch to the target was interrupted");
         return SWITCH_NEEDS_COMMIT;
     }
     const struct host_entry *target = record_view_host(view, migration->target);

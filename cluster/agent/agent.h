@@ -55,12 +55,13 @@ struct local_view {
     char migration_id[UUID_TEXT_SIZE];
     char address[RECORD_ADDRESS_SIZE]; // where LOCAL_INCOMING listens; "" if not yet
     char token[80];
-    bool copies;        // with `address`: the migration copies disks
-    bool has_own_disks; // the machine has local disks
-    bool is_tidying;    // stale disk copies are being removed (stale_copies.h)
-    bool ran;           // the guest has started running
-    bool migrating;     // its migration has started, and hasn't failed
-    bool unprepared;    // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
+    char failure[RECORD_TEXT_SIZE]; // why its outgoing migration or its process has failed, or ""
+    bool copies;                    // with `address`: the migration copies disks
+    bool has_own_disks;             // the machine has local disks
+    bool is_tidying;                // stale disk copies are being removed (stale_copies.h)
+    bool ran;                       // the guest has started running
+    bool migrating;                 // its migration has started, and hasn't failed
+    bool unprepared;                // with LOCAL_NONE: its disk doesn't exist yet (preparation.h)
     bool has_files;     // with LOCAL_NONE: a deleted machine still has files (preparation.h)
     enum local_end end; // with LOCAL_NONE
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not

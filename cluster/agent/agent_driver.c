@@ -332,20 +332,15 @@ static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *
     bool removes = change->puts[0].remove || change->puts[0].key.kind == RECORD_TOMBSTONE;
     driver->busy = true;
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+    const bool was_aborted = entry && entry->owner.migration.stage == MIGRATION_ABORTED;
     agent_slot_add_end(change, slot, entry && entry->owner.offline);
-    agent_slot_add_refusal(driver, slot, change);
     enum change_outcome outcome = record_client_commit(&driver->records, change, &revision, &err);
     agent_machine_outcome(&slot->machine, outcome);
     if (outcome != CHANGE_COMMITTED || record_view_apply(&driver->view, change, revision))
         return false;
     if (change->puts[0].key.kind == RECORD_OWNER && !removes &&
-        change->puts[0].value.owner.migration.stage == MIGRATION_ABORTED) {
+        change->puts[0].value.owner.migration.stage == MIGRATION_ABORTED && !was_aborted)
         atomic_fetch_add(&driver->counters.migrations_aborted, 1);
-        if (!slot->migrating_id[0] && strcmp(change->puts[0].value.owner.host, driver->host) == 0)
-            agent_slot_note_failure(
-                slot, &change->puts[0].value.owner,
-                "the migration was cancelled, or the target was lost, before it began");
-    }
     if (change->puts[0].key.kind == RECORD_OWNER && !removes && change->puts[0].value.owner.copied)
         // Measure the free space again: placement reserves space for copies only during a
         // migration.
@@ -504,10 +499,9 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     agent_check_migration(driver, slot, entry);
     check_preparation(driver, slot);
     check_removal(driver, slot);
-    agent_slot_take_refusal(driver, slot, entry);
-    if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran &&
-        slot->migration_failure[0])
-        snprintf(slot->report.reason, sizeof(slot->report.reason), "%s", slot->migration_failure);
+    const bool sends = slot->report.view.process == LOCAL_LIVE && slot->migrating_id[0];
+    memcpy(slot->report.view.failure, sends ? slot->migration_failure : slot->report.reason,
+           RECORD_TEXT_SIZE);
     for (int i = 0; i < STEPS_IN_A_ROW && action == AGENT_COMMIT; i++) {
         // The previous commit may have taken long, and a start needs the latest deadline.
         host_lease_self(driver->lease, &self, trouble);
@@ -528,8 +522,10 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     entry = record_view_machine(&driver->view, slot->uuid);
     if (entry && entry->owner.mod && !entry->tombstone.mod && entry->owner.stage != OWNER_NONE &&
         strcmp(entry->owner.host, driver->host) == 0 &&
-        entry->owner.incarnation == self.incarnation && !self.over)
+        entry->owner.incarnation == self.incarnation && !self.over) {
+        agent_slot_report_abort(slot, &entry->owner);
         agent_slot_report_state(driver, entry, slot);
+    }
     driver->busy = driver->busy || !is_settled(driver, slot, entry, action);
 }
 

@@ -78,7 +78,8 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bo
     if (offline && first->value.owner.migration.stage != MIGRATION_ABORTED)
         state->reason[0] = 0;
     else if (offline && !failed)
-        memcpy(state->reason, slot->migration_failure, sizeof(state->reason));
+        migration_describe_failure(&first->value.owner.migration, state->reason,
+                                   sizeof(state->reason));
     else if (!failed)
         end_reason_describe(state->reason, slot->report.view.end, slot->asked_to_end);
     if (slot->report.view.unprepared)
@@ -88,29 +89,19 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bo
 void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
                              const char *reason)
 {
-    char text[RECORD_TEXT_SIZE];
-    snprintf(text, sizeof(text), "its migration to '%s' failed: %.*s", owner->migration.target,
-             RECORD_TEXT_SIZE - NAME_LIMIT - 40, reason);
-    if (strcmp(text, slot->migration_failure) != 0)
-        log_warning("machine %s: %s", slot->uuid, text);
-    snprintf(slot->migration_failure, sizeof(slot->migration_failure), "%s", text);
+    if (strncmp(reason, slot->migration_failure, RECORD_TEXT_SIZE - 1) != 0)
+        log_warning("machine %s: its migration to '%s' failed: %s", slot->uuid,
+                    owner->migration.target, reason);
+    snprintf(slot->migration_failure, sizeof(slot->migration_failure), "%s", reason);
 }
 
-void agent_slot_add_refusal(const struct agent_driver *driver, const struct agent_slot *slot,
-                            struct change *change)
+void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record *owner)
 {
-    struct change_put *first = &change->puts[0];
-    struct migration_record *migration = &first->value.owner.migration;
-    if (first->key.kind == RECORD_OWNER && !first->remove &&
-        migration->stage == MIGRATION_ABORTED && strcmp(migration->target, driver->host) == 0)
-        memcpy(migration->reason, slot->report.reason, sizeof(migration->reason));
-}
-
-void agent_slot_take_refusal(const struct agent_driver *driver, struct agent_slot *slot,
-                             const struct machine_entry *entry)
-{
-    const struct owner_record *owner = entry ? &entry->owner : NULL;
-    if (owner && owner->migration.stage == MIGRATION_ABORTED && owner->migration.reason[0] &&
-        strcmp(owner->host, driver->host) == 0)
+    if (owner->migration.stage != MIGRATION_ABORTED || slot->report.view.migrating)
+        return;
+    if (owner->migration.reason[0])
         agent_slot_note_failure(slot, owner, owner->migration.reason);
+    if (slot->report.view.process == LOCAL_LIVE && slot->report.view.ran)
+        migration_describe_failure(&owner->migration, slot->report.reason,
+                                   sizeof(slot->report.reason));
 }

@@ -41,13 +41,9 @@ void agent_slot_report_state(struct agent_driver *driver, const struct machine_e
                              const struct agent_slot *slot);
 // Adds the machine's last state to the transaction that releases the machine.
 void agent_slot_add_end(struct change *change, const struct agent_slot *slot, bool offline);
-// Keeps the reason for a failed migration. The machine's state shows it until the next migration or
-// start.
+// Logs why the outgoing migration has failed, and keeps the reason for the abort's transaction.
 void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record *owner,
                              const char *reason);
-// Adds why this host can't receive the machine to the transaction that aborts its migration.
-void agent_slot_add_refusal(const struct agent_driver *driver, const struct agent_slot *slot,
-                            struct change *change);
-// On the source: copies the target's reason for aborting a migration into the slot.
-void agent_slot_take_refusal(const struct agent_driver *driver, struct agent_slot *slot,
-                             const struct machine_entry *entry);
+// On the machine's host: logs the reason of an aborted migration, and adds it to the report. So the
+// machine's state shows the reason until the next migration or start.
+void agent_slot_report_abort(struct agent_slot *slot, const struct owner_record *owner);

@@ -190,7 +190,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     driver->placement = NULL;
     manager_take_step(driver, view, now);
     keep_texts(changes);
-    open_operations_check(&driver->operations, view, now);
+    open_operations_check(&driver->operations, view);
 }
 
 // All changes are sent at once, so a step takes the time of one commit.

@@ -11,7 +11,6 @@
 
 enum {
     PAGE = 200,
-    REASON_SECONDS = 2, // time for a host to report the reason for a failure
     LOAD_SECONDS = 600,
 };
 
@@ -78,10 +77,12 @@ static struct operation_status operations_check_migration(const struct record_vi
     const struct owner_record *owner = &entry->owner;
     const struct migration_record *migration = &owner->migration;
     const char *to = operation->host;
-    if (migration->stage == MIGRATION_ABORTED && strcmp(migration->id, operation->before) != 0)
-        return operations_say(OPERATION_FAILED, "%.150s",
-                              entry->state.reason[0] ? entry->state.reason
-                                                     : "the migration was aborted");
+    if (migration->stage == MIGRATION_ABORTED && strcmp(migration->id, operation->before) != 0) {
+        char text[RECORD_TEXT_SIZE];
+        migration_describe_failure(migration, text, sizeof(text));
+        // Another offline migration is refused until the source's process has ended.
+        return operations_say(owner->offline ? OPERATION_RUNNING : OPERATION_FAILED, "%s", text);
+    }
     if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
         return done(); // it was an offline migration
     if (strcmp(owner->host, to) == 0)
@@ -178,7 +179,6 @@ enum change_outcome operation_end(struct record_client *records, const struct re
 
 struct open_operation {
     struct record record;
-    uint64_t failed_at; // when it was first seen as failed, or 0
     bool ended;
     struct operation_status status; // with `ended`
 };
@@ -239,8 +239,7 @@ void open_operations_reset(struct open_operations *operations)
     operations->loaded_at = operations->read = operations->total = 0;
 }
 
-void open_operations_check(struct open_operations *operations, const struct record_view *view,
-                           uint64_t now)
+void open_operations_check(struct open_operations *operations, const struct record_view *view)
 {
     pthread_mutex_lock(&operations->lock);
     for (size_t i = 0; i < operations->count; i++) {
@@ -248,11 +247,7 @@ void open_operations_check(struct open_operations *operations, const struct reco
         if (one->record.value.mod > view->revision)
             continue;
         one->status = operation_check(view, &one->record.value.operation);
-        if (one->status.state == OPERATION_FAILED && !one->failed_at)
-            one->failed_at = now;
-        one->ended = one->status.state != OPERATION_RUNNING &&
-                     (one->status.state != OPERATION_FAILED ||
-                      now - one->failed_at > REASON_SECONDS * NSEC_PER_SEC);
+        one->ended = one->status.state != OPERATION_RUNNING;
     }
     pthread_mutex_unlock(&operations->lock);
 }

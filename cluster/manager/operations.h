@@ -47,8 +47,7 @@ void open_operations_take(struct open_operations *operations, const struct recor
 // Forgets all operations, because changes were missed, or another host is the manager.
 void open_operations_reset(struct open_operations *operations);
 // Finds out which operations have ended.
-void open_operations_check(struct open_operations *operations, const struct record_view *view,
-                           uint64_t now);
+void open_operations_check(struct open_operations *operations, const struct record_view *view);
 // Stores the results that open_operations_check() has found, and removes old operations. It begins
 // no change after `limit` (CLOCK_BOOTTIME), because the manager has other things to do.
 void open_operations_step(struct open_operations *operations, struct record_client *records,

@@ -30,13 +30,6 @@ static struct owner_record *cross_cluster_change_owner(const struct machine_entr
     return owner;
 }
 
-static void cross_cluster_set_aborted(struct owner_record *owner, const char *reason)
-{
-    owner->migration.stage = MIGRATION_ABORTED;
-    snprintf(owner->migration.reason, sizeof(owner->migration.reason), "%.*s", RECORD_TEXT_SIZE - 1,
-             reason);
-}
-
 // ---- the source's cluster ----
 
 enum outbound_action outbound_step(const struct machine_entry *entry, const char *id)
@@ -74,7 +67,7 @@ void outbound_accept(const struct machine_entry *entry, const char *ticket, cons
 
 void outbound_abort(const struct machine_entry *entry, const char *reason, struct change *change)
 {
-    cross_cluster_set_aborted(cross_cluster_change_owner(entry, change), reason);
+    migration_abort(&cross_cluster_change_owner(entry, change)->migration, reason);
 }
 
 // The epoch doesn't change, so the paused process can resume if the machine is given back.
@@ -113,7 +106,7 @@ bool outbound_settle(const struct machine_entry *entry, enum cross_cluster_decis
     }
     struct owner_record *owner = cross_cluster_change_owner(entry, change);
     memcpy(owner->host, migration->source, sizeof(owner->host));
-    cross_cluster_set_aborted(owner, reason);
+    migration_abort(&owner->migration, reason);
     return true;
 }
 
@@ -186,7 +179,7 @@ enum cross_cluster_decision inbound_decide(const struct record_view *view,
     const char *obstacle = inbound_find_obstacle(entry, target, agreed);
     struct owner_record *owner = cross_cluster_change_owner(entry, change);
     if (obstacle) {
-        cross_cluster_set_aborted(owner, obstacle);
+        migration_abort(&owner->migration, obstacle);
         return DECISION_TO_SOURCE;
     }
     change_compare(change, RECORD_HOST_STATUS, target->name, target->status.mod);

@@ -26,6 +26,23 @@ const char *migration_stage_name(enum migration_stage stage)
     return migration_stages[stage];
 }
 
+void migration_abort(struct migration_record *migration, const char *reason)
+{
+    migration->stage = MIGRATION_ABORTED;
+    snprintf(migration->reason, sizeof(migration->reason), "%s", reason);
+}
+
+void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
+{
+    const char *reason =
+        migration->reason[0] ? migration->reason : "see the log of ferryd on its host";
+    int length =
+        snprintf(text, size, "its migration to '%s' failed: %s", migration->target, reason);
+    // JSON can't hold half of a UTF-8 character.
+    for (size_t end = size - 1; (size_t)length >= size && end && text[end - 1] & 0x80; end--)
+        text[end - 1] = 0;
+}
+
 const char *desired_state_name(enum desired_state state)
 {
     return desired_states[state];

@@ -284,7 +284,7 @@ struct migration_record {
     char token[80];
     // The number of this attempt within a drain, from 1. 0 if an operator requested the migration.
     uint32_t tries;
-    char reason[RECORD_TEXT_SIZE];   // why the target has aborted it, or ""
+    char reason[RECORD_TEXT_SIZE];   // set by migration_abort()
     char pid_ns[RECORD_PID_NS_SIZE]; // the receiver's PID namespace, as in struct owner_record
     bool copies;                     // the target gets copies of disks that only the source has
     bool awaits_source;              // offline migration: the source has no process yet
@@ -681,6 +681,11 @@ const char *desired_state_name(enum desired_state state);
 const char *cluster_restart_name(enum cluster_restart policy);
 const char *operation_state_name(enum operation_state state);
 int cluster_restart_parse(const char *text, enum cluster_restart *policy);
+
+// Sets the stage and the reason together, so that no reader sees an earlier migration's reason.
+void migration_abort(struct migration_record *migration, const char *reason);
+// Writes a sentence for users about an aborted migration into the `size` bytes of `text`.
+void migration_describe_failure(const struct migration_record *migration, char *text, size_t size);
 
 // ---- changes ----
 

@@ -2,6 +2,7 @@
 # test: check namespaces
 # A cluster knows each disk by its identity and state. It starts no machine from another file, and deletes no file in doubt.
 security=
+failure_points=yes
 . tests/lib/hosts.sh
 
 mkdir "$work/all" "$work/own1" "$work/own2"
@@ -118,11 +119,16 @@ quiet on 1 vm migrate app --to h1 --bandwidth 64K
 check "a return begins" await is_arriving
 quiet on 1 vm migrate app --cancel
 check "and is cancelled" await not is_arriving
-await is_unused h1
+await is_unused h1 && await why app cancelled
 says "the old copy is still there" 0 old state_of app/disk2 h1
 says "as is the file that was being overwritten" 0 incomplete state_of app/disk1 h1
 touch -r "$work/target" "$work/time" && write target "an edit" && touch -r "$work/time" "$work/target"
+# The source stops before it updates the machine's state, which must not be where the client finds the reason.
+echo agent-after-aborted:stop >"$work/point2"
 check "an edit that keeps the file's mtime is noticed" refuses "nothing proves" migrate app h1
+await grep -q '^State:.T' "/proc/$(cat "$work/nsenter2")/status"
+ferryd_continue 2
+check "the machine's state has that reason, too" await why app "nothing proves"
 check "the user gives the edit up" await quiet on 2 disk outdate app/disk2 --host h1
 check "then the machine returns" quiet on 1 vm migrate app --to h1 --no-snapshots --wait
 check "to the file with the hard link" has link news

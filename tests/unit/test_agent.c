@@ -211,10 +211,11 @@ START_TEST(test_a_migration_that_cant_be_received_is_aborted)
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
     end_commit(&f, CHANGE_COMMITTED);
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_DESTROY);
-    f.local = (struct local_view){.migration_id = "one"}; // its receiver has failed
+    f.local = (struct local_view){.migration_id = "one", .failure = "its receiver has failed"};
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
     ck_assert_uint_eq(f.change.put_count, 1);
     ck_assert_int_eq(after->migration.stage, MIGRATION_ABORTED);
+    ck_assert_str_eq(after->migration.reason, f.local.failure);
     ck_assert_str_eq(after->host, "h2");
     ck_assert_uint_eq(after->epoch, 5);
     ck_assert_uint_eq(after->usage.stopped_ms, 0); // it runs on

@@ -28,7 +28,9 @@ static void make_view(struct record_view *view, const struct situation *s)
     union record_value machine = {
         .machine = {.name = "web", .desired = s->desired, .desired_version = s->version}};
     union record_value owner = {
-        .owner = {.stage = s->stage, .incarnation = 1, .migration = {.stage = s->migration}}};
+        .owner = {.stage = s->stage,
+                  .incarnation = 1,
+                  .migration = {.stage = s->migration, .reason = "refused"}}};
     union record_value state = {.state = {.reason = "why"}};
     snprintf(machine.machine.migrate_to, NAME_LIMIT, "%s", s->migrate_to ? s->migrate_to : "");
     snprintf(owner.owner.host, NAME_LIMIT, "%s", s->host);
@@ -72,7 +74,7 @@ static const struct {
     {"vm.migrate",
      {RUNS, ON_A, .migration = MIGRATION_ABORTED, .migration_id = "new"},
      OPERATION_FAILED,
-     "why"},
+     "to 'b' failed: refused"},
     // An earlier migration was aborted, and this request was withdrawn.
     {"vm.migrate",
      {RUNS, ON_A, .migration = MIGRATION_ABORTED, .migration_id = "old"},
@@ -118,6 +120,15 @@ START_TEST(test_machine_is_gone)
 }
 END_TEST
 
+START_TEST(test_failure_is_not_cut_within_a_character)
+{
+    const struct migration_record migration = {.target = "b", .reason = "zw\xc3\xb6lf"};
+    char text[sizeof("its migration to 'b' failed: zw") + 1];
+    migration_describe_failure(&migration, text, sizeof(text));
+    ck_assert_str_eq(text, "its migration to 'b' failed: zw");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("operations");
@@ -125,6 +136,7 @@ int main(void)
     tcase_add_loop_test(tcase, test_state_follows_from_records, 0,
                         sizeof(cases) / sizeof(cases[0]));
     tcase_add_test(tcase, test_machine_is_gone);
+    tcase_add_test(tcase, test_failure_is_not_cut_within_a_character);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }
