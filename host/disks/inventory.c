@@ -511,15 +511,15 @@ static int inventory_read_machines(struct inventory *inventory, const char *name
         return errno == ENOENT ? 0 : -errno;
     if (flags & INVENTORY_LOCK && (inventory->lock = inventory_lock_root(root)) < 0)
         return inventory->lock;
-    if (!(flags & (INVENTORY_AWAY | INVENTORY_EVERYTHING)))
+    const bool wants_all = flags & (INVENTORY_MACHINES | INVENTORY_EVERYTHING);
+    if (!wants_all && !(flags & INVENTORY_AWAY))
         return inventory_read_machine(inventory, root, name, flags, true);
     auto_free char **names = directory_names(root, ".");
     int r = names ? 0 : -errno;
     for (char **each = names; each && *each && !r; each++)
         if (name_is_valid(*each))
             r = inventory_read_machine(inventory, root, *each, flags,
-                                       flags & INVENTORY_EVERYTHING ||
-                                           (name && strcmp(name, *each) == 0));
+                                       wants_all || (name && strcmp(name, *each) == 0));
     return r;
 }
 

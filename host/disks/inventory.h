@@ -70,6 +70,7 @@ enum inventory_flags {
     INVENTORY_LOCK = 1,
     INVENTORY_AWAY = 2,       // also read the machines that are not on this host
     INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
+    INVENTORY_MACHINES = 8,   // read all machines, without their snapshots
 };
 // Reads the machine `name`, which may be NULL, and those that the flags add. Damaged files of
 // machines are not an error. Close the inventory even after a failure.
@@ -149,8 +150,9 @@ json_t *inventory_list_problems(const struct inventory *inventory);
 
 // ---- changes (inventory_changes.c) ----
 
-// Refuses incomplete copies among the disks of `config`. Without `force`, it also refuses to write
-// to a user's file whose machine is on another host.
+// Refuses incomplete copies among the disks of `config`, and writing to a user's file that is the
+// base of an overlay. Without `force`, it also refuses to write to a user's file whose machine is
+// on another host.
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
                            struct error *err);
 // Before a saved machine starts: makes its files the current copies, and gives `config` their

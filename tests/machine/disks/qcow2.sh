@@ -6,6 +6,7 @@ GUEST=$root/$GUEST
 cd "$work" || exit 1
 
 create() { qemu-img create -q -f qcow2 "$@"; }
+elsewhere() (export FERRY_DATA_DIR="$work/elsewhere" && "$@") # as on another host, where only locks protect files
 logged() { ferry logs "$1" | grep -q "$2"; }
 # holder NAME FILE: the process of this name that has the file open.
 holder() {
@@ -63,7 +64,7 @@ says "or write to a backing file" 1 "*lock*" qemu-io -f raw -c 'write 0 512' bas
 create -b middle.qcow2 -F qcow2 second.qcow2
 check "but shares the backing files" qemu-io -c 'write 0 512' second.qcow2
 says "a second machine can't have the disk" 1 "*in use by*" run two idle --disk "web.qcow2,$backing"
-says "or write to a backing file" 1 "*in use by*" run two idle --disk base.img
+says "or write to a backing file" 1 "*in use by*" elsewhere run two idle --disk base.img
 says "the inventory has the disk" 0 '*"format": "qcow2"*"size_bytes": 33554432*middle.qcow2*' ferry disk inspect web/disk0
 for command in "snapshot web one" "snapshot web ./state" "clone web" \
     "migrate web tcp://127.0.0.1:1" "device resize web disk0 1G"; do
@@ -74,6 +75,10 @@ says "which needs a stopped machine" 1 "*stop it first*" ferry disk convert web
 ferry kill web >/dev/null
 invariant "after the machine's end, the file is free and sound" qemu-img check web.qcow2
 says "a stopped machine has no snapshots either" 1 '*`ferry disk convert web`*' ferry snapshot web one
+ln base.img link.img
+for disk in link.img middle.qcow2,backing=base.img; do
+    says "its backing files stay protected: $disk" 1 "*would destroy the disk 'web/disk0'*" run two idle --disk $disk
+done
 
 # ---- killed helpers ----
 require "the machine starts again" ferry start web
@@ -90,7 +95,7 @@ check "the server still ends with the machine" await not holder qemu-nbd web.qco
 # ---- QEMU comes first ----
 qemu-nbd --fork --pid-file qemu.pid --socket "$work/socket" -f qcow2 middle.qcow2
 says "ferry doesn't read a file that QEMU writes" 1 "*middle.qcow2*being written*" ferry start web
-says "and doesn't write to it" 1 "*in use by*qemu-nbd*" run two idle --disk middle.qcow2,backing=base.img
+says "and doesn't write to it" 1 "*in use by*qemu-nbd*" elsewhere run two idle --disk middle.qcow2,backing=base.img
 kill "$(cat qemu.pid)"
 
 # ---- hot plug ----
@@ -119,4 +124,8 @@ check "and so is the backing file" cmp base.img base.before
 check "now the machine can have snapshots" ferry snapshot web one
 check "a detached qcow2 disk can be exported" ferry disk export "$work/web.qcow2" export.img
 check "as its guest saw it" cmp export.img web-2.img
+rm second.qcow2
+says "and protects its backing file" 1 "*(ferry disk rm web/web.qcow2)*" ferry device add plugged --disk base.img
+ferry disk rm web/web.qcow2 >/dev/null
+check "until the user gives the disk up" ferry device add plugged --disk base.img
 finish
