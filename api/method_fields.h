@@ -119,7 +119,6 @@ static const struct api_field migration_fields[] = {
     {"stage", API_STRING, "", .values = "reserved|incoming|switching|done|aborted"},
     {"id", API_STRING, ""},
     {"target", API_STRING, "the host"},
-    {"failure", API_STRING, "why it was aborted, once another migration can begin", OPTIONAL},
     {0},
 };
 

@@ -236,7 +236,12 @@ int source_prepare(struct migration_source *s, struct error *err)
     byte_writer_init(&frame);
     source_set_phase(s, PHASE_CONNECTING);
     int rc = source_open(s, &s->control, &s->params.target, MIGRATE_ROLE_CONTROL, 0, err);
-    if (rc == -ECONNREFUSED)
+    if (rc == -ECONNREFUSED && s->arbiter.present)
+        rc = error_set(
+            err, ECONNREFUSED,
+            "nothing listens at %s: the receiver has ended, or a firewall blocks its port",
+            s->params.target.text);
+    else if (rc == -ECONNREFUSED)
         rc = error_set(
             err, ECONNREFUSED,
             "nothing listens at %s: start `ferry receive` there. Without --keep that command "

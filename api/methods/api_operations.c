@@ -104,7 +104,7 @@ static void read_change(struct operation_record *operation, const struct change 
         const struct change_put *put = &change->puts[i];
         if (put->key.kind != RECORD_MACHINE || put->remove)
             continue;
-        if (!host_is_cluster(operation->host))
+        if (!operation->host[0])
             memcpy(operation->host, put->value.machine.migrate_to, sizeof(operation->host));
         operation->desired_version = put->value.machine.desired_version;
     }

@@ -316,19 +316,6 @@ static json_t *readable_description(const char *text)
     return description;
 }
 
-static json_t *api_vm_migration_json(const struct owner_record *owner)
-{
-    const struct migration_record *migration = &owner->migration;
-    json_t *json = json_pack("{s:s, s:s, s:s}", "stage", migration_stage_name(migration->stage),
-                             "id", migration->id, "target", migration->target);
-    if (migration->stage == MIGRATION_ABORTED && !owner->offline) {
-        char text[2 * RECORD_TEXT_SIZE];
-        migration_describe_failure(migration, text, sizeof(text));
-        json_object_set_new(json, "failure", json_string(text));
-    }
-    return json;
-}
-
 int api_vm_show(struct api_call *call)
 {
     int r = api_read_machine(call);
@@ -363,8 +350,12 @@ int api_vm_show(struct api_call *call)
     json_object_set_new(call->result, "has_run", json_boolean(entry->owner.ran));
     json_object_set_new(call->result, "cards", networks_cards(entry, true));
     json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));
-    if (entry->owner.migration.stage != MIGRATION_NONE)
-        json_object_set_new(call->result, "migration", api_vm_migration_json(&entry->owner));
+    const struct migration_record *migration = &entry->owner.migration;
+    if (migration->stage != MIGRATION_NONE)
+        json_object_set_new(call->result, "migration",
+                            json_pack("{s:s, s:s, s:s}", "stage",
+                                      migration_stage_name(migration->stage), "id", migration->id,
+                                      "target", migration->target));
     // A stopped machine's logs stay on its last host, so clients need that host's address.
     const struct owner_record *owner = &entry->owner;
     const char *host_name = owner->host[0] ? owner->host : owner->home;

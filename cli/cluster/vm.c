@@ -284,81 +284,54 @@ int vm_change_and_print(const struct vm_options *o, const char *name, const char
 
 // ---- migrate ----
 
-struct awaited_migration {
-    const char *name, *to;
-    bool offline;
-    const char *before; // id of an earlier migration that was aborted, or ""
-};
-
-static int report_abort(const char *name, const json_t *machine, struct error *err)
-{
-    const char *why = output_text_of(json_object_get(machine, "migration"), "failure");
-    const char *host = output_text_of(machine, "host");
-    error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before",
-              why[0] ? why : "the migration was aborted", name, host[0] ? "runs" : "is",
-              host[0] ? host : output_text_of(machine, "last_host"));
-    // An offline migration has no failure until its process has ended.
-    return !why[0] && output_text_of(machine, "leaves")[0] ? 1 : -ECANCELED;
-}
-
-static int vm_check_migration(void *opaque, const json_t *machine, struct error *err)
-{
-    struct awaited_migration *awaited = opaque;
-    if (!machine)
-        return error_is(err, "not-found") ? -ENOENT : 1;
-    const json_t *migration = json_object_get(machine, "migration");
-    const char *host = output_text_of(machine, "host"), *state = output_text_of(machine, "state");
-    const char *stage = output_text_of(migration, "stage");
-    if (strcmp(stage, "aborted") == 0 &&
-        strcmp(output_text_of(migration, "id"), awaited->before) != 0)
-        return report_abort(awaited->name, machine, err);
-    if (awaited->offline && !host[0] && !output_text_of(machine, "leaves")[0] &&
-        strcmp(output_text_of(machine, "last_host"), awaited->to) == 0)
-        return 0;
-    // A paused machine stays paused.
-    if (strcmp(host, awaited->to) == 0 &&
-        (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0))
-        return 0;
-    const char *waits = output_text_of(machine, "waits");
-    error_set(err, EAGAIN, "the machine is %s on '%s', %s%s", state,
-              host[0] ? host : output_text_of(machine, "last_host"),
-              waits[0]   ? "and waits "
-              : stage[0] ? "its migration is "
-                         : "the manager hasn't started the migration yet",
-              waits[0] ? waits : stage);
-    return 1;
-}
-
-static int vm_check_outbound(void *opaque, const json_t *operation, struct error *err)
+// Returns -EIO if the migration was aborted, and -ECANCELED if it has ended in another way.
+static int vm_check_migration(void *opaque, const json_t *operation, struct error *err)
 {
     const char *state = output_text_of(operation, "state");
     if (!operation)
         return 1;
     if (strcmp(state, "done") == 0)
         return 0;
-    bool runs = strcmp(state, "running") == 0;
-    error_set(err, runs ? EAGAIN : ECANCELED, "%s", output_text_of(operation, "message"));
-    return runs ? 1 : -ECANCELED;
+    const int code = strcmp(state, "running") == 0  ? EAGAIN
+                     : strcmp(state, "failed") == 0 ? EIO
+                                                    : ECANCELED;
+    error_set(err, code, "%s", output_text_of(operation, "message"));
+    return code == EAGAIN ? 1 : -code;
 }
 
-// `machine` is from before the request, and `result` is the answer to the request.
-static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *machine,
-                              const json_t *result, struct error *err)
+// Adds where the machine is to the error of a migration that was aborted, or is still queued.
+static void vm_explain_migration(const struct vm_options *o, const char *name, struct error *err)
 {
-    struct awaited_migration awaited = {
-        .name = name,
-        .to = o->host ? o->host : output_text_of(result, "to"),
-        .offline = o->offline,
-        .before = output_text_of(json_object_get(machine, "migration"), "id")};
-    // If the machine leaves this cluster, only the operation tells what has become of it.
-    int r = host_is_cluster(awaited.to)
-                ? daemon_await(&o->common, o->timeout, "operation.show",
-                               json_pack("{s:s}", "id", output_text_of(result, "operation")),
-                               vm_check_outbound, NULL, err)
-                : daemon_await(&o->common, o->timeout, "vm.show", json_pack("{s:s}", "name", name),
-                               vm_check_migration, &awaited, err);
-    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still migrating to '%s'", name, awaited.to)
-                           : r;
+    enum { EXPLAIN_MS = 5000 };
+    const struct error cause = *err;
+    json_auto_t *machine = NULL;
+    if (daemon_call_for(&o->common, EXPLAIN_MS, "vm.show", json_pack("{s:s}", "name", name),
+                        &machine, &(struct error){0}))
+        return;
+    const char *host = output_text_of(machine, "host"), *waits = output_text_of(machine, "waits");
+    const char *place = host[0] ? host : output_text_of(machine, "last_host");
+    if (cause.code == EIO)
+        error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before", cause.message, name,
+                  host[0] ? "runs" : "is", place);
+    else if (waits[0])
+        error_set(err, cause.code, "the machine is %s on '%s', and waits %s",
+                  output_text_of(machine, "state"), place, waits);
+}
+
+// `result` is the answer to the request. Its operation keeps the outcome, whereas the machine's
+// record may already show a restart or the next migration.
+static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *result,
+                              struct error *err)
+{
+    int r = daemon_await(&o->common, o->timeout, "operation.show",
+                         json_pack("{s:s}", "id", output_text_of(result, "operation")),
+                         vm_check_migration, NULL, err);
+    if (r == -EIO || r == -ETIMEDOUT)
+        vm_explain_migration(o, name, err);
+    if (r == -ETIMEDOUT)
+        error_prefix(err, "'%s' is still migrating to '%s'", name,
+                     o->host ? o->host : output_text_of(result, "to"));
+    return r ? -err->code : 0;
 }
 
 int vm_migrate(const struct vm_options *o, const char *name, json_t *params, struct error *err)
@@ -377,7 +350,7 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
     if (!r && !o->offline)
         cluster_net_warn_of_nat(&o->common, machine);
     if (!r && o->wait)
-        r = vm_await_migration(o, name, machine, result, err);
+        r = vm_await_migration(o, name, result, err);
     if (!r)
         output_name(name,
                     !o->wait     ? "migrating"

@@ -491,6 +491,8 @@ static const char *reason_to_cancel(const struct step *s)
     const struct host_entry *target = record_view_host(s->view, migration->target);
     if (strcmp(s->entry->machine.cancel_migration, migration->id) == 0)
         return "it was cancelled";
+    if (!should_run(s->entry))
+        return "the machine is being stopped";
     // Copying disks can take hours, and the guest has to shut down before its host does.
     if (migration->copies && host_is_stopping(s))
         return "the source's host is shutting down";
@@ -512,8 +514,8 @@ static enum agent_action step_source(struct step *s)
     switch (migration->stage) {
     case MIGRATION_RESERVED:
     case MIGRATION_INCOMING:
-        if (obstacle || !should_run(s->entry))
-            return commit_abort(s, obstacle ? obstacle : "the machine is being stopped");
+        if (obstacle)
+            return commit_abort(s, obstacle);
         if (migration->awaits_source && s->local->ran) {
             agent_change_owner(s)->migration.awaits_source = false;
             return agent_commit(s);

@@ -38,9 +38,13 @@ void migration_describe_failure(const struct migration_record *migration, char *
         migration->reason[0] ? migration->reason : "see the log of ferryd on its host";
     int length =
         snprintf(text, size, "its migration to '%s' failed: %s", migration->target, reason);
-    // JSON can't hold half of a UTF-8 character.
-    for (size_t end = size - 1; (size_t)length >= size && end && text[end - 1] & 0x80; end--)
-        text[end - 1] = 0;
+    if ((size_t)length < size)
+        return;
+    // Drop the last character, which may be incomplete: JSON only holds valid UTF-8.
+    size_t end = size - 2;
+    while (end && (text[end] & 0xc0) == 0x80)
+        end--;
+    text[end] = 0;
 }
 
 const char *desired_state_name(enum desired_state state)
