@@ -5,6 +5,8 @@
 
 #include "api/addressing.h"
 #include "api/methods.h"
+#include "base/json_fields.h"
+#include "cluster/records/tombstones.h"
 #include "vmm/config/machine_config.h"
 
 static bool record_rules_same_text(const char *a, const char *b)
@@ -153,6 +155,53 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
                         TENANT_TEXT_LIMIT >> 10);
 }
 
+// ---- bases ----
+
+static bool record_rules_has_base(const char *text, const char *path)
+{
+    json_auto_t *description = text && strstr(text, "\"base\"") ? json_loads(text, 0, NULL) : NULL;
+    return json_list_find(json_object_get(description, "disks"), "base", path) != NULL;
+}
+
+static int record_rules_check_not_base(struct api_call *call, const char *path)
+{
+    struct record_view own;
+    int r = api_all_begin(call, &own);
+    for (size_t i = 0; i < call->view.machine_count && !r; i++) {
+        const struct machine_entry *other = &call->view.machines[i];
+        if (other->owner.ran && !other->tombstone.mod &&
+            record_rules_has_base(other->machine.description, path))
+            r = error_set(&call->err, EBUSY,
+                          "writing to '%s' would destroy a disk of '%s', which is based on that "
+                          "file. Use a copy or ',ro', or remove the disk from that machine",
+                          path,
+                          api_sees(call, other->machine.tenant) ? other->machine.name
+                                                                : "another machine");
+    }
+    api_all_end(call, &own);
+    return r;
+}
+
+// Refuses a writable file on which a machine's disk is based. Locks protect such a file only while
+// that machine runs. Disks that the description `known` has, too, are skipped; it may be NULL.
+static int record_rules_check_bases(struct api_call *call, const char *known,
+                                    const struct machine_record *machine)
+{
+    json_auto_t *before = known ? json_loads(known, 0, NULL) : NULL;
+    json_auto_t *after = json_loads(record_rules_next(machine) ?: "{}", 0, NULL);
+    const json_t *disk;
+    size_t i;
+    json_array_foreach (json_object_get(after, "disks"), i, disk) {
+        const char *path = json_field_text(disk, "path");
+        if (!json_is_true(json_object_get(disk, "read_only")) &&
+            !tombstone_is_named_for(path, machine->name) &&
+            !json_list_has_value(json_object_get(before, "disks"), disk) &&
+            record_rules_check_not_base(call, path))
+            return -call->err.code;
+    }
+    return 0;
+}
+
 // ---- one record ----
 
 // `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
@@ -210,6 +259,8 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
+    if (!r && (is_edited || starts))
+        r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
     if (!r && is_edited)
         r = addressing_follow(call, before, put, change);
     if (r || !after->tenant[0] || (!is_edited && !starts))

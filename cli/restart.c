@@ -3,6 +3,7 @@
 #include "cli/commands.h"
 #include "cli/start.h"
 #include "cli/stop.h"
+#include "host/disks/inventory.h"
 #include "host/machines/saved_machine.h"
 #include "libvirt/domains/transient.h"
 
@@ -10,6 +11,7 @@
 static int restart_check(const char *runtime_dir, const char *name, struct error *err)
 {
     struct machine_config config;
+    char root[PATH_MAX];
     if (!saved_machine_exists(runtime_dir, name))
         return error_set(err, ENOENT,
                          "ferry keeps no description of '%s', so it can't start it again: only "
@@ -23,6 +25,8 @@ static int restart_check(const char *runtime_dir, const char *name, struct error
     json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
     if (transient_is_set(labels))
         r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
+    if (!r)
+        r = saved_machine_root(runtime_dir, root, err) ?: inventory_check_bases(root, &config, err);
     machine_config_free(&config);
     return r;
 }

@@ -161,8 +161,9 @@ static int machine_saving_check_disks(const struct machine_saving *saving, struc
     if (request->lease || !saving->config->disk_count ||
         saved_machine_root(request->runtime_dir, root, NULL) != 0)
         return 0;
-    return inventory_check_usable(root, saving->config, request->force || saving->config->force,
-                                  err);
+    const bool force = request->force || saving->config->force;
+    int r = inventory_check_usable(root, saving->config, force, err);
+    return r || request->offline ? r : inventory_check_bases(root, saving->config, err);
 }
 
 // Prepares the data directory for another start. That needs space only if the port has changed or

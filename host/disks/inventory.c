@@ -251,8 +251,8 @@ static int inventory_add_need(struct inventory_machine *machine, const json_t *o
                               const char *key, const char *user)
 {
     const char *path = json_field_text(object, key);
-    return *path && json_array_append_new(machine->needs,
-                                          json_pack("{s:s, s:s}", "path", path, "user", user))
+    return *path && json_array_append_new(machine->needs, json_pack("{s:s, s:s, s:s}", "path", path,
+                                                                    "user", user, "as", key))
                ? -ENOMEM
                : 0;
 }
@@ -511,15 +511,15 @@ static int inventory_read_machines(struct inventory *inventory, const char *name
         return errno == ENOENT ? 0 : -errno;
     if (flags & INVENTORY_LOCK && (inventory->lock = inventory_lock_root(root)) < 0)
         return inventory->lock;
-    const bool wants_all = flags & (INVENTORY_MACHINES | INVENTORY_EVERYTHING);
-    if (!wants_all && !(flags & INVENTORY_AWAY))
+    if (!(flags & (INVENTORY_AWAY | INVENTORY_EVERYTHING)))
         return inventory_read_machine(inventory, root, name, flags, true);
     auto_free char **names = directory_names(root, ".");
     int r = names ? 0 : -errno;
     for (char **each = names; each && *each && !r; each++)
         if (name_is_valid(*each))
             r = inventory_read_machine(inventory, root, *each, flags,
-                                       wants_all || (name && strcmp(name, *each) == 0));
+                                       flags & INVENTORY_EVERYTHING ||
+                                           (name && strcmp(name, *each) == 0));
     return r;
 }
 

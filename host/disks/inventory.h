@@ -48,7 +48,7 @@ struct inventory_machine {
     struct inventory_disk *disks;
     size_t disk_count, disk_capacity;
     json_t *snapshots;      // the snapshots' names
-    json_t *needs;          // other needed files, such as the kernel: [{"path", "user"}]
+    json_t *needs;          // other needed files, such as the kernel: [{"path", "user", "as"}]
     struct error damage;    // the error from an unreadable file; code 0 if there is none
     bool has_unknown_needs; // the unreadable file is the description or a snapshot's record
 };
@@ -70,7 +70,6 @@ enum inventory_flags {
     INVENTORY_LOCK = 1,
     INVENTORY_AWAY = 2,       // also read the machines that are not on this host
     INVENTORY_EVERYTHING = 4, // read all machines, and their snapshots
-    INVENTORY_MACHINES = 8,   // read all machines, without their snapshots
 };
 // Reads the machine `name`, which may be NULL, and those that the flags add. Damaged files of
 // machines are not an error. Close the inventory even after a failure.
@@ -148,11 +147,15 @@ json_t *inventory_describe(const struct inventory *inventory,
 json_t *inventory_list(const struct inventory *inventory);
 json_t *inventory_list_problems(const struct inventory *inventory);
 
+// ---- bases (inventory_bases.c) ----
+
+// Fails with -EBUSY if `config` writes to a user's file on which an overlay or a snapshot is based.
+int inventory_check_bases(const char *root, const struct machine_config *config, struct error *err);
+
 // ---- changes (inventory_changes.c) ----
 
-// Refuses incomplete copies among the disks of `config`, and writing to a user's file that is the
-// base of an overlay. Without `force`, it also refuses to write to a user's file whose machine is
-// on another host.
+// Refuses incomplete copies among the disks of `config`. Without `force`, it also refuses to write
+// to a user's file whose machine is on another host.
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
                            struct error *err);
 // Before a saved machine starts: makes its files the current copies, and gives `config` their

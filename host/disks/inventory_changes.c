@@ -41,57 +41,22 @@ static int inventory_check_file(const struct inventory_machine *machine,
                      machine->name, inventory_name_disk(machine, disk, name));
 }
 
-static bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path)
-{
-    for (size_t i = 0; i < json_array_size(disk->backing); i++)
-        if (inventory_is_same_file(path, json_string_value(json_array_get(disk->backing, i))))
-            return true;
-    return inventory_is_same_file(path, disk->base) &&
-           block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_COPY;
-}
-
-// Locks protect a base only while its overlay's machine runs.
-static int inventory_check_no_overlay(const struct inventory_machine *machine, const char *path,
-                                      struct error *err)
-{
-    char name[INVENTORY_NAME_SIZE];
-    for (size_t i = 0; i < machine->disk_count; i++) {
-        const struct inventory_disk *disk = &machine->disks[i];
-        const bool is_attached = disk->number >= 0;
-        if (disk->is_forgotten || (disk->is_missing && !is_attached) ||
-            disk->state == DISK_STATE_OLD || !inventory_is_overlay_of(disk, path))
-            continue;
-        inventory_name_disk(machine, disk, name);
-        return error_set(
-            err, EBUSY,
-            "writing to '%s' would destroy the disk '%s', which is based on that file: "
-            "use a copy or ',ro', or give that disk up (ferry %s %s)",
-            path, name, is_attached ? "rm" : "disk rm", is_attached ? machine->name : name);
-    }
-    return 0;
-}
-
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
                            struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
     char own[PATH_MAX];
-    unsigned flags = 0;
+    bool has_others = false;
     // Most machines only use disks in their own directory. Other machines needn't be read then.
     snprintf(own, sizeof(own), "%s/%s/", root, config->name);
     for (unsigned i = 0; i < config->disk_count; i++)
-        if (strncmp(config->disks[i].path, own, strlen(own)) != 0)
-            flags |= config->disks[i].read_only ? INVENTORY_AWAY : INVENTORY_MACHINES;
-    int r = flags ? inventory_open(&inventory, root, NULL, flags, err) : 0;
+        has_others |= strncmp(config->disks[i].path, own, strlen(own)) != 0;
+    int r = has_others ? inventory_open(&inventory, root, NULL, INVENTORY_AWAY, err) : 0;
     for (size_t m = 0; m < inventory.machine_count; m++) {
         const struct inventory_machine *machine = &inventory.machines[m];
-        for (unsigned i = 0; i < config->disk_count && !r; i++) {
-            if (!migration_record_is_here(machine->migration))
-                r = inventory_check_file(machine, &config->disks[i],
-                                         force || strcmp(machine->name, config->name) == 0, err);
-            if (!r && !config->disks[i].read_only)
-                r = inventory_check_no_overlay(machine, config->disks[i].path, err);
-        }
+        for (unsigned i = 0; i < config->disk_count && !r; i++)
+            r = inventory_check_file(machine, &config->disks[i],
+                                     force || strcmp(machine->name, config->name) == 0, err);
     }
     return r;
 }

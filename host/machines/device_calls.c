@@ -16,6 +16,7 @@
 #include "host/machines/saved_machine.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 // Removes the members that the machine chooses itself.
 static void forget_slot(json_t *object, bool keep_id)
@@ -25,10 +26,22 @@ static void forget_slot(json_t *object, bool keep_id)
     json_object_del(object, "slot");
 }
 
+// Fails if a machine writes to one of a qcow2 disk's backing files.
+static int device_check_backing(const struct disk_config *disk, struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    int r = qcow2_chain_open(&chain, disk, false, err);
+    for (unsigned i = 1; i < chain.count && !r; i++)
+        r = qcow2_chain_lock_for_reading(chain.layers[i].fd, chain.layers[i].path, err);
+    return r;
+}
+
 static int device_check_disks_open(const struct machine_config *config, struct error *err)
 {
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct block_files files;
+        if (config->disks[i].is_qcow2 && device_check_backing(&config->disks[i], err))
+            return -err->code;
         if (disk_config_is_served(&config->disks[i]))
             continue;
         int r = machine_files_open_disk(&config->disks[i], false, &files, err);
@@ -55,7 +68,8 @@ int device_create_disks(const char *runtime_dir, struct machine_config *config, 
     if (!r)
         r = saved_machine_root(runtime_dir, root, err);
     if (!r)
-        r = inventory_check_usable(root, config, false, err);
+        r = inventory_check_usable(root, config, false, err)
+                ?: inventory_check_bases(root, config, err);
     if (!r)
         r = inventory_identify(root, config->name, config, err);
     int created = r ? r : machine_files_create_disks(config, UINT32_MAX, err);

@@ -495,7 +495,9 @@ static int restore_make_plan(struct restore_plan *plan, const struct snapshot_so
     if (!r)
         r = saved_machine_root(source->home.runtime_dir, root, err);
     // Like a start, a restore must not write to the old copy of a machine that has migrated away.
-    return r ? r : inventory_check_usable(root, &plan->config, plan->config.force, err);
+    if (!r)
+        r = inventory_check_usable(root, &plan->config, plan->config.force, err);
+    return r ? r : inventory_check_bases(root, &plan->config, err);
 }
 
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err)

@@ -98,6 +98,32 @@ says "and nothing is left of both" 0 "" ls -A "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
 check "a machine isn't deleted with a disk that another one reads" refuses "'reader' needs a disk" on 1 vm delete db
 
+# ---- bases ----
+truncate -s 1M "$work/all/base.img"
+create golden --disk all:base.img && stop golden
+require "a machine has an overlay" create thin --disk all:thin.img,base=all:base.img
+stop thin
+check "the base's former writer doesn't start" refuses "would destroy a disk of 'thin'" on 1 vm start golden
+check "and no other machine gets the base" refuses "would destroy" on 1 vm set reader --disk all:base.img
+quiet on 1 vm delete thin --wait
+check "until the overlay's machine is deleted" start golden
+quiet on 1 vm delete golden --wait
+
+# ---- a machine that ends during its migration ----
+head -c 16M /dev/urandom >"$work/own1/slow.img"
+require "a machine has a full disk" create slow --disk own:slow.img
+is_switching() { [ "$(machine_field slow migration.stage)" = switching ]; }
+interrupt_migration() { # COMMAND...
+    on 1 vm migrate slow --to h2 --bandwidth 64K --wait --timeout 60s &
+    await is_switching && "$@"
+    wait $!
+}
+check "a stop cancels the migration" refuses "is being stopped\|has stopped" interrupt_migration quiet on 1 vm stop slow --wait
+start slow
+process=$(pgrep -of "ferry-machine $(machine_field slow uuid) .*$work/run1")
+check "and a crash ends the wait" refuses "has stopped" interrupt_migration kill -KILL "$process"
+quiet on 1 vm delete slow --wait
+
 # ---- a user's files ----
 truncate -s 1M "$work/own1/hard.img" "$work/target"
 ln "$work/own1/hard.img" "$work/link"

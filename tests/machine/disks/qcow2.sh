@@ -128,4 +128,9 @@ rm second.qcow2
 says "and protects its backing file" 1 "*(ferry disk rm web/web.qcow2)*" ferry device add plugged --disk base.img
 ferry disk rm web/web.qcow2 >/dev/null
 check "until the user gives the disk up" ferry device add plugged --disk base.img
+says "a file that is being written can't become a backing file" 1 "*being written*" ferry set web --disk "web.qcow2,$backing"
+create old.qcow2 1M && create -b old.qcow2 -F qcow2 flat.qcow2
+require "a machine gets an overlay" ferry set web --disk flat.qcow2,backing=old.qcow2
+qemu-img rebase -b '' flat.qcow2
+check "which needs no protection after it is flattened" ferry device add plugged --disk old.qcow2
 finish

@@ -1,0 +1,89 @@
+// Protects the files on which overlays are based. Locks do that only while an overlay is open.
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/inventory.h"
+#include "vmm/qcow2/qcow2_chain.h"
+
+#define WOULD_DESTROY(WHAT)                                                                        \
+    "writing to '%s' would destroy the " WHAT                                                      \
+    " '%s', which is based on that file. Use a copy or ',ro', or "
+
+static bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path)
+{
+    struct qcow2_header header;
+    char backing[PATH_MAX];
+    for (size_t i = 0; i < json_array_size(disk->backing); i++)
+        // `qemu-img rebase` may have made the disk independent since it was described.
+        if (inventory_is_same_file(path, json_string_value(json_array_get(disk->backing, i))))
+            return qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) || *backing;
+    return inventory_is_same_file(path, disk->base) &&
+           block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_COPY;
+}
+
+static int inventory_check_overlays(const struct inventory_machine *machine, const char *path,
+                                    bool is_writer, struct error *err)
+{
+    char name[INVENTORY_NAME_SIZE];
+    for (size_t i = 0; i < machine->disk_count; i++) {
+        const struct inventory_disk *disk = &machine->disks[i];
+        const bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
+        // Another machine's missing disk may be on a file system that isn't mounted.
+        const bool is_gone = disk->is_forgotten || (disk->is_missing && (is_writer || !is_used));
+        if (is_gone || !inventory_is_overlay_of(disk, path))
+            continue;
+        inventory_name_disk(machine, disk, name);
+        if (is_used)
+            return error_set(
+                err, EBUSY,
+                WOULD_DESTROY("disk") "give the disk up (ferry set %s --remove disk%d, "
+                                      "then ferry disk rm)",
+                path, name, machine->name, disk->number);
+        return error_set(err, EBUSY, WOULD_DESTROY("disk") "give the disk up (ferry disk rm %s)",
+                         path, name, name);
+    }
+    return 0;
+}
+
+static int inventory_check_snapshot_bases(const struct inventory_machine *machine, const char *path,
+                                          struct error *err)
+{
+    const json_t *need;
+    size_t i;
+    json_array_foreach (machine->needs, i, need)
+        if (strcmp(json_field_text(need, "as"), "base") == 0 &&
+            inventory_is_same_file(path, json_field_text(need, "path")))
+            return error_set(err, EBUSY,
+                             WOULD_DESTROY("snapshot") "remove the snapshot (ferry snapshot rm)",
+                             path, json_field_text(need, "user"));
+    return 0;
+}
+
+int inventory_check_bases(const char *root, const struct machine_config *config, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    char own[PATH_MAX];
+    int r = 0;
+    snprintf(own, sizeof(own), "%s/%s/", root, config->name);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const char *path = config->disks[i].path;
+        // Most machines only write in their own directory, and don't pay for reading the others.
+        if (config->disks[i].read_only || strncmp(path, own, strlen(own)) == 0)
+            continue;
+        for (unsigned k = 0; k < config->disk_count; k++)
+            if (inventory_is_same_file(path, config->disks[k].base) &&
+                block_overlay_find_kind(config->disks[k].path, NULL) != BLOCK_OVERLAY_COPY)
+                return error_set(err, EBUSY, WOULD_DESTROY("disk") "leave one of them out", path,
+                                 config->disks[k].path);
+        if (!inventory.root)
+            r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING, err);
+        for (size_t m = 0; m < inventory.machine_count && !r; m++) {
+            const struct inventory_machine *machine = &inventory.machines[m];
+            r = inventory_check_overlays(machine, path, strcmp(machine->name, config->name) == 0,
+                                         err)
+                    ?: inventory_check_snapshot_bases(machine, path, err);
+        }
+    }
+    return r;
+}
