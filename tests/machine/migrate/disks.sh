@@ -184,10 +184,11 @@ at a run gone "blk mode=loop size=16M seconds=0" --disk "$work/own/gone" >/dev/n
 check "a guest writes" works_on a gone
 take b
 move a gone --bandwidth 1M >"$work/failed" &
-check "its copy arrives" await [ -e "$work/b/.machines/gone/disk" ]
+# The file exists a moment before the target opens it for the data.
+check "its copy arrives" await grep -q "migration: rounds" "$work/a/gone/log"
 rm "$work/b/.machines/gone/disk"
 wait $!
-check "when it is removed, the migration fails" grep "copy of disk0 was removed" "$work/failed"
+says "when it is removed, the migration fails" 0 "*copy of disk0 was removed*" cat "$work/failed"
 check "and the machine goes on" goes_on gone
 at a ferry kill gone >/dev/null
 # It may have written to its disk there, and the source may have given up its copy.
