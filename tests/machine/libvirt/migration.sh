@@ -5,7 +5,7 @@
 ip link set lo up
 mount -t tmpfs tmpfs /run
 mkdir /run/libvirt "$work/disks"
-# Host b has its own /run/libvirt/libvirt-sock, which virt-ssh-helper uses, and doesn't see the disks of host a.
+# Host b has its own /run/libvirt/libvirt-sock, which qemu+ssh uses, and doesn't see the disks of host a.
 on_b() { FERRY_RUNTIME_DIR=$work/b FERRY_DATA_DIR=$work/data-b "$@"; }
 FERRY_RUNTIME_DIR=$work/b FERRY_DATA_DIR=$work/data-b unshare --mount sh -c \
     "mount -t tmpfs tmpfs $work/disks && exec ferry libvirt serve --socket /run/libvirt/libvirt-sock" >"$work/b.uri" &
