@@ -323,7 +323,7 @@ static int inventory_read_description(const struct inventory *inventory,
 
 // Records the bases and read-only disks that a snapshot needs, because it has no copies of them.
 static int inventory_read_snapshot(const struct inventory *inventory,
-                                   struct inventory_machine *machine, const char *name)
+                                   struct inventory_machine *machine, int dir, const char *name)
 {
     char file[NAME_MAX + 32], user[INVENTORY_NAME_SIZE];
     json_auto_t *record = NULL;
@@ -334,6 +334,10 @@ static int inventory_read_snapshot(const struct inventory *inventory,
         return 0;
     machine->has_unknown_needs |= r != 0;
     r = json_array_append_new(machine->snapshots, json_string(name)) ? -ENOMEM : 0;
+    // A removed snapshot is merged in the background, which needs none of these files.
+    snprintf(file, sizeof(file), "snapshots/%s/removed", name);
+    if (faccessat(dir, file, F_OK, 0) == 0)
+        return r;
     const json_t *disks = json_object_get(json_object_get(record, "description"), "disks");
     for (size_t i = 0; i < json_array_size(disks) && !r; i++) {
         const json_t *disk = json_array_get(disks, i);
@@ -355,7 +359,7 @@ static int inventory_read_snapshots(const struct inventory *inventory,
     }
     for (char **name = names; name && *name && !r; name++)
         if (name_is_valid(*name))
-            r = inventory_read_snapshot(inventory, machine, *name);
+            r = inventory_read_snapshot(inventory, machine, dir, *name);
     return r;
 }
 

@@ -87,7 +87,7 @@ run thin idle --disk thin.img,base=golden.img >/dev/null
 require "a snapshot outlives its overlay" sh -c \
     'ferry kill thin && ferry snapshot thin first && ferry set thin --remove disk0 && ferry disk rm thin/thin.img'
 says "and protects the base" 1 "*would destroy the snapshot 'thin@first'*" run writer idle --disk golden.img
-ferry snapshot rm thin first >/dev/null
+touch "$work/a/.machines/thin/snapshots/first/removed" # as after `ferry snapshot rm`, before the merge in the background
 says "a machine can't write to its own base" 1 "*leave one of them out*" ferry set thin --disk new.img,base=golden.img --disk golden.img
 check "without overlays, the file is free" run writer idle --disk golden.img
 finish
