@@ -39,6 +39,7 @@ is_noticed() { # LIE
     migrate_with "$1" && [ $status = 1 ] && [ $target_status = 1 ] && ! grep "has ended" "$work/error" "$heard" &&
         is_at a web running && describe_target | diff "$work/before" -
 }
+# shellcheck disable=SC2048 # one word for each lie
 for lie in ${*:-$(python3 tests/machine/migrate/liar.py)}; do
     require "$lie is noticed" is_noticed "$lie"
 done
