@@ -149,6 +149,8 @@ json_t *inventory_list_problems(const struct inventory *inventory);
 
 // ---- bases (inventory_bases.c) ----
 
+// Whether the disk at `path` needs its base, which may be NULL. A reflink copy doesn't.
+bool inventory_needs_base(const char *path, const char *base);
 // Fails with -EBUSY if `config` writes to a user's file on which an overlay or a snapshot is based.
 int inventory_check_bases(const char *root, const struct machine_config *config, struct error *err);
 

@@ -10,6 +10,11 @@
     "writing to '%s' would destroy the " WHAT                                                      \
     " '%s', which is based on that file. Use a copy or ',ro', or "
 
+bool inventory_needs_base(const char *path, const char *base)
+{
+    return base && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY;
+}
+
 static bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path)
 {
     struct qcow2_header header;
@@ -18,8 +23,7 @@ static bool inventory_is_overlay_of(const struct inventory_disk *disk, const cha
         // `qemu-img rebase` may have made the disk independent since it was described.
         if (inventory_is_same_file(path, json_string_value(json_array_get(disk->backing, i))))
             return qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) || *backing;
-    return inventory_is_same_file(path, disk->base) &&
-           block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_COPY;
+    return inventory_is_same_file(path, disk->base) && inventory_needs_base(disk->path, disk->base);
 }
 
 static int inventory_check_overlays(const struct inventory_machine *machine, const char *path,
@@ -73,7 +77,7 @@ int inventory_check_bases(const char *root, const struct machine_config *config,
             continue;
         for (unsigned k = 0; k < config->disk_count; k++)
             if (inventory_is_same_file(path, config->disks[k].base) &&
-                block_overlay_find_kind(config->disks[k].path, NULL) != BLOCK_OVERLAY_COPY)
+                inventory_needs_base(config->disks[k].path, config->disks[k].base))
                 return error_set(err, EBUSY, WOULD_DESTROY("disk") "leave one of them out", path,
                                  config->disks[k].path);
         if (!inventory.root)

@@ -75,12 +75,6 @@ int inventory_find(const struct inventory *inventory, const char *reference,
 
 // ---- who needs a file ----
 
-// An overlay needs its base, and a reflink copy doesn't.
-static bool inventory_needs_base(const struct inventory_disk *disk)
-{
-    return disk->base && block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_COPY;
-}
-
 // A machine that has left doesn't need its old copies.
 static bool inventory_is_attached(const struct inventory_machine *machine,
                                   const struct inventory_disk *disk)
@@ -101,9 +95,9 @@ json_t *inventory_list_needs(const struct inventory *inventory,
         for (size_t i = 0; i < machine->disk_count; i++) {
             const struct inventory_disk *disk = &machine->disks[i];
             bool is_borrowed = disk->state == DISK_STATE_SHARED && !disk->made_by_ferry;
-            const char *paths[] = {inventory_is_attached(machine, disk) || is_borrowed ? disk->path
-                                                                                       : NULL,
-                                   inventory_needs_base(disk) ? disk->base : NULL};
+            const char *paths[] = {
+                inventory_is_attached(machine, disk) || is_borrowed ? disk->path : NULL,
+                inventory_needs_base(disk->path, disk->base) ? disk->base : NULL};
             for (size_t k = 0; k < 2 && !disk->is_forgotten; k++)
                 if (paths[k])
                     r |= json_array_append_new(needs, json_pack("{s:s, s:s, s:b}", "path", paths[k],
@@ -288,7 +282,7 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
         {0},
     });
     disk_identity_to_json(&disk->identity, object);
-    if (inventory_needs_base(disk))
+    if (inventory_needs_base(disk->path, disk->base))
         json_object_set_new(object, "base", json_string(disk->base));
     if (disk->backing)
         json_object_set(object, "backing", disk->backing);
@@ -342,7 +336,7 @@ static int inventory_check_disk(const struct inventory_machine *machine,
         return qcow2_chain_open(&chain, &described, false, err);
     struct block_files files = {{block_image_open(disk->path, &config, err), -1, -1}};
     int r = files.fds[BLOCK_IN_IMAGE] < 0 ? files.fds[BLOCK_IN_IMAGE] : 0;
-    if (!r && inventory_needs_base(disk))
+    if (!r && inventory_needs_base(disk->path, disk->base))
         r = block_overlay_open(disk->path, disk->base, &config, &files, err);
     block_files_close(&files);
     return r;

@@ -57,7 +57,7 @@ run one "blk mode=loop seed=3" --disk one.img,base=base.img >/dev/null
 run two "blk mode=loop seed=4" --disk two.img,base=base.img >/dev/null
 loops() { grep -q 'blk loop requests=' "$work/$1/$2/console.log"; }
 check "two machines share a base" sh -c 'ferry ps --format json | jq -e "length == 2"'
-says "nobody writes to it meanwhile" 1 "*in use*" at b ferry run "$GUEST" --name x --disk base.img
+says "their locks keep writers away from the base" 1 "*in use*" at b ferry run "$GUEST" --name x --disk base.img
 check "both work" sh -c 'ferry ps --format json | jq -e "all(.[]; .state == \"running\")"'
 check "the first one's guest finds what it has written" await loops a one
 says "a disk with a base is added" 0 disk1 ferry device add one --disk added.img,base=base.img
