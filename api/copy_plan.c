@@ -34,7 +34,7 @@ int copy_plan_begin(struct copy_plan *plan, const json_t *description, const jso
     plan->copy = json_object_get(plan->image, "copy");
     if (machine_config_init(&plan->config) || !plan->copy)
         return error_set(err, ENOMEM, "out of memory");
-    return machine_config_from_json(&plan->config, settings, err);
+    return machine_config_from_json(&plan->config, settings, ORIGIN_CLUSTER, err);
 }
 
 void copy_plan_free(struct copy_plan *plan)
@@ -64,7 +64,7 @@ int copy_plan_add_file(struct copy_plan *plan, char **path, const char *name, js
     if (!whole || (file && (json_object_set_new(file, "name", json_string(name)) ||
                             json_array_append(json_object_get(plan->copy, "files"), file))))
         return error_set(err, ENOMEM, "out of memory");
-    return machine_option_set_text(path, json_string_value(whole), err);
+    return machine_config_set_text(path, json_string_value(whole), err);
 }
 
 int copy_plan_add_disk(struct copy_plan *plan, struct disk_config *disk, uint64_t size,

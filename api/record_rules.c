@@ -102,7 +102,7 @@ static int record_rules_parse(const json_t *members, bool is_whole, struct error
     if (!copy || machine_config_init(&config))
         return error_set(err, ENOMEM, "out of memory");
     json_object_del(copy, "image"); // only hosts understand this field
-    int r = machine_config_from_json(&config, copy, err);
+    int r = machine_config_from_json(&config, copy, ORIGIN_CLUSTER, err);
     snprintf(config.name, sizeof(config.name), "machine"); // the description has no name
     if (!r && is_whole)
         r = machine_config_check(&config, err);

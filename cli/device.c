@@ -83,8 +83,8 @@ static int device_add_in_cluster(const char *name, void *opaque, struct error *e
     if (!r)
         r = daemon_call_for(&o->common, CLUSTER_CALL_MS, "vm.device.add",
                             json_pack("{s:s, s:o}", "name", name, is_disk ? "disk" : "net",
-                                      is_disk ? machine_config_disk_json(&o->config, 0)
-                                              : machine_config_net_json(&o->config, 0)),
+                                      is_disk ? disk_config_to_json(&o->config.disks[0])
+                                              : net_config_to_json(&o->config.nets[0])),
                             &result, err);
     if (r)
         return r;

@@ -85,7 +85,7 @@ static int read_config(void *values, const char *path, struct error *err)
 {
     struct run_options *o = values;
     json_auto_t *before = run_describe_options(&o->config);
-    int r = machine_config_from_file(&o->config, path, err)
+    int r = machine_config_from_file(&o->config, path, ORIGIN_USER, err)
                 ?: run_check_overridden(before, &o->config, err);
     o->file_cards = o->config.net_count;
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;

@@ -180,7 +180,7 @@ static int machine_launch_read_request(const json_t *requested, struct machine_o
 {
     if (machine_config_init(record) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    if (machine_config_from_json(record, requested, err) != 0)
+    if (machine_config_from_json(record, requested, ORIGIN_SSH, err) != 0)
         return error_prefix(err, "the description that `ferry migrate` has sent");
     return machine_offer_confirm(offer, record, err);
 }

@@ -90,7 +90,8 @@ static int machine_program_read_description(struct parsed_request *parsed, struc
     struct grants *grants = &parsed->grants;
     // Read debug_exit first, because it decides the exit status of the errors below.
     grants->devices.debug_exit = machine_program_flag(description, "debug_exit");
-    int r = description ? machine_config_from_json(&grants->devices, description, err) : 0;
+    int r =
+        description ? machine_config_from_json(&grants->devices, description, ORIGIN_HOST, err) : 0;
     json_object_del(parsed->document, "description"); // no longer needed
     grants->config = granted ? text_of(granted, "config") : "the start request";
     grants->directory_count =

@@ -61,7 +61,7 @@ static int keep_image(const struct machine_saving *saving, unsigned which, const
     int r = saved_machine_path(request->runtime_dir, saving->config->name, file, path, err);
     if (!r)
         r = snapshot_copy_open_file(migration_target_image(request->incoming, which), path, err);
-    return r ? r : machine_option_set_text(member, path, err);
+    return r ? r : machine_config_set_text(member, path, err);
 }
 
 // The source has named the images by their paths on its own host, where this host may have other
@@ -74,8 +74,8 @@ static int take_images(const struct machine_saving *saving, const struct machine
     if (saving->request->own_images || !config->kernel)
         return 0;
     if (old && old->kernel && !old->initrd == !config->initrd) {
-        int r = machine_option_set_text(&config->kernel, old->kernel, err);
-        return r || !old->initrd ? r : machine_option_set_text(&config->initrd, old->initrd, err);
+        int r = machine_config_set_text(&config->kernel, old->kernel, err);
+        return r || !old->initrd ? r : machine_config_set_text(&config->initrd, old->initrd, err);
     }
     int r = keep_image(saving, 0, "kernel", &config->kernel, err);
     return r || !config->initrd ? r : keep_image(saving, 1, "initrd", &config->initrd, err);

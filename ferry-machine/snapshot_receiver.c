@@ -25,7 +25,8 @@ static int snapshot_receiver_run(void *arguments, struct error *err)
     // The socket carries the transfer's own messages, so a failure here only closes it.
     struct error unsent;
     if (machine_config_init(&config) != 0 ||
-        machine_config_from_json(&config, json_object_get(document, "description"), &unsent) != 0)
+        machine_config_from_json(&config, json_object_get(document, "description"), ORIGIN_HOST,
+                                 &unsent) != 0)
         return -EINVAL;
     for (unsigned i = 0; i < config.disk_count; i++)
         config.disks[i].no_links = a->no_links[i];

@@ -109,7 +109,7 @@ static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_rece
     receiver->has_migrate_options = devices != NULL;
     if (*directory) // the plan reports a directory that is missing
         receiver->new_disks = realpath(directory, o->new_disks) ? o->new_disks : directory;
-    if (devices && machine_config_from_json(granted, devices, err) != 0)
+    if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
         return error_prefix(err, "the devices that `ferry migrate` has sent");
     return machine_options_make_absolute(granted, err);
 }

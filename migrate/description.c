@@ -111,10 +111,10 @@ static json_t *disks_to_json(const struct migrate_description *d)
 // The identities of the disks are in the list above, where ferry 0.2.0 ignores them.
 static json_t *description_machine_to_json(const struct machine_config *config)
 {
-    json_t *machine = machine_config_to_json(config);
-    for (unsigned i = 0; i < config->disk_count; i++)
-        disk_identity_strip_json(json_array_get(json_object_get(machine, "disks"), i));
-    return machine;
+    struct machine_config borrowed = *config;
+    for (unsigned i = 0; i < borrowed.disk_count; i++)
+        borrowed.disks[i].identity = (struct disk_identity){0};
+    return machine_config_to_json(&borrowed);
 }
 
 static int disks_from_json(struct migrate_description *d, const json_t *list, struct error *err)
@@ -223,7 +223,7 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
 static int description_decode(struct migrate_description *d, const json_t *object,
                               struct error *err)
 {
-    int rc = machine_offer_read(&d->offer, json_object_get(object, "machine"), err);
+    int rc = machine_offer_read(&d->offer, json_object_get(object, "machine"), ORIGIN_STREAM, err);
     if (rc == 0 && d->offer.has_shares)
         rc = error_set(err, ENOTSUP, "the machine can't run here, because it has a shared folder");
     if (rc == 0)
@@ -271,8 +271,9 @@ int migrate_description_preview(struct migrate_description *d, const json_t *mac
 {
     const json_t *cpuid = json_object_get(preview, "cpuid");
     memset(d, 0, sizeof(*d));
-    int rc = machine_config_init(&d->config) ? error_set(err, ENOMEM, "out of memory")
-                                             : machine_offer_read(&d->offer, machine, err);
+    int rc = machine_config_init(&d->config)
+                 ? error_set(err, ENOMEM, "out of memory")
+                 : machine_offer_read(&d->offer, machine, ORIGIN_STREAM, err);
     if (rc == 0)
         rc = machine_offer_describe(&d->offer, &d->config, err);
     if (rc == 0 && cpuid)

@@ -121,11 +121,7 @@ static void describe_on_main(void *opaque)
     struct description_call *call = opaque;
     struct machine *m = call->source->machine;
     struct migrate_description *d = call->description;
-    json_t *json = machine_config_to_json(machine_config(m));
-    call->result = json ? machine_config_init(&d->config) : -ENOMEM;
-    if (call->result == 0)
-        call->result = machine_config_from_json(&d->config, json, call->err);
-    json_decref(json);
+    call->result = machine_config_copy(&d->config, machine_config(m), call->err);
     if (call->result < 0)
         return;
     // An address that is derived from the machine's name must not change with the name.

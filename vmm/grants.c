@@ -104,7 +104,7 @@ int grants_read_config(void *to, const char *text, struct error *err)
 {
     struct grants *grants = to;
     grants->config = text;
-    return machine_config_from_file(&grants->devices, text, err);
+    return machine_config_from_file(&grants->devices, text, ORIGIN_USER, err);
 }
 
 int grants_add_directory(void *to, const char *text, struct error *err)
@@ -375,15 +375,6 @@ static bool net_is_allowed(const struct grants *grants, const struct offered_car
     return false;
 }
 
-static int grants_copy_text(char **to, const char *from, struct error *err)
-{
-    if (from)
-        return set_path(to, from, err);
-    free(*to);
-    *to = NULL;
-    return 0;
-}
-
 static int grants_connect_net(const struct net_config *granted, struct net_config *net,
                               struct error *err)
 {
@@ -395,10 +386,10 @@ static int grants_connect_net(const struct net_config *granted, struct net_confi
     card_rules_override(&net->rules, &granted->rules);
     net->kind = granted->kind;
     net->listens = granted->listens;
-    int r = grants_copy_text(&net->interface, granted->interface, err);
+    int r = machine_config_set_text(&net->interface, granted->interface, err);
     if (r == 0)
-        r = grants_copy_text(&net->forwards, granted->forwards, err);
-    return r ? r : grants_copy_text(&net->allow, granted->allow, err);
+        r = machine_config_set_text(&net->forwards, granted->forwards, err);
+    return r ? r : machine_config_set_text(&net->allow, granted->allow, err);
 }
 
 static int apply_net(const struct grants *grants, const struct offered_card *offered,
@@ -454,7 +445,7 @@ static int apply_firmware_vars(const struct grants *grants, struct claim file,
     if (!file.unchecked)
         return 0;
     if (granted || grants->config)
-        return grants_copy_text(&config->firmware_vars, granted, err);
+        return machine_config_set_text(&config->firmware_vars, granted, err);
     add_missing(missing, "firmware-vars", "", file.unchecked, "FILE");
     return 0;
 }
@@ -472,8 +463,8 @@ static int grants_apply_machine(const struct machine_config *granted, struct mac
             (unsigned long long)granted->memory >> 20);
     if (!granted->kernel && !config->firmware)
         return error_set(err, EINVAL, "the machine's description here names no kernel");
-    int r = grants_copy_text(&config->kernel, granted->kernel, err);
-    return r ? r : grants_copy_text(&config->initrd, granted->initrd, err);
+    int r = machine_config_set_text(&config->kernel, granted->kernel, err);
+    return r ? r : machine_config_set_text(&config->initrd, granted->initrd, err);
 }
 
 void grants_take_settings(const struct machine_config *record, struct machine_config *config)

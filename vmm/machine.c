@@ -295,20 +295,6 @@ static void on_system_event(void *opaque, enum vcpu_system_event event)
 
 // ---- creation and destruction ----
 
-static int copy_config(struct machine *m, const struct machine_config *config, struct error *err)
-{
-    // Copies the description through JSON, because one table there contains every field. `ferry
-    // inspect` prints the same JSON.
-    json_t *json = machine_config_to_json(config);
-    int rc = json ? machine_config_init(&m->config) : -ENOMEM;
-    if (rc == 0)
-        rc = machine_config_from_json(&m->config, json, err);
-    else
-        error_set_errno(err, -rc, "copying the machine's description");
-    json_decref(json);
-    return rc;
-}
-
 static int create_wake_up(struct machine *m, struct error *err)
 {
     m->wake_up = calloc(1, sizeof(*m->wake_up));
@@ -423,7 +409,7 @@ static int vmm_machine_create(struct machine **machine, const struct machine_con
     memset(m->map_fds, 0xff, sizeof(m->map_fds));
     m->files = *files;
     pthread_mutex_init(&m->slots_lock, NULL);
-    int rc = copy_config(m, config, err);
+    int rc = machine_config_copy(&m->config, config, err);
     if (rc < 0)
         goto free_machine;
     m->layout = m->config.firmware ? &layout_firmware : &layout_direct;

@@ -46,24 +46,14 @@ int machine_devices_may_change(const struct machine *m, struct error *err)
 // Returns the index of the disk or network with this ID, or -1 if there is none.
 static int hotplug_find_disk(const struct machine *m, const char *id)
 {
-    char name[MACHINE_ID_SIZE];
-    for (unsigned i = 0; i < m->config.disk_count; i++) {
-        snprintf(name, sizeof(name), "disk%u", m->config.disks[i].number);
-        if (strcmp(name, id) == 0)
-            return (int)i;
-    }
-    return -1;
+    const struct disk_config *disk = machine_config_find_disk_id(&m->config, id);
+    return disk ? (int)(disk - m->config.disks) : -1;
 }
 
 static int find_net(const struct machine *m, const char *id)
 {
-    char name[MACHINE_ID_SIZE];
-    for (unsigned i = 0; i < m->config.net_count; i++) {
-        snprintf(name, sizeof(name), "net%u", m->config.nets[i].number);
-        if (m->config.nets[i].kind != NET_NONE && strcmp(name, id) == 0)
-            return (int)i;
-    }
-    return -1;
+    const struct net_config *net = machine_config_find_net_id(&m->config, id);
+    return net ? (int)(net - m->config.nets) : -1;
 }
 
 // Finds a device that can be added and removed at run time. Returns NULL with a message if there is
@@ -166,7 +156,7 @@ int machine_add_disk(struct machine *m, json_t *disk, struct block_files *files,
     unsigned index = m->config.disk_count;
     int rc = machine_devices_may_change(m, err);
     if (rc == 0)
-        rc = machine_config_add_disk_json(&m->config, disk, err);
+        rc = machine_config_add_disk_json(&m->config, disk, ORIGIN_HOST, err);
     if (rc < 0)
         return rc;
     struct disk_config *added = &m->config.disks[index];
@@ -216,7 +206,7 @@ int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_
     if (m->config.net_count == 1 && m->config.nets[0].kind == NET_NONE)
         machine_config_remove_net(&m->config, 0);
     unsigned index = m->config.net_count;
-    rc = machine_config_add_net_json(&m->config, net, err);
+    rc = machine_config_add_net_json(&m->config, net, ORIGIN_HOST, err);
     if (rc < 0)
         return rc;
     snprintf(id, MACHINE_ID_SIZE, "net%u", m->config.nets[index].number);
@@ -531,8 +521,7 @@ json_t *machine_list_devices(struct machine *m)
         json_object_set_new(object, "slot", json_integer(virtio_device_slot(d)));
         json_object_set_new(object, "removable", json_boolean(disk >= 0 || net >= 0));
         if (disk >= 0) {
-            json_object_set_new(object, "disk",
-                                machine_config_disk_json(&m->config, (unsigned)disk));
+            json_object_set_new(object, "disk", disk_config_to_json(&m->config.disks[disk]));
             json_object_set_new(object, "size_bytes", json_integer((json_int_t)virtio_blk_size(d)));
         }
         if (net >= 0) {
@@ -540,7 +529,7 @@ json_t *machine_list_devices(struct machine *m)
             char text[NET_MAC_TEXT_SIZE];
             machine_config_net_mac(&m->config, (unsigned)net, mac);
             json_object_set_new(object, "mac", json_string(net_mac_format(mac, text)));
-            json_object_set_new(object, "net", machine_config_net_json(&m->config, (unsigned)net));
+            json_object_set_new(object, "net", net_config_to_json(&m->config.nets[net]));
             json_object_set_new(object, "link",
                                 json_string(virtio_net_link_is_up(d) ? "up" : "down"));
         }
@@ -566,10 +555,10 @@ json_t *machine_list_lost(struct machine *m)
 json_t *machine_describe(struct machine *m)
 {
     json_t *description = machine_config_to_json(&m->config);
-    json_t *shares = json_object_get(description, "shares");
     for (struct device *d = m->devices; d; d = d->next)
         if (is_share(d))
-            machine_add_connection(m, d,
-                                   json_array_get(shares, (size_t)atoi(d->id + strlen("share"))));
+            machine_add_connection(
+                m, d,
+                machine_config_share_in(description, (unsigned)atoi(d->id + strlen("share"))));
     return description;
 }

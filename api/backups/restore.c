@@ -578,7 +578,7 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
         return error_set(&call->err, EINVAL,
                          "the backup has a cluster's records, which `ferry cluster restore` takes");
     if (guest_hardware_read(&restoring->hardware, json_object_get(restoring->record, "description"),
-                            &call->err))
+                            ORIGIN_BACKUP, &call->err))
         return error_prefix(&call->err, "the backup's description");
     const json_t *nets = json_object_get(call->params, "nets");
     if (json_array_size(nets) > restoring->hardware.card_count &&

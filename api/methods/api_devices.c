@@ -59,7 +59,7 @@ static int device_read_next(const json_t *machine, struct machine_config *config
 {
     json_auto_t *description = json_deep_copy(record_next_description(machine));
     json_object_del(description, "image"); // only hosts understand this field
-    int r = machine_config_from_json(config, description, err);
+    int r = machine_config_from_json(config, description, ORIGIN_CLUSTER, err);
     snprintf(config->name, sizeof(config->name), "machine"); // the description has no name
     return r;
 }
@@ -73,8 +73,8 @@ static int device_add_to(struct api_call *call, struct device_change *change, co
     json_object_del(device, "id");
     if (!disk && config->net_count == 1 && config->nets[0].kind == NET_NONE)
         machine_config_remove_net(config, 0);
-    int r = disk ? machine_config_add_disk_json(config, device, &call->err)
-                 : machine_config_add_net_json(config, device, &call->err);
+    int r = disk ? machine_config_add_disk_json(config, device, ORIGIN_CLUSTER, &call->err)
+                 : machine_config_add_net_json(config, device, ORIGIN_CLUSTER, &call->err);
     if (!r && strcmp(json_field_text(device, "kind"), "none") == 0)
         r = error_set(&call->err, EINVAL, "the network 'none' can't be added");
     if (r)
@@ -94,7 +94,7 @@ static int device_edit_next(struct api_call *call, struct device_change *change,
     int r = device_read_next(machine, &config, &call->err);
     if (!r)
         r = adds ? device_add_to(call, change, machine, &config)
-                 : machine_options_remove_device(&config, change->id, &call->err);
+                 : machine_config_remove_device(&config, change->id, &call->err);
     if (!r)
         r = machine_config_check(&config, &call->err);
     json_auto_t *description = r ? NULL : machine_config_to_json(&config);

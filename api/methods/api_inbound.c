@@ -149,7 +149,7 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
     if (random_bytes(&number, sizeof(number)))
         return error_set(&call->err, EIO, "getrandom() failed");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
-    if (guest_hardware_read(&hardware, offered, &call->err) ||
+    if (guest_hardware_read(&hardware, offered, ORIGIN_PEER, &call->err) ||
         guest_hardware_put_settings(&hardware, description, &call->err) ||
         inbound_take_disks(call, &hardware, offered, directory, description) ||
         inbound_take_nets(call, &hardware, offered, description) ||

@@ -135,8 +135,8 @@ static int plug_device(struct control_client *client, const json_t *machine, jso
              json_field_text(machine, "name"));
     int r = uuid_parse(uuid, &config.uuid);
     if (!r)
-        r = is_disk ? machine_config_add_disk_json(&config, device, err)
-                    : machine_config_add_net_json(&config, device, err);
+        r = is_disk ? machine_config_add_disk_json(&config, device, ORIGIN_HOST, err)
+                    : machine_config_add_net_json(&config, device, ORIGIN_HOST, err);
     if (!r)
         r = is_disk ? plug_disk(client, &config, err)
                     : device_call_add_net(client, &config, 0, true, &result, err);

@@ -287,7 +287,7 @@ static int backups_cluster_add_nets(const struct backup_restore *restore, json_t
     for (unsigned i = 0; i < restore->net_count; i++) {
         if (machine_config_add_net(&config, restore->nets[i], err))
             return error_prefix(err, "--net");
-        json_t *card = machine_config_net_json(&config, i);
+        json_t *card = net_config_to_json(&config.nets[i]);
         json_object_del(card, "id"); // the backup has the card's number
         if (!config.nets[i].forwards)
             json_object_del(card, "forward");

@@ -22,7 +22,7 @@ static int vm_set_edit(const struct set_options *o, const char *name, const json
 {
     json_auto_t *description = json_deep_copy(stored);
     json_object_del(description, "image"); // only the hosts understand this key
-    int r = machine_config_from_json(config, description, err);
+    int r = machine_config_from_json(config, description, ORIGIN_CLUSTER, err);
     snprintf(config->name, sizeof(config->name), "machine"); // the description has no name
     if (!r)
         r = set_options_edit(o, config, err);

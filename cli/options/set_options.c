@@ -34,7 +34,7 @@ int set_options_edit(const struct set_options *o, struct machine_config *config,
     if (o->screen || o->no_screen)
         config->screen = o->screen;
     for (unsigned i = 0; i < o->removal_count && !r; i++)
-        r = machine_options_remove_device(config, o->removals[i], err);
+        r = machine_config_remove_device(config, o->removals[i], err);
     return r ? r : machine_options_add_devices(config, &o->added, err);
 }
 

@@ -33,7 +33,7 @@ static int networks_add_cards(json_t *cards, const char *uuid, const char *name,
         json_pack("{s:s, s:O*}", "name", uuid, "nets", json_object_get(description, "nets"));
     int r = !description || !part || machine_config_init(&config)
                 ? error_set(err, ENOMEM, "out of memory")
-                : machine_config_from_json(&config, part, err);
+                : machine_config_from_json(&config, part, ORIGIN_CLUSTER, err);
     for (unsigned i = 0; !r && i < config.net_count; i++)
         if (config.nets[i].kind == NET_NAMED &&
             json_array_append_new(cards, networks_describe_card(&config, i, name)))

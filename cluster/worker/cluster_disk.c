@@ -196,7 +196,7 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
     json_object_del(object, "cluster");
     json_object_del(object, "image");
     json_object_del(object, "volumes");
-    int r = machine_config_from_json(&p->config, object, err);
+    int r = machine_config_from_json(&p->config, object, ORIGIN_HOST, err);
     if (p->copy)
         return r;
     if (!r && p->image)

@@ -230,7 +230,7 @@ static int add_files(struct machine_config *config, const char *directory, struc
         r = machine_option_add_disk_path(config, path, ",ro", false, err);
     snprintf(path, sizeof(path), "%s/uefi-variables", directory);
     if (!r && !config->kernel && config->firmware != FIRMWARE_BIOS && !config->firmware_vars)
-        r = machine_option_set_text(&config->firmware_vars, path, err);
+        r = machine_config_set_text(&config->firmware_vars, path, err);
     return r;
 }
 
@@ -326,7 +326,7 @@ int cluster_machine_read(struct cluster_machine *machine, const json_t *descript
 {
     // By default, machines from an image have a guest agent.
     bool chooses = !machine->image || json_object_get(description, "guest_agent");
-    int r = machine_config_from_json(&machine->config, description, err);
+    int r = machine_config_from_json(&machine->config, description, ORIGIN_CLUSTER, err);
     if (!r && chooses)
         machine->options.agent = machine->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;

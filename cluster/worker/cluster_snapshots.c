@@ -411,7 +411,8 @@ int snapshot_op_open(struct snapshot_op *op, const json_t *request, struct error
     *op = (struct snapshot_op){.request = request, .name = json_field_text(request, "snapshot")};
     if (machine_config_init(&op->config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&op->config, json_object_get(request, "description"), err);
+    int r = machine_config_from_json(&op->config, json_object_get(request, "description"),
+                                     ORIGIN_HOST, err);
     snapshot_op_forget_unused_bases(&op->config);
     managed_disks_read_identities(&op->config);
     if (snapshot_dir_find(&op->location, &op->config, json_field_text(request, "machine"), NULL))
@@ -503,7 +504,7 @@ int cluster_snapshots_send(json_t *description, struct error *err)
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     json_object_del(description, "image"); // only for cluster_disk_make()
-    int r = machine_config_from_json(&config, description, err);
+    int r = machine_config_from_json(&config, description, ORIGIN_HOST, err);
     if (!r && program_fork_detached() == 0) {
         managed_disks_read_identities(&config);
         snapshot_send_serve(SOCKET, snapshot_dir_find(&location, &config, config.name, NULL)

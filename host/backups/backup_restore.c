@@ -30,7 +30,8 @@ static int restoring_read_hardware(const struct backup *backup, struct guest_har
         return error_set(err, EINVAL,
                          "this backup has a cluster's records: write them to a file (--output) for "
                          "`ferry cluster restore`");
-    return guest_hardware_read(hardware, json_object_get(backup->record, "description"), err)
+    return guest_hardware_read(hardware, json_object_get(backup->record, "description"),
+                               ORIGIN_BACKUP, err)
                ? error_prefix(err, "the description in the backup")
                : 0;
 }
@@ -128,7 +129,7 @@ static int restoring_add_disk(struct machine_config *config, const struct guest_
 {
     json_auto_t *object = guest_disk_to_json(disk);
     json_object_set_new(object, "path", json_string(path));
-    int r = machine_config_add_disk_json(config, object, err);
+    int r = machine_config_add_disk_json(config, object, ORIGIN_BACKUP, err);
     return r ? r : disk_identity_create(&config->disks[config->disk_count - 1].identity, err);
 }
 
@@ -230,7 +231,7 @@ static int restoring_name_file(const struct restoring *s, const char *file, char
 {
     char path[PATH_MAX];
     int r = saved_machine_path(s->restore->runtime_dir, s->restore->name, file, path, err);
-    return r ? r : machine_option_set_text(member, path, err);
+    return r ? r : machine_config_set_text(member, path, err);
 }
 
 static int restoring_describe(struct restoring *s, struct error *err)
@@ -238,7 +239,7 @@ static int restoring_describe(struct restoring *s, struct error *err)
     const struct guest_hardware *hardware = &s->hardware;
     struct machine_config *config = &s->config;
     snprintf(config->name, sizeof(config->name), "%s", s->restore->name);
-    int r = machine_config_from_json(config, hardware->settings, err);
+    int r = machine_config_from_json(config, hardware->settings, ORIGIN_BACKUP, err);
     if (!r && hardware->has_kernel)
         r = restoring_name_file(s, "kernel", &config->kernel, err);
     if (!r && hardware->has_initrd)
@@ -390,11 +391,11 @@ static int restoring_exchange_disk(struct machine_config *config, void *opaque, 
     const struct disk_config *found = machine_config_find_disk(config, added->disks[0].number);
     const unsigned index = found ? (unsigned)(found - config->disks) : config->disk_count;
     const struct machine_config before = *config; // for its numbers only
-    json_auto_t *object = machine_config_disk_json(added, 0);
+    json_auto_t *object = disk_config_to_json(&added->disks[0]);
     json_object_del(object, "slot");
     if (found)
         machine_config_remove_disk(config, index);
-    int r = machine_config_add_disk_json(config, object, err);
+    int r = machine_config_add_disk_json(config, object, ORIGIN_BACKUP, err);
     if (r || !found)
         return r;
     struct disk_config disk = config->disks[config->disk_count - 1];

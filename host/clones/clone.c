@@ -18,7 +18,7 @@ static int clone_use_own_file(const struct new_clone *c, char **member, const ch
 {
     char path[PATH_MAX];
     int r = saved_machine_path(c->from->runtime_dir, c->config.name, file, path, err);
-    return r ? r : machine_option_set_text(member, path, err);
+    return r ? r : machine_config_set_text(member, path, err);
 }
 
 int clone_describe(struct new_clone *c, const char *name, json_t *notes, struct error *err)
@@ -83,7 +83,7 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
         r = disk_identity_create(&disk->identity, err);
         if (!r && !disk->read_only)
             r = template_files_disk_path(from->directory, disk->number, path, err)
-                    ?: machine_option_set_text(&disk->base, path, err);
+                    ?: machine_config_set_text(&disk->base, path, err);
     }
     if (r || (r = machine_files_create_disks(config, UINT32_MAX, err)) < 0)
         return r;

@@ -72,7 +72,7 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
     json_auto_t *socket = json_sprintf("%s.%s", config->vsock.socket, name);
     json_array_append_new(notes,
                           json_sprintf("a clone's vsock socket is %s.NAME", config->vsock.socket));
-    return socket ? machine_option_set_text(&config->vsock.socket, json_string_value(socket), err)
+    return socket ? machine_config_set_text(&config->vsock.socket, json_string_value(socket), err)
                   : error_set(err, ENOMEM, "out of memory");
 }
 

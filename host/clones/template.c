@@ -197,7 +197,7 @@ static int template_take_disk(struct clone_template *t, const struct snapshot_so
         r = disk_export_files(disk, path, err);
     free(disk->base);
     disk->base = NULL;
-    return r ? r : machine_option_set_text(&disk->path, path, err);
+    return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
 static int template_take_image(const struct clone_template *t, char **image, const char *file,
@@ -206,7 +206,7 @@ static int template_take_image(const struct clone_template *t, char **image, con
     char path[PATH_MAX];
     if (!*image || !template_is_transient(t, *image))
         return 0;
-    return template_files_path(t->directory, file, path, err) ?: snapshot_copy_file(*image, path, err) ?: machine_option_set_text(image, path, err);
+    return template_files_path(t->directory, file, path, err) ?: snapshot_copy_file(*image, path, err) ?: machine_config_set_text(image, path, err);
 }
 
 // Writes all files but the record. The hardware is what a restore would give the machine.
@@ -454,8 +454,9 @@ int template_open(struct clone_template *t, const struct template_request *reque
 int template_describe(const struct clone_template *t, struct machine_config *config,
                       struct error *err)
 {
-    return machine_config_init(config) ? error_set(err, ENOMEM, "out of memory")
-                                       : machine_config_from_json(config, t->description, err);
+    return machine_config_init(config)
+               ? error_set(err, ENOMEM, "out of memory")
+               : machine_config_from_json(config, t->description, ORIGIN_HOST, err);
 }
 
 void template_close(struct clone_template *t, bool discard)

@@ -92,7 +92,7 @@ int device_record_disks(const char *runtime_dir, const struct machine_config *co
 static json_t *describe_disk(const struct machine_config *config, unsigned index, bool keep_id)
 {
     const struct disk_config *disk = &config->disks[index];
-    json_t *object = machine_config_disk_json(config, index);
+    json_t *object = disk_config_to_json(&config->disks[index]);
     forget_slot(object, keep_id);
     char whole[PATH_MAX]; // absolute paths, so that the description means the same everywhere
     if (realpath(disk->path, whole))
@@ -161,7 +161,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
         r = machine_files_open_net(net, run_record_machine_path(client, path), true, fds, err);
     if (r < 0)
         return r;
-    json_auto_t *object = machine_config_net_json(config, index);
+    json_auto_t *object = net_config_to_json(&config->nets[index]);
     json_t *files = json_array();
     forget_slot(object, keep_id);
     for (unsigned i = 0; i < net->queues; i++)

@@ -327,7 +327,7 @@ static int preview_run(struct preview *p, const json_t *preview, struct error *e
     struct machine_config *config = &p->description.config;
     if (machine_config_init(&p->source) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    if (machine_config_from_json(&p->source, p->request->requested, err) ||
+    if (machine_config_from_json(&p->source, p->request->requested, ORIGIN_SSH, err) ||
         migrate_description_preview(&p->description, p->request->requested, preview, err))
         return error_prefix(err, "the description that `ferry migrate` has sent");
     memcpy(config->name, p->source.name, sizeof(config->name));

@@ -53,7 +53,7 @@ static int incoming_files_use_shared(struct disk_config *disk, struct claim clai
 {
     bool is_old = old && strcmp(old->path, claimed.unchecked) == 0;
     disk->no_links = !is_old || old->no_links;
-    return machine_option_set_text(&disk->path, is_old ? old->path : path, err);
+    return machine_config_set_text(&disk->path, is_old ? old->path : path, err);
 }
 
 // Searches this host's store for the image that a disk was made from. The local image is safe to
@@ -135,11 +135,11 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
                       (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
     if (is_allowed && find_image(c->description->offer.disks[index].base, size, &image)) {
         image_release(&image);
-        return machine_option_set_text(&disk->base, image.path, err);
+        return machine_config_set_text(&disk->base, image.path, err);
     }
     if (is_allowed && copy &&
         incoming_files_has_base(&(struct disk_config){.base = copy->base}, size))
-        return machine_option_set_text(&disk->base, copy->base, err);
+        return machine_config_set_text(&disk->base, copy->base, err);
     return 0;
 }
 
@@ -180,7 +180,7 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     if (!can_copy)
         return 0;
     if (!has_base && incoming_files_can_reuse(copy, disk, offered))
-        return machine_option_set_text(&disk->path, copy->path, err);
+        return machine_config_set_text(&disk->path, copy->path, err);
     // Make the machine permanent. A temporary machine's disks are deleted when it ends, and this
     // disk will be the only current copy of a user's file.
     if (!disk->read_only && !incoming_files_is_own_disk(claimed->path))
@@ -195,7 +195,7 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     if (!r)
         r = incoming_files_choose_base(c, index, path, copy, err);
     incoming->new_disks |= r ? 0 : 1u << index;
-    return r ? r : machine_option_set_text(&disk->path, path, err);
+    return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
 // Subtract instead of adding, because the source chooses the sizes and could cause an overflow.

@@ -12,29 +12,19 @@
 #include "vmm/boot/boot_disk.h"
 #include "vmm/cpu/cpu_model.h"
 
-int machine_option_set_text(char **member, const char *text, struct error *err)
-{
-    char *copy = strdup(text);
-    if (!copy)
-        return error_set(err, ENOMEM, "out of memory");
-    free(*member);
-    *member = copy;
-    return 0;
-}
-
 int machine_option_set_kernel(void *config, const char *text, struct error *err)
 {
-    return machine_option_set_text(&((struct machine_config *)config)->kernel, text, err);
+    return machine_config_set_text(&((struct machine_config *)config)->kernel, text, err);
 }
 
 int machine_option_set_initrd(void *config, const char *text, struct error *err)
 {
-    return machine_option_set_text(&((struct machine_config *)config)->initrd, text, err);
+    return machine_config_set_text(&((struct machine_config *)config)->initrd, text, err);
 }
 
 int machine_option_set_append(void *config, const char *text, struct error *err)
 {
-    return machine_option_set_text(&((struct machine_config *)config)->append, text, err);
+    return machine_config_set_text(&((struct machine_config *)config)->append, text, err);
 }
 
 // Whether the file is a bzImage (Linux boot protocol, offset 0x202).
@@ -82,7 +72,7 @@ int machine_option_complete_append(struct machine_config *config, struct error *
     if (!config->kernel || strstr(config->append, "console=") || !is_linux(config->kernel))
         return 0;
     if (!config->append[0])
-        return machine_option_set_text(&config->append, console, err);
+        return machine_config_set_text(&config->append, console, err);
     fprintf(stderr, "note: Linux will print nothing here or to `ferry logs`: --append has no %s\n",
             console);
     return 0;
@@ -97,7 +87,7 @@ int machine_option_set_cpu(void *config, const char *text, struct error *err)
     int r = cpu_model_parse(text, &model, err);
     if (r)
         return r;
-    return machine_option_set_text(&((struct machine_config *)config)->cpu_model, text, err);
+    return machine_config_set_text(&((struct machine_config *)config)->cpu_model, text, err);
 }
 
 int machine_option_set_cpus(void *config, const char *text, struct error *err)
@@ -181,58 +171,13 @@ int machine_option_add_disk_path(struct machine_config *config, const char *path
     return r;
 }
 
-// Writes "disk0, disk1 and net0", or as much as fits.
-static void list_devices(const struct machine_config *config, char *out, size_t size)
-{
-    const unsigned count = config->disk_count + config->net_count;
-    size_t used = 0;
-    for (unsigned i = 0; i < count && used < size; i++) {
-        bool is_disk = i < config->disk_count;
-        unsigned number =
-            is_disk ? config->disks[i].number : config->nets[i - config->disk_count].number;
-        used += (size_t)snprintf(out + used, size - used, "%s%s%u",
-                                 i == 0           ? ""
-                                 : i + 1 == count ? " and "
-                                                  : ", ",
-                                 is_disk ? "disk" : "net", number);
-    }
-}
-
-int machine_options_remove_device(struct machine_config *config, const char *id, struct error *err)
-{
-    char name[16];
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        snprintf(name, sizeof(name), "disk%u", config->disks[i].number);
-        if (strcmp(name, id) == 0) {
-            machine_config_remove_disk(config, i);
-            return 0;
-        }
-    }
-    for (unsigned i = 0; i < config->net_count; i++) {
-        snprintf(name, sizeof(name), "net%u", config->nets[i].number);
-        if (strcmp(name, id) == 0) {
-            machine_config_remove_net(config, i);
-            return 0;
-        }
-    }
-    char devices[400] = "";
-    list_devices(config, devices, sizeof(devices));
-    return error_set(err, ENOENT, "it has no device '%.40s'%s%s", id, devices[0] ? ", only " : "",
-                     devices);
-}
-
 int machine_options_add_devices(struct machine_config *config, const struct machine_config *added,
                                 struct error *err)
 {
     int r = 0;
-    for (unsigned i = 0; i < added->disk_count + added->net_count && !r; i++) {
-        bool is_disk = i < added->disk_count;
-        json_t *object = is_disk ? machine_config_disk_json(added, i)
-                                 : machine_config_net_json(added, i - added->disk_count);
-        json_object_del(object, "id");
-        r = is_disk ? machine_config_add_disk_json(config, object, err)
-                    : machine_config_add_net_json(config, object, err);
-        json_decref(object);
-    }
+    for (unsigned i = 0; i < added->disk_count && !r; i++)
+        r = machine_config_append_disk(config, &added->disks[i], DEVICE_NUMBER_ANY, err);
+    for (unsigned i = 0; i < added->net_count && !r; i++)
+        r = machine_config_append_net(config, &added->nets[i], DEVICE_NUMBER_ANY, err);
     return r;
 }

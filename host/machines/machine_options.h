@@ -24,13 +24,9 @@ int machine_options_make_absolute(struct machine_config *config, struct error *e
 // `first`, the disk becomes the guest's first one, from which it boots.
 int machine_option_add_disk_path(struct machine_config *config, const char *path,
                                  const char *options, bool first, struct error *err);
-// Removes the disk or network with this ID, such as "disk1", from the description.
-int machine_options_remove_device(struct machine_config *config, const char *id, struct error *err);
 // Adds copies of the disks and networks of `added`. They get free IDs.
 int machine_options_add_devices(struct machine_config *config, const struct machine_config *added,
                                 struct error *err);
-// Replaces a string of the description by a copy of `text`.
-int machine_option_set_text(char **member, const char *text, struct error *err);
 
 // `type` is the struct with the command's values, and `config` its member of struct machine_config.
 #define OPTIONS_MACHINE(type, config)                                                              \

@@ -115,7 +115,8 @@ int next_start_merge(struct machine_config *next, const struct machine_config *a
         return error_set(err, ENOMEM, "out of memory");
     if (saved)
         next_start_apply(description, running, saved);
-    return machine_config_from_json(next, description, err) || machine_config_check(next, err)
+    return machine_config_from_json(next, description, ORIGIN_HOST, err) ||
+                   machine_config_check(next, err)
                ? error_prefix(err, "the settings for the next start")
                : 0;
 }

@@ -217,11 +217,12 @@ static int run_record_change(struct control_client *machine, const char *method,
     if (machine_config_init(&checked) != 0)
         return error_set(err, ENOMEM, "out of memory");
     // The request may be invalid even though the machine has accepted it.
-    bool has_failed = description ? run_record_find_edit(method)(description, request, err) ||
-                                        machine_config_from_json(&checked, description, err) ||
-                                        run_record_write(fd, record, err)
-                                  : run_record_append(fd, control_client_peer_pid(machine), record,
-                                                      method, request, err);
+    bool has_failed =
+        description
+            ? run_record_find_edit(method)(description, request, err) ||
+                  machine_config_from_json(&checked, description, ORIGIN_HOST, err) ||
+                  run_record_write(fd, record, err)
+            : run_record_append(fd, control_client_peer_pid(machine), record, method, request, err);
     if (has_failed)
         return error_prefix(err,
                             "the machine has accepted the change, but this host can't record it");

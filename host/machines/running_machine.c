@@ -21,7 +21,7 @@ int running_machine_ask(struct control_client *machine, struct machine_offer *of
     json_auto_t *answer = NULL;
     *offer = (struct machine_offer){0};
     int r = control_client_call(machine, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer, err);
-    if (!r && machine_offer_read(offer, answer, err) != 0)
+    if (!r && machine_offer_read(offer, answer, ORIGIN_PROCESS, err) != 0)
         return error_prefix(err, "the machine's process reports an invalid description");
     return r;
 }
@@ -108,7 +108,7 @@ static json_t *running_machine_find_disk(const struct machine_config *record,
             (found < 0 || disk->number == seen->number))
             found = (int)i;
     }
-    return found < 0 ? NULL : machine_config_disk_json(record, (unsigned)found);
+    return found < 0 ? NULL : disk_config_to_json(&record->disks[found]);
 }
 
 static void running_machine_note_unknown(struct error *unknown, const char *name, const char *kind,
@@ -138,7 +138,7 @@ static int running_machine_add_disks(struct machine_config *config,
             continue;
         }
         json_object_update_new(disk, guest_disk_to_json(seen));
-        r = machine_config_add_disk_json(config, disk, err);
+        r = machine_config_add_disk_json(config, disk, ORIGIN_HOST, err);
     }
     return r;
 }
@@ -160,8 +160,8 @@ static int running_machine_complete_cards(struct machine_config *record,
             text_list_add(missing, sizeof(missing), " ", "--net net%u=KIND", seen->number);
             continue;
         }
-        json_auto_t *card = machine_config_net_json(options, (unsigned)(given - options->nets));
-        int r = machine_config_add_net_json(record, card, err);
+        json_auto_t *card = net_config_to_json(given);
+        int r = machine_config_add_net_json(record, card, ORIGIN_HOST, err);
         if (r)
             return r;
         struct net_config *net = &record->nets[record->net_count - 1];
@@ -189,9 +189,9 @@ static int running_machine_add_cards(struct machine_config *config,
             running_machine_note_unknown(unknown, record->name, "net", seen->number);
             continue;
         }
-        json_auto_t *card = machine_config_net_json(record, (unsigned)(net - record->nets));
+        json_auto_t *card = net_config_to_json(net);
         json_object_set_new(card, "slot", json_integer(seen->slot));
-        r = machine_config_add_net_json(config, card, err);
+        r = machine_config_add_net_json(config, card, ORIGIN_HOST, err);
     }
     return r;
 }
@@ -211,7 +211,7 @@ static int running_machine_add_settings(struct machine_config *config,
     json_object_del(description, "boot");
     json_object_set(description, "boot", json_object_get(hardware->settings, "boot"));
     int r = is_saved ? guest_hardware_put_settings(hardware, description, err) : 0;
-    return r ? r : machine_config_from_json(config, description, err);
+    return r ? r : machine_config_from_json(config, description, ORIGIN_HOST, err);
 }
 
 static int running_machine_read_saved(struct control_client *machine, const char *runtime_dir,
@@ -225,7 +225,7 @@ static int running_machine_read_saved(struct control_client *machine, const char
         return r;
     json_auto_t *description = machine_config_to_json(&saved);
     r = run_record_replay(machine, description, err);
-    return r ? r : machine_config_from_json(record, description, err);
+    return r ? r : machine_config_from_json(record, description, ORIGIN_HOST, err);
 }
 
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
@@ -252,7 +252,8 @@ int running_machine_describe_with(struct control_client *machine, const char *ru
     if (!run && !saved_machine_exists(runtime_dir, name))
         return error_set(err, ENODATA, "this host has no record of the files and networks of '%s'",
                          name);
-    r = run ? machine_config_from_json(&record, json_object_get(run, "description"), err)
+    r = run ? machine_config_from_json(&record, json_object_get(run, "description"), ORIGIN_HOST,
+                                       err)
             : running_machine_read_saved(machine, runtime_dir, name, &record, err);
     if (!r)
         r = running_machine_add_settings(config, &record, !run, &offer.hardware, err);

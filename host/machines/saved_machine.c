@@ -230,7 +230,7 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
     if (r)
         return r;
-    r = machine_config_from_json(config, description, err);
+    r = machine_config_from_json(config, description, ORIGIN_HOST, err);
     if (r)
         error_prefix(err, "%s", path);
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files

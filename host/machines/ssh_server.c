@@ -133,8 +133,9 @@ int ssh_server_connect(struct control_client *machine, const char *name, const j
     if (port)
         return port < 0 ? port : ssh_server_connect_server(&server);
     json_auto_t *description = json_pack("{s:s, s:O*}", "name", name, "nets", nets);
-    int r = machine_config_init(&config) ? error_set(err, ENOMEM, "out of memory")
-                                         : machine_config_from_json(&config, description, err);
+    int r = machine_config_init(&config)
+                ? error_set(err, ENOMEM, "out of memory")
+                : machine_config_from_json(&config, description, ORIGIN_HOST, err);
     if (r)
         return r;
     // Only use named networks: a forwarded port in the record may belong to another service here.

@@ -251,11 +251,11 @@ static json_t *request_list_devices(const struct migration_request *q)
     for (unsigned i = 0; i < config->disk_count; i++)
         if (request_keeps_path(q, &config->disks[i]) &&
             !machine_config_find_disk(q->changes, config->disks[i].number))
-            json_array_append_new(disks, machine_config_disk_json(config, i));
+            json_array_append_new(disks, disk_config_to_json(&config->disks[i]));
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].kind != NET_NONE &&
             !machine_config_find_net(q->changes, config->nets[i].number))
-            json_array_append_new(nets, machine_config_net_json(config, i));
+            json_array_append_new(nets, net_config_to_json(&config->nets[i]));
     return json_pack("{s:O, s:O, s:O?}", "disks", disks, "nets", nets, "vsock",
                      json_object_get(q->changes->vsock.socket ? changes : q->running, "vsock"));
 }

@@ -27,7 +27,7 @@ static int boot_reader_describe(struct machine_config *config,
     config->on_reboot = ON_REBOOT_EXIT;
     int r = machine_option_add_disk_path(config, reader->disk, "", false, err);
     if (!r)
-        r = machine_option_set_text(&config->disks[0].base, image->path, err);
+        r = machine_config_set_text(&config->disks[0].base, image->path, err);
     if (!r)
         r = machine_option_add_disk_path(config, reader->seed, ",ro", false, err);
     return r ? r : machine_option_add_disk_path(config, reader->output, "", false, err);

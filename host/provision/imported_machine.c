@@ -19,7 +19,7 @@ static int imported_read_hardware(const struct new_machine *machine,
 {
     const json_t *description = json_object_get(machine->imported, "hardware");
     json_auto_t *none = json_object();
-    return guest_hardware_read(hardware, description ? description : none, err);
+    return guest_hardware_read(hardware, description ? description : none, ORIGIN_ARCHIVE, err);
 }
 
 static char **imported_path_of(struct machine_config *config, enum appliance_file file)
@@ -37,7 +37,7 @@ static int imported_use_file(const struct new_machine *machine, struct machine_c
     char **path = imported_path_of(config, file);
     return *path || !json_object_get(machine->imported, appliance_file_names[file])
                ? 0
-               : machine_option_set_text(path, IMPORTED_FILE, err);
+               : machine_config_set_text(path, IMPORTED_FILE, err);
 }
 
 static int imported_choose_boot(const struct new_machine *machine, struct machine_config *config,
@@ -79,7 +79,7 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
             json_object_del(settings, members[i].key);
     if ((agent || machine->from_export) && machine->options.agent == AGENT_AUTO)
         machine->options.agent = json_is_true(agent) ? AGENT_ON : AGENT_OFF;
-    return machine_config_from_json(config, settings, err);
+    return machine_config_from_json(config, settings, ORIGIN_ARCHIVE, err);
 }
 
 // Keeps the imported MAC addresses. Duplicates are harmless, because each card has its own passt. A
@@ -163,7 +163,7 @@ int imported_machine_create_files(const struct new_machine *machine, struct mach
         if (!r)
             r = imported_create_file(machine, name, path, err);
         if (!r)
-            r = machine_option_set_text(member, path, err);
+            r = machine_config_set_text(member, path, err);
     }
     return r;
 }
@@ -222,6 +222,6 @@ int imported_machine_arrange_disks(const struct new_machine *machine, struct mac
             unused = config->disks[i].number + 1;
     }
     json_auto_t *boot = json_pack("{s:O*}", "boot", json_object_get(hardware.settings, "boot"));
-    r = config->boot_count ? 0 : machine_config_from_json(config, boot, err);
+    r = config->boot_count ? 0 : machine_config_from_json(config, boot, ORIGIN_ARCHIVE, err);
     return r ? r : machine_config_check(config, err);
 }

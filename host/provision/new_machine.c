@@ -33,7 +33,7 @@ int new_machine_option_publish(void *options, const char *text, struct error *er
 
 int new_machine_option_vars(void *config, const char *text, struct error *err)
 {
-    return machine_option_set_text(&((struct machine_config *)config)->firmware_vars, text, err);
+    return machine_config_set_text(&((struct machine_config *)config)->firmware_vars, text, err);
 }
 
 int new_machine_option_boot(void *config, const char *text, struct error *err)
@@ -85,7 +85,7 @@ int new_machine_end_options(struct new_machine *machine, struct machine_config *
         config->on_panic = usual.on_panic;
     return r || machine->chosen.cpu
                ? r
-               : machine_option_set_text(&config->cpu_model, usual.cpu_model, NULL);
+               : machine_config_set_text(&config->cpu_model, usual.cpu_model, NULL);
 }
 
 // ---- images ----
@@ -278,7 +278,7 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
         if (config->kernel)
             return error_set(err, EINVAL,
                              "'%s' is a kernel, and --kernel names another: use only one", what);
-        return machine_option_set_text(&config->kernel, what, err);
+        return machine_config_set_text(&config->kernel, what, err);
     case BOOT_SOURCE_DISK:
         return machine_option_add_disk_path(config, what, ",format=raw", true, err);
     case BOOT_SOURCE_CDROM:
@@ -345,7 +345,7 @@ static int add_own_disk(const struct new_machine *machine, struct machine_config
         return r;
     struct disk_config *disk = &config->disks[first ? 0 : config->disk_count - 1];
     disk->size = size;
-    return machine_option_set_text(&disk->base, image->path, err);
+    return machine_config_set_text(&disk->base, image->path, err);
 }
 
 static int add_further_disks(const struct new_machine *machine, struct machine_config *config,
@@ -406,7 +406,7 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     if (!r && config->firmware == FIRMWARE_UEFI && !config->firmware_vars) {
         r = saved_machine_path(machine->runtime_dir, config->name, "uefi-variables", path, err);
         if (!r)
-            r = machine_option_set_text(&config->firmware_vars, path, err);
+            r = machine_config_set_text(&config->firmware_vars, path, err);
     }
     if (r)
         return r;

@@ -39,7 +39,7 @@ static int disk_convert_one(struct disk_config *disk, json_t *converted, struct 
     disk->is_qcow2 = false;
     disk_config_clear_backing(disk);
     r = disk_identity_create(&disk->identity, err);
-    return r ? r : machine_option_set_text(&disk->path, path, err);
+    return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
 static int disk_convert_all(struct machine_config *config, void *converted, struct error *err)

@@ -75,11 +75,12 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     struct error *err = &f->link->err;
     json_auto_t *description = machine_config_to_json(f->config);
     json_object_del(description, "disks");
-    int r = guest_hardware_read(&hardware, json_object_get(f->offer, "settings"), err);
+    int r =
+        guest_hardware_read(&hardware, json_object_get(f->offer, "settings"), ORIGIN_STREAM, err);
     if (!r)
         r = guest_hardware_put_settings(&hardware, description, err);
     if (!r)
-        r = machine_config_from_json(then, description, err);
+        r = machine_config_from_json(then, description, ORIGIN_HOST, err);
     // Record no more cards than the snapshot had. A cluster compares the recorded cards with the
     // current ones before it restores the snapshot's memory.
     while (!r && then->net_count > hardware.card_count + hardware.has_net_none)
@@ -87,7 +88,7 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
         r = receive_describe_disk(f, json_array_get(disks, i), then, record);
     if (!r && json_is_true(json_object_get(f->offer, "variables")) && !then->firmware_vars)
-        r = machine_option_set_text(&then->firmware_vars, DETACHED "uefi-variables", err);
+        r = machine_config_set_text(&then->firmware_vars, DETACHED "uefi-variables", err);
     json_object_set_new(record, "description", machine_config_to_json(then));
     return r;
 }
@@ -99,7 +100,8 @@ static int receive_check_description(const struct receive_files *f, const json_t
     auto_config struct machine_config again;
     if (machine_config_init(&again) != 0)
         return error_set(&f->link->err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&again, json_object_get(record, "description"), &f->link->err);
+    int r = machine_config_from_json(&again, json_object_get(record, "description"), ORIGIN_HOST,
+                                     &f->link->err);
     for (unsigned i = 0; i < again.disk_count && !r; i++)
         for (unsigned k = 0; k < i; k++)
             if (again.disks[i].number == again.disks[k].number ||

@@ -71,10 +71,10 @@ static int clone_copy_disk(struct clone *c, const struct disk_config *then,
     free(disk->base);
     disk->base = NULL;
     if (!r && base && !(r = clone_use_image(c, base, err)))
-        r = machine_option_set_text(&disk->base, base, err);
+        r = machine_config_set_text(&disk->base, base, err);
     if (!r)
         r = disk_identity_create(&disk->identity, err);
-    return r ? r : machine_option_set_text(&disk->path, to, err);
+    return r ? r : machine_config_set_text(&disk->path, to, err);
 }
 
 // Read-only disks are only included if the original machine still has them.
@@ -104,7 +104,7 @@ static int clone_describe(struct clone *c, struct error *err)
     json_auto_t *description = machine_config_to_json(&c->source.present);
     json_object_del(description, "disks");
     json_object_del(description, "boot");
-    int r = machine_config_from_json(config, description, err);
+    int r = machine_config_from_json(config, description, ORIGIN_HOST, err);
     for (unsigned i = 0; i < then->disk_count && !r; i++)
         r = clone_take_disk(c, &then->disks[i], err);
     for (unsigned i = 0; i < then->boot_count; i++)
@@ -114,7 +114,7 @@ static int clone_describe(struct clone *c, struct error *err)
                 config->boot[config->boot_count++] = then->boot[i];
     config->cpus = then->cpus;
     config->memory = then->memory;
-    return r ? r : machine_option_set_text(&config->append, then->append, err);
+    return r ? r : machine_config_set_text(&config->append, then->append, err);
 }
 
 // Copies the kernel or initrd, if a migration has put it into the original machine's directory.
@@ -127,7 +127,7 @@ static int clone_take_image(struct clone *c, char **path, const char *file, stru
     r = saved_machine_path(c->runtime_dir, c->name, file, to, err);
     if (!r)
         r = snapshot_copy_file(from, to, err);
-    return r ? r : machine_option_set_text(path, to, err);
+    return r ? r : machine_config_set_text(path, to, err);
 }
 
 static int clone_take_files(struct clone *c, struct error *err)
@@ -142,7 +142,7 @@ static int clone_take_files(struct clone *c, struct error *err)
     r = saved_machine_path(c->runtime_dir, c->name, "uefi-variables", to, err);
     if (!r && snapshot_source_has_variables(&c->source))
         r = snapshot_source_copy_file(&c->source, c->source.then.firmware_vars, to, err);
-    return r ? r : machine_option_set_text(&config->firmware_vars, to, err);
+    return r ? r : machine_config_set_text(&config->firmware_vars, to, err);
 }
 
 static int clone_renew_identity(struct clone *c, struct error *err)

@@ -93,7 +93,7 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     disk->base = NULL;
     disk->cache = BLOCK_CACHE_WRITEBACK; // the data directory may lack direct I/O
     r = disk_identity_create(&disk->identity, err);
-    return r ? r : machine_option_set_text(&disk->path, path, err);
+    return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 
 static int describe_writable_disk(struct restore_plan *plan, const struct snapshot_source *source,
@@ -202,7 +202,7 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
 static json_t *describe_find_net(const struct machine_config *config, unsigned number)
 {
     const struct net_config *net = machine_config_find_net(config, number);
-    return net ? machine_config_net_json(config, (unsigned)(net - config->nets)) : NULL;
+    return net ? net_config_to_json(net) : NULL;
 }
 
 static int describe_seen_net(struct machine_config *config, const struct snapshot_source *source,
@@ -215,7 +215,7 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
         return error_set(err, ENODEV,
                          "the machine's description lacks net%u (ferry set %s --net ...)",
                          seen->number, config->name);
-    int r = machine_config_add_net_json(config, own, err);
+    int r = machine_config_add_net_json(config, own, ORIGIN_HOST, err);
     if (r)
         return r;
     struct net_config *net = &config->nets[config->net_count - 1];
@@ -263,7 +263,7 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
     const struct guest_hardware *seen = &snapshot_offer(state)->hardware;
     r = describe_seen_settings(description, source, seen, err);
     if (!r)
-        r = machine_config_from_json(&plan->config, description, err);
+        r = machine_config_from_json(&plan->config, description, ORIGIN_HOST, err);
     for (unsigned i = 0; i < seen->disk_count && !r; i++)
         r = describe_seen_disk(plan, source, state, i, notes, err);
     for (unsigned i = 0; i < seen->card_count && !r; i++)
@@ -290,7 +290,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
                          "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
                          "use --disks-only",
                          why.message);
-    int r = memory ? 0 : machine_config_from_json(&plan->config, description, err);
+    int r = memory ? 0 : machine_config_from_json(&plan->config, description, ORIGIN_HOST, err);
     if (!r && !memory)
         r = describe_disks_only(plan, source, notes, err);
     for (unsigned i = 0; i < source->present.disk_count && !r; i++)

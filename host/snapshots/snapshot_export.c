@@ -163,7 +163,7 @@ static int export_add_hardware(struct snapshot_archive *e, struct error *err)
     }
     json_auto_t *description = machine_config_to_json(then);
     auto_hardware struct guest_hardware hardware;
-    int r = guest_hardware_read(&hardware, description, err);
+    int r = guest_hardware_read(&hardware, description, ORIGIN_HOST, err);
     if (r)
         return r;
     json_t *disks = json_array();

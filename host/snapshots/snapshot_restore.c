@@ -172,7 +172,7 @@ static int restore_save_description(const struct snapshot_home *home, const json
         return 0;
     if (machine_config_init(&next) != 0 || machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&next, description, err);
+    int r = machine_config_from_json(&next, description, ORIGIN_HOST, err);
     if (r)
         return r;
     return json_is_true(json_object_get(marker, "planned"))

@@ -499,7 +499,7 @@ int snapshots_read_description(const struct snapshot_home *home, struct machine_
     if (!home->config)
         return saved_machine_read(home->runtime_dir, home->machine, config, err);
     json_auto_t *description = machine_config_to_json(home->config);
-    return machine_config_from_json(config, description, err);
+    return machine_config_from_json(config, description, ORIGIN_HOST, err);
 }
 
 json_t *snapshot_read(const struct snapshot_home *home, const char *name,
@@ -515,7 +515,7 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
     json_t *description = json_object_get(record, "description");
     // A record from an older version has no description, so use the machine's current one.
     if (record)
-        r = description ? machine_config_from_json(config, description, err)
+        r = description ? machine_config_from_json(config, description, ORIGIN_HOST, err)
                         : saved_machine_read(home->runtime_dir, home->machine, config, err);
     if (!r)
         return record;

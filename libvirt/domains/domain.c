@@ -99,7 +99,8 @@ int domain_parse_description(const json_t *description, struct machine_config *c
     machine_config_free(config);
     if (machine_config_init(config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    return machine_config_from_json(config, plain, err) ?: machine_config_check(config, err);
+    return machine_config_from_json(config, plain, ORIGIN_USER, err)
+               ?: machine_config_check(config, err);
 }
 
 json_t *domain_description(const struct domain *domain, bool wants_saved)

@@ -81,13 +81,9 @@ static int snapshot_writer_write(struct snapshot_writer *s, const void *bytes, s
 static int snapshot_writer_describe(struct snapshot_writer *s, struct error *err)
 {
     struct migrate_description *d = &s->description;
-    json_t *json = machine_config_to_json(machine_config(s->machine));
-    int rc = json ? machine_config_init(&d->config) : -ENOMEM;
-    if (rc == 0)
-        rc = machine_config_from_json(&d->config, json, err);
-    json_decref(json);
+    int rc = machine_config_copy(&d->config, machine_config(s->machine), err);
     if (rc < 0)
-        return err->code ? rc : error_set_errno(err, -rc, "describing the machine");
+        return rc;
     for (unsigned i = 0; i < d->config.net_count; i++)
         machine_net_mac(machine_config(s->machine), i, d->config.nets[i].mac);
     d->cpuid = *machine_cpuid(s->machine);

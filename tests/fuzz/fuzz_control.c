@@ -33,7 +33,7 @@ static void configure(void *opaque, struct control_request *request, json_t *par
     struct error err = {0};
     if (machine_config_init(&config) != 0)
         abort();
-    int r = machine_config_from_json(&config, params, &err);
+    int r = machine_config_from_json(&config, params, ORIGIN_USER, &err);
     if (!r)
         r = machine_config_check(&config, &err);
     if (r)

@@ -29,7 +29,7 @@ static int overlay(const char *text)
 {
     json_t *object = json_loads(text, JSON_DECODE_ANY, NULL);
     ck_assert_msg(object != NULL, "test data is not JSON: %s", text);
-    int r = machine_config_from_json(&config, object, &err);
+    int r = machine_config_from_json(&config, object, ORIGIN_USER, &err);
     json_decref(object);
     return r;
 }
@@ -63,7 +63,7 @@ START_TEST(json_round_trip)
     json_t *first = machine_config_to_json(&config);
     machine_config_free(&config);
     machine_config_init(&config);
-    ck_assert_int_eq(machine_config_from_json(&config, first, &err), 0);
+    ck_assert_int_eq(machine_config_from_json(&config, first, ORIGIN_USER, &err), 0);
     json_t *second = machine_config_to_json(&config);
     ck_assert(json_equal(first, second));
     ck_assert_uint_eq(config.memory, UINT64_C(3) << 30);
@@ -166,7 +166,7 @@ START_TEST(nets_without_taps)
         json_t *json = machine_config_to_json(&config);
         machine_config_free(&config);
         machine_config_init(&config);
-        ck_assert_int_eq(machine_config_from_json(&config, json, &err), 0);
+        ck_assert_int_eq(machine_config_from_json(&config, json, ORIGIN_USER, &err), 0);
         json_decref(json);
     }
 }
@@ -211,7 +211,7 @@ START_TEST(vsock_option)
     json_t *json = machine_config_to_json(&config);
     machine_config_free(&config);
     machine_config_init(&config);
-    ck_assert_int_eq(machine_config_from_json(&config, json, &err), 0);
+    ck_assert_int_eq(machine_config_from_json(&config, json, ORIGIN_USER, &err), 0);
     ck_assert_uint_eq(config.vsock.cid, 7);
     json_decref(json);
     ck_assert_int_eq(overlay("{\"vsock\": null}"), 0);
@@ -248,7 +248,7 @@ START_TEST(places_are_kept)
     ck_assert_str_eq(config.disks[0].path, "/b");
     ck_assert_int_eq(machine_config_add_disk(&config, "/d", &err), 0);
     ck_assert_uint_eq(config.disks[2].number, 0); // the lowest that is free
-    json_t *json = machine_config_disk_json(&config, 0);
+    json_t *json = disk_config_to_json(&config.disks[0]);
     ck_assert_str_eq(json_string_value(json_object_get(json, "id")), "disk7");
     ck_assert_int_eq(json_integer_value(json_object_get(json, "slot")), 9);
     json_decref(json);
@@ -314,7 +314,7 @@ START_TEST(too_many_disks_in_json)
     for (int i = 0; i <= MACHINE_DISKS_LIMIT; i++)
         json_array_append_new(disks, json_pack("{s:s}", "path", "/x"));
     json_t *object = json_pack("{s:o}", "disks", disks);
-    ck_assert_int_eq(machine_config_from_json(&config, object, &err), -EINVAL);
+    ck_assert_int_eq(machine_config_from_json(&config, object, ORIGIN_USER, &err), -EINVAL);
     ck_assert_ptr_nonnull(strstr(err.message, "more than 16 disks"));
     json_decref(object);
 }
@@ -375,7 +375,7 @@ START_TEST(limits_of_disks_and_networks)
     json_t *json = machine_config_to_json(&config);
     struct machine_config copy;
     ck_assert_int_eq(machine_config_init(&copy), 0);
-    ck_assert_msg(machine_config_from_json(&copy, json, &err) == 0, "%s", err.message);
+    ck_assert_msg(machine_config_from_json(&copy, json, ORIGIN_USER, &err) == 0, "%s", err.message);
     ck_assert_uint_eq(copy.disks[0].limits.bytes_per_second, 2 << 20);
     ck_assert_uint_eq(copy.disks[0].limits.operations_per_second, 500);
     ck_assert_uint_eq(copy.disks[0].limits.burst_ns, 250000000);
@@ -404,7 +404,7 @@ START_TEST(size_and_base_of_disks)
     json_t *json = machine_config_to_json(&config);
     struct machine_config copy;
     ck_assert_int_eq(machine_config_init(&copy), 0);
-    ck_assert_msg(machine_config_from_json(&copy, json, &err) == 0, "%s", err.message);
+    ck_assert_msg(machine_config_from_json(&copy, json, ORIGIN_USER, &err) == 0, "%s", err.message);
     ck_assert_str_eq(copy.disks[0].base, "/b,c");
     ck_assert_uint_eq(copy.disks[0].size, UINT64_C(20) << 30);
     machine_config_free(&copy);
@@ -555,7 +555,7 @@ START_TEST(firmware_round_trip)
     json_t *first = machine_config_to_json(&config);
     machine_config_free(&config);
     machine_config_init(&config);
-    ck_assert_int_eq(machine_config_from_json(&config, first, &err), 0);
+    ck_assert_int_eq(machine_config_from_json(&config, first, ORIGIN_USER, &err), 0);
     json_t *second = machine_config_to_json(&config);
     ck_assert(json_equal(first, second));
     json_decref(first);
@@ -583,7 +583,7 @@ START_TEST(shares)
     ck_assert_int_eq(machine_config_check_no_shares(&config, "no", &err), -ENOTSUP);
     ck_assert_ptr_nonnull(strstr(err.message, "'/a'"));
     json_t *first = machine_config_to_json(&config);
-    ck_assert_int_eq(machine_config_from_json(&config, first, &err), 0);
+    ck_assert_int_eq(machine_config_from_json(&config, first, ORIGIN_USER, &err), 0);
     json_t *second = machine_config_to_json(&config);
     ck_assert(json_equal(first, second));
     json_decref(first);

@@ -346,8 +346,9 @@ START_TEST(machine_states)
     line = next_line(fd);
     struct machine_config copy;
     machine_config_init(&copy);
-    ck_assert_int_eq(
-        machine_config_from_json(&copy, json_object_get(line, "result"), &control_place.err), 0);
+    ck_assert_int_eq(machine_config_from_json(&copy, json_object_get(line, "result"), ORIGIN_USER,
+                                              &control_place.err),
+                     0);
     ck_assert_str_eq(copy.name, "fake");
     machine_config_free(&copy);
     json_decref(line);

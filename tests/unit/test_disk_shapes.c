@@ -76,7 +76,7 @@ static void make_machine(unsigned number)
     snprintf(text, sizeof(text), shape->base_size ? "%s/disk,base=%s/base" : "%s/disk", root, root);
     must(machine_config_init(&config));
     strcpy(config.name, "web");
-    must(machine_option_set_text(&config.kernel, "/kernel", &err));
+    must(machine_config_set_text(&config.kernel, "/kernel", &err));
     must(machine_config_add_disk(&config, text, &err));
     close(saved_migration_open(root, "web", true, &err));
     must(saved_machine_write(root, &config, &err));

@@ -26,7 +26,7 @@ static void describe(const char *text)
     json_t *object = json_loads(whole, 0, NULL);
     ck_assert_msg(object != NULL, "%s", whole);
     machine_offer_free(&offer);
-    ck_assert_msg(machine_offer_read(&offer, object, &err) == 0, "%s", err.message);
+    ck_assert_msg(machine_offer_read(&offer, object, ORIGIN_STREAM, &err) == 0, "%s", err.message);
     json_decref(object);
 }
 
@@ -241,8 +241,8 @@ START_TEST(the_gate_checks_each_value)
         json_auto_t *description = json_loads(invalid[i], 0, NULL);
         auto_hardware struct guest_hardware hardware;
         ck_assert_ptr_nonnull(description);
-        ck_assert_msg(guest_hardware_read(&hardware, description, &err) == -EINVAL, "%s",
-                      invalid[i]);
+        ck_assert_msg(guest_hardware_read(&hardware, description, ORIGIN_STREAM, &err) == -EINVAL,
+                      "%s", invalid[i]);
     }
 }
 END_TEST

@@ -128,7 +128,7 @@ static void begin(void)
     memset(disk, 0, sizeof(disk));
     ck_assert_int_eq(machine_config_init(&config), 0);
     strcpy(config.name, "web");
-    ck_assert_int_eq(machine_option_set_text(&config.kernel, disk_path, &err), 0);
+    ck_assert_int_eq(machine_config_set_text(&config.kernel, disk_path, &err), 0);
     ck_assert_int_eq(machine_config_add_disk(&config, disk_path, &err), 0);
     close(saved_migration_open(root, "web", true, &err));
     ck_assert_msg(saved_machine_write(root, &config, &err) == 0, "%s", err.message);

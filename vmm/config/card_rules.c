@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text/text_list.h"
 #include "base/units.h"
 
 static const char *const card_keys[] = {"ip", "router", "open", NULL};
@@ -153,4 +154,19 @@ void card_rules_to_json(const struct card_rules *rules, json_t *object)
     for (unsigned i = 0; i < rules->open_count; i++)
         json_array_append_new(open, card_format_ports(&rules->open[i]));
     json_object_set_new(object, "open", open);
+}
+
+void card_rules_format(const struct card_rules *rules, char *list, size_t size)
+{
+    char address[INET_ADDRSTRLEN];
+    if (rules->address)
+        text_list_add(list, size, ",", "ip=%s", card_format_address(rules->address, address));
+    if (rules->is_router)
+        text_list_add(list, size, ",", "router");
+    if (rules->limits_ports && !rules->open_count)
+        text_list_add(list, size, ",", "open=none");
+    for (unsigned i = 0; i < rules->open_count; i++) {
+        json_auto_t *ports = card_format_ports(&rules->open[i]);
+        text_list_add(list, size, ",", "open=%s", ports ? json_string_value(ports) : "");
+    }
 }

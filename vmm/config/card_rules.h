@@ -46,3 +46,5 @@ int card_rules_set_member(struct card_rules *rules, const char *key, const json_
 int card_rules_from_json(struct card_rules *rules, const json_t *object, struct error *err);
 // Adds the rules that differ from the default to an object.
 void card_rules_to_json(const struct card_rules *rules, json_t *object);
+// Appends them to a list of options with commas, which has `size` bytes.
+void card_rules_format(const struct card_rules *rules, char *list, size_t size);

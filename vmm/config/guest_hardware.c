@@ -5,12 +5,9 @@
 
 #include "base/json_fields.h"
 #include "devices/net/net_mac.h"
+#include "vmm/config/machine_config_internal.h"
 
-// The allow list. A new member of descriptions belongs to the host until it is listed here.
-static const char *const guest_settings[] = {
-    "cpus",        "memory",         "cpu",         "firmware",        "boot",     "append",
-    "oem_strings", "virtio_console", "guest_agent", "guest_program",   "rng",      "balloon",
-    "screen",      "debug_exit",     "on_reboot",   "on_triple_fault", "on_panic", NULL};
+// The allow lists of devices. That of the settings is CONFIG_GUEST_SETTINGS.
 static const char *const guest_disk_members[] = {"id", "slot", "read_only", "sector_size", NULL};
 static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", NULL};
 
@@ -34,7 +31,7 @@ static int guest_hardware_try_disk(struct machine_config *trial, const json_t *d
 {
     json_auto_t *picked = guest_hardware_pick(disk, guest_disk_members);
     json_object_set_new(picked, "path", json_sprintf("%u", trial->disk_count));
-    return machine_config_add_disk_json(trial, picked, err);
+    return machine_config_add_disk_json(trial, picked, ORIGIN_HOST, err);
 }
 
 static int guest_hardware_try_card(struct machine_config *trial, const json_t *card,
@@ -48,7 +45,7 @@ static int guest_hardware_try_card(struct machine_config *trial, const json_t *c
     json_object_set_new(picked, "kind", json_string(has_offloads ? "tap" : "user"));
     if (has_offloads)
         json_object_set_new(picked, "interface", json_sprintf("%u", trial->net_count));
-    return machine_config_add_net_json(trial, picked, err);
+    return machine_config_add_net_json(trial, picked, ORIGIN_HOST, err);
 }
 
 static int
@@ -79,7 +76,7 @@ static int guest_hardware_try(struct machine_config *trial, json_t *settings,
                              json_pack("{s:O?, s:s}", "cid", json_object_get(vsock, "cid"),
                                        "socket", "trial")) != 0))
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(trial, members, err);
+    int r = config_read_members(trial, members, err);
     if (!r)
         r = guest_hardware_try_list(trial, description, "disks", guest_hardware_try_disk, err);
     return r ? r
@@ -91,6 +88,8 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
     hardware->cpus = trial->cpus;
     hardware->memory = trial->memory;
     hardware->firmware = trial->firmware;
+    hardware->balloon = trial->balloon;
+    hardware->guest_agent = trial->guest_agent;
     hardware->vsock_cid = trial->vsock.cid;
     for (unsigned i = 0; i < trial->disk_count; i++) {
         const struct disk_config *disk = &trial->disks[i];
@@ -113,15 +112,17 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
 }
 
 int guest_hardware_read(struct guest_hardware *hardware, const json_t *description,
-                        struct error *err)
+                        enum config_origin origin, struct error *err)
 {
     auto_config struct machine_config trial = {0};
-    *hardware =
-        (struct guest_hardware){.settings = guest_hardware_pick(description, guest_settings),
-                                .has_kernel = *json_field_text(description, "kernel"),
-                                .has_initrd = *json_field_text(description, "initrd")};
+    json_auto_t *settings = config_pick_members(description, CONFIG_GUEST_SETTINGS);
+    *hardware = (struct guest_hardware){.settings = json_deep_copy(settings),
+                                        .given = config_members_in(settings),
+                                        .has_kernel = *json_field_text(description, "kernel"),
+                                        .has_initrd = *json_field_text(description, "initrd")};
     if (!json_is_object(description))
-        return error_set(err, EINVAL, "a machine description must be an object");
+        return error_set(err, EINVAL, "the description from %s must be an object",
+                         config_origin_name(origin));
     if (machine_config_init(&trial) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = guest_hardware_try(&trial, hardware->settings, description, err);
@@ -134,6 +135,13 @@ int guest_hardware_read(struct guest_hardware *hardware, const json_t *descripti
     return machine_config_check(&trial, err);
 }
 
+int guest_hardware_of(struct guest_hardware *hardware, const struct machine_config *config,
+                      struct error *err)
+{
+    json_auto_t *description = machine_config_to_json(config);
+    return guest_hardware_read(hardware, description, ORIGIN_HOST, err);
+}
+
 void guest_hardware_free(struct guest_hardware *hardware)
 {
     json_decref(hardware->settings);
@@ -143,8 +151,11 @@ void guest_hardware_free(struct guest_hardware *hardware)
 int guest_hardware_put_settings(const struct guest_hardware *hardware, json_t *description,
                                 struct error *err)
 {
-    for (const char *const *name = guest_settings; *name; name++)
-        json_object_del(description, *name);
+    json_auto_t *old = config_pick_members(description, CONFIG_GUEST_SETTINGS);
+    const char *key;
+    json_t *value;
+    json_object_foreach (old, key, value)
+        json_object_del(description, key);
     return json_object_update(description, hardware->settings)
                ? error_set(err, ENOMEM, "out of memory")
                : 0;
@@ -166,4 +177,44 @@ json_t *guest_card_to_json(const struct guest_card *card)
         card->slot ? json_integer(card->slot) : NULL, "mac",
         memcmp(card->mac, derived, sizeof(derived)) != 0 ? net_mac_format(card->mac, mac) : NULL,
         "queues", card->has_offloads ? json_integer(card->queues) : NULL);
+}
+
+int guest_hardware_apply(const struct guest_hardware *hardware, config_members members,
+                         struct machine_config *config, struct error *err)
+{
+    json_auto_t *settings = config_pick_members(hardware->settings, members);
+    int r = machine_config_reset(config, members & CONFIG_GUEST_SETTINGS, err);
+    return r ? r : config_read_members(config, settings, err);
+}
+
+void guest_disk_apply(const struct guest_disk *seen, struct disk_config *disk)
+{
+    disk->number = seen->number;
+    disk->slot = seen->slot;
+    disk->read_only = seen->read_only;
+    disk->sector_size = seen->sector_size;
+}
+
+void guest_card_apply(const struct guest_card *seen, struct net_config *net)
+{
+    net->number = seen->number;
+    net->slot = seen->slot;
+    net->queues = net_has_tap(net) ? seen->queues : 1;
+    memcpy(net->mac, seen->mac, sizeof(net->mac));
+}
+
+json_t *guest_hardware_to_json(const struct guest_hardware *hardware)
+{
+    json_auto_t *object = json_copy(hardware->settings), *disks = json_array();
+    json_auto_t *nets =
+        hardware->has_net_none ? json_pack("[{s:s}]", "kind", "none") : json_array();
+    int r = json_object_set(object, "disks", disks) | json_object_set(object, "nets", nets);
+    for (unsigned i = 0; i < hardware->disk_count; i++)
+        r |= json_array_append_new(disks, guest_disk_to_json(&hardware->disks[i]));
+    for (unsigned i = 0; i < hardware->card_count; i++) {
+        struct guest_card card = hardware->cards[i];
+        card.has_offloads = false;
+        r |= json_array_append_new(nets, guest_card_to_json(&card));
+    }
+    return r ? NULL : json_incref(object);
 }

@@ -22,10 +22,12 @@ struct guest_card {
 };
 
 struct guest_hardware {
-    json_t *settings; // the members of the allow list that the description has, without devices
+    json_t *settings;     // private: the members of CONFIG_GUEST_SETTINGS that the description has
+    config_members given; // which ones these are
     unsigned cpus;
     uint64_t memory; // bytes
     enum firmware firmware;
+    bool balloon, guest_agent;
     bool has_kernel, has_initrd;
     struct guest_disk disks[MACHINE_DISKS_LIMIT];
     unsigned disk_count;
@@ -40,8 +42,23 @@ struct guest_hardware {
 // The gate. Takes the members of the allow list from a hostile description, checks each value, and
 // ignores all other members. Returns 0 or -errno with a message. Free `hardware` in either case.
 int guest_hardware_read(struct guest_hardware *hardware, const json_t *description,
-                        struct error *err);
+                        enum config_origin origin, struct error *err);
+// The same for the guest's part of a description of this host.
+int guest_hardware_of(struct guest_hardware *hardware, const struct machine_config *config,
+                      struct error *err);
 void guest_hardware_free(struct guest_hardware *hardware);
+
+// Replaces those of the guest's settings in `config` that are among `members`. A setting that
+// wasn't given gets its default. Disks, cards and vsock stay as they are, because the caller has to
+// connect each of them. Returns 0 or -errno with a message.
+int guest_hardware_apply(const struct guest_hardware *hardware, config_members members,
+                         struct machine_config *config, struct error *err);
+// Give a device of the host the number, the slot and all else that the guest sees.
+void guest_disk_apply(const struct guest_disk *seen, struct disk_config *disk);
+void guest_card_apply(const struct guest_card *seen, struct net_config *net);
+// Returns a new object for guest_hardware_read(), or NULL. It has no vsock device, and no card with
+// offloads.
+json_t *guest_hardware_to_json(const struct guest_hardware *hardware);
 
 // Replaces the guest's settings in a description of the host. Disks, cards and vsock stay as they
 // are, because the caller has to connect each of them. Returns 0 or -ENOMEM with a message.

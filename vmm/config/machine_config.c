@@ -118,21 +118,19 @@ void machine_config_free(struct machine_config *config)
 
 // ---- disks and networks ----
 
-const struct disk_config *machine_config_find_disk(const struct machine_config *config,
-                                                   unsigned number)
+struct disk_config *machine_config_find_disk(const struct machine_config *config, unsigned number)
 {
     for (unsigned i = 0; config && i < config->disk_count; i++)
         if (config->disks[i].number == number)
-            return &config->disks[i];
+            return (struct disk_config *)&config->disks[i];
     return NULL;
 }
 
-const struct net_config *machine_config_find_net(const struct machine_config *config,
-                                                 unsigned number)
+struct net_config *machine_config_find_net(const struct machine_config *config, unsigned number)
 {
     for (unsigned i = 0; config && i < config->net_count; i++)
         if (config->nets[i].number == number && config->nets[i].kind != NET_NONE)
-            return &config->nets[i];
+            return (struct net_config *)&config->nets[i];
     return NULL;
 }
 
@@ -157,7 +155,7 @@ int config_add_disk(struct machine_config *config, struct disk_config *disk, str
     }
     struct disk_config *added = &config->disks[config->disk_count];
     *added = *disk;
-    if (added->number == NUMBER_ANY)
+    if (added->number == DEVICE_NUMBER_ANY)
         for (added->number = 0; machine_config_find_disk(config, added->number);)
             added->number++;
     if (machine_config_find_disk(config, added->number)) {
@@ -177,7 +175,7 @@ int config_add_net(struct machine_config *config, struct net_config *net, struct
         r = error_set(err, ENOMEM, "out of memory");
     else if (config->net_count == MACHINE_NETS_LIMIT)
         r = error_set(err, EINVAL, "more than %d networks", MACHINE_NETS_LIMIT);
-    if (r == 0 && net->number == NUMBER_ANY)
+    if (r == 0 && net->number == DEVICE_NUMBER_ANY)
         for (net->number = 0; !net_number_is_free(config, net->number);)
             net->number++;
     if (r == 0 && !net_number_is_free(config, net->number))

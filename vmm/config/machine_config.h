@@ -3,9 +3,13 @@
 //
 // It has what the host gives to the machine, so it comes only from the host's records and from its
 // user. What all others say is a struct guest_hardware (guest_hardware.h).
+//
+// Only the files of this folder know the members of its JSON. All other code uses the struct, and
+// passes the JSON on as a whole. tests/repo/layers.py checks that.
 #pragma once
 
 #include <jansson.h>
+#include <limits.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -14,6 +18,8 @@
 #include "devices/block/block_backend.h"
 #include "devices/rate_limiter.h"
 #include "vmm/config/card_rules.h"
+#include "vmm/config/config_members.h"
+#include "vmm/config/config_origin.h"
 #include "vmm/config/disk_identity.h"
 #include "vmm/config/host_tuning.h"
 #include "vmm/firmware.h"
@@ -180,16 +186,51 @@ int machine_config_parse_restart(const char *text, enum restart_policy *restart,
 const char *machine_config_network_name(const struct machine_config *config);
 // Checks everything that needs no access to files: ranges, names, duplicates.
 int machine_config_check(const struct machine_config *config, struct error *err);
-// Returns a new JSON object, or NULL if memory is exhausted.
+// Replaces a string of a description by a copy of `text`, which may be NULL.
+int machine_config_set_text(char **member, const char *text, struct error *err);
+
+// ---- copies and differences ----
+// Functions that return an int return 0, or -ENOMEM with a message.
+
+// Replaces `to`, which may be zeroed, by a copy.
+int machine_config_copy(struct machine_config *to, const struct machine_config *from,
+                        struct error *err);
+// Replaces these members of `to` by copies.
+int machine_config_take(struct machine_config *to, const struct machine_config *from,
+                        config_members members, struct error *err);
+// Gives these members the values of machine_config_init().
+int machine_config_reset(struct machine_config *config, config_members members, struct error *err);
+// Returns the members that would be saved differently.
+config_members machine_config_differences(const struct machine_config *a,
+                                          const struct machine_config *b);
+// Writes "cpus, memory" for a message, and returns `out`.
+const char *config_members_format(config_members members, char *out, size_t size);
+
+// ---- JSON ----
+
+// Returns a new JSON object, or NULL if memory is exhausted or a text isn't UTF-8.
 json_t *machine_config_to_json(const struct machine_config *config);
-// Applies the object's fields to *config. Fails on an unknown key or a wrong type, and names it in
-// the message.
+// The same with only these members.
+json_t *machine_config_part_to_json(const struct machine_config *config, config_members members);
+// The same for a request to another program of this host, which also learns which disks are local.
+// The name may be empty. Returns NULL with a message.
+json_t *machine_config_to_request(const struct machine_config *config, struct error *err);
+// Applies the object's members to *config. Fails on an unknown key or a wrong type, and names it in
+// the message. An origin that isn't trusted gets -EPERM for each member that concerns the host.
 int machine_config_from_json(struct machine_config *config, const json_t *object,
-                             struct error *err);
-// The same for a file. The message names the file and, if it is not JSON, the line.
-int machine_config_from_file(struct machine_config *config, const char *path, struct error *err);
+                             enum config_origin origin, struct error *err);
+// The same, but first replaces `config`, which may be zeroed, by the defaults.
+int machine_config_read(struct machine_config *config, const json_t *object,
+                        enum config_origin origin, struct error *err);
+// Applies a file. The message names the file and, if it is not JSON, the line.
+int machine_config_from_file(struct machine_config *config, const char *path,
+                             enum config_origin origin, struct error *err);
+// Returns the members that a description has. `object` may be NULL.
+config_members config_members_in(const json_t *object);
 // A key of saved descriptions that is no part of the machine (host/disks/relocation.h).
 #define MACHINE_CONFIG_SAVED_IN "saved_in"
+
+// ---- single settings ----
 
 // Parses the names of disks, as "disk1,disk0", into config->boot.
 int machine_config_set_boot(struct machine_config *config, const char *text, struct error *err);
@@ -200,6 +241,13 @@ void machine_config_clear_oem_strings(struct machine_config *config);
 
 // Adds the folder of a --share option: DIR[:/PATH][,ro]. A comma in a path must be doubled.
 int machine_config_add_share(void *to, const char *text, struct error *err);
+// Adds a copy of a folder, and chooses its tag and its mount point if they are NULL.
+int machine_config_append_share(struct machine_config *config, const struct share_config *like,
+                                struct error *err);
+void machine_config_remove_share(struct machine_config *config, unsigned index);
+// Returns a folder's object in a description, to which its machine may add "connected" and
+// "reason".
+json_t *machine_config_share_in(const json_t *description, unsigned index);
 // Returns 0, or -ENOTSUP with a message that names a shared folder and begins with `what`, the
 // thing that is impossible with it.
 int machine_config_check_no_shares(const struct machine_config *config, const char *what,
@@ -223,20 +271,54 @@ json_t *disk_config_backing_json(const struct disk_config *disk);
 // Parses a --vsock option: cid=N,socket=PATH.
 int machine_config_set_vsock(void *to, const char *text, struct error *err);
 
-// Return the disk or the network card with this number, or NULL. `config` may be NULL.
-const struct disk_config *machine_config_find_disk(const struct machine_config *config,
-                                                   unsigned number);
-const struct net_config *machine_config_find_net(const struct machine_config *config,
-                                                 unsigned number);
+// ---- disks and network cards ----
+
+enum { DEVICE_ID_SIZE = 16, DEVICE_NUMBER_ANY = UINT_MAX };
+// The IDs "disk0" and "net0", as strings that live until the end of the enclosing block.
+#define DISK_ID(number) device_id_format("disk", number, (char[DEVICE_ID_SIZE]){0})
+#define NET_ID(number)  device_id_format("net", number, (char[DEVICE_ID_SIZE]){0})
+const char *device_id_format(const char *kind, unsigned number, char out[DEVICE_ID_SIZE]);
+// Return the number in an ID, or -1. `id` may be NULL.
+int disk_id_parse(const char *id);
+int net_id_parse(const char *id);
+
+// Return a disk or a network card, or NULL. `config` may be NULL. As with strchr(), the result may
+// be changed only if `config` may.
+struct disk_config *machine_config_find_disk(const struct machine_config *config, unsigned number);
+struct disk_config *machine_config_find_disk_id(const struct machine_config *config,
+                                                const char *id);
+struct disk_config *machine_config_find_path(const struct machine_config *config, const char *path);
+struct disk_config *machine_config_find_identity(const struct machine_config *config,
+                                                 const struct disk_identity *identity);
+struct net_config *machine_config_find_net(const struct machine_config *config, unsigned number);
+struct net_config *machine_config_find_net_id(const struct machine_config *config, const char *id);
+bool machine_config_has_device(const struct machine_config *config, const char *id);
+// Like net_count, but "none" doesn't count.
+unsigned machine_config_card_count(const struct machine_config *config);
+// Whether both exist, and would be saved in the same way.
+bool disk_config_equal(const struct disk_config *a, const struct disk_config *b);
+bool net_config_equal(const struct net_config *a, const struct net_config *b);
+
+// Add a copy of a device at the end, with this number or, for DEVICE_NUMBER_ANY, the lowest free
+// one. Return 0 or -errno with a message.
+int machine_config_append_disk(struct machine_config *config, const struct disk_config *like,
+                               unsigned number, struct error *err);
+int machine_config_append_net(struct machine_config *config, const struct net_config *like,
+                              unsigned number, struct error *err);
 // Remove one entry. The entries after it move up by one.
 void machine_config_remove_disk(struct machine_config *config, unsigned index);
 void machine_config_remove_net(struct machine_config *config, unsigned index);
-// Add a disk or network from an element of the JSON arrays "disks" or "networks".
-int machine_config_add_disk_json(struct machine_config *config, json_t *object, struct error *err);
-int machine_config_add_net_json(struct machine_config *config, json_t *object, struct error *err);
+// The same by an ID. Returns -ENOENT with a message that lists the devices.
+int machine_config_remove_device(struct machine_config *config, const char *id, struct error *err);
+// Add a disk or network from an element of the JSON arrays "disks" or "nets". Return 0 or -errno
+// with a message: -EPERM unless the origin is trusted.
+int machine_config_add_disk_json(struct machine_config *config, const json_t *object,
+                                 enum config_origin origin, struct error *err);
+int machine_config_add_net_json(struct machine_config *config, const json_t *object,
+                                enum config_origin origin, struct error *err);
 // Return a disk or network as such an element: a new object.
-json_t *machine_config_disk_json(const struct machine_config *config, unsigned index);
-json_t *machine_config_net_json(const struct machine_config *config, unsigned index);
+json_t *disk_config_to_json(const struct disk_config *disk);
+json_t *net_config_to_json(const struct net_config *net);
 
 // Parses a --cpus option: from 1 to MACHINE_CPUS_LIMIT.
 int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *err);
@@ -256,6 +338,11 @@ int machine_config_add_net(struct machine_config *config, const char *text, stru
 // [ADDRESS:]HOSTPORT[:GUESTPORT][/udp]. The first network of the kind NET_USER gets it. A machine
 // without networks gets one.
 int machine_config_publish(struct machine_config *config, const char *text, struct error *err);
+// The reverse, for [ADDRESS:]HOSTPORT[/udp]. Returns -ENOENT with a message for other ports.
+int machine_config_unpublish(struct machine_config *config, const char *text, struct error *err);
+// Returns a card as the value of --net, with its ports and rules, but without its MAC address and
+// limits. The text is cut off at `size` bytes.
+const char *net_config_format(const struct net_config *net, char *out, size_t size);
 // Returns the MAC address of a network card: the configured one, or one derived from the machine's
 // name.
 void machine_config_net_mac(const struct machine_config *config, unsigned index, uint8_t mac[6]);

@@ -15,7 +15,8 @@ int config_parse_id(const char *kind, const char *text)
         return -1;
     char *end;
     unsigned long n = strtoul(text + prefix, &end, 10);
-    return n < NUMBER_LIMIT && !*end ? (int)n : -1;
+    const bool has_leading_zero = text[prefix] == '0' && text[prefix + 1];
+    return n < NUMBER_LIMIT && !*end && !has_leading_zero ? (int)n : -1;
 }
 
 int machine_config_set_boot(struct machine_config *config, const char *text, struct error *err)

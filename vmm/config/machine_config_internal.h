@@ -6,7 +6,7 @@
 
 #include "vmm/config/machine_config.h"
 
-enum { NUMBER_ANY = UINT_MAX, NUMBER_LIMIT = 100, SLOT_LIMIT = 32 };
+enum { NUMBER_LIMIT = 100, SLOT_LIMIT = 32 };
 
 extern const uint32_t config_sector_sizes[];        // allowed sizes, ended by 0
 extern const char *const config_disk_cache_names[]; // by enum block_cache, ended by NULL
@@ -31,7 +31,7 @@ void config_clear_disks(struct machine_config *config);
 void config_clear_nets(struct machine_config *config);
 void config_free_net(struct net_config *net);
 // Both take ownership of the disk or network and its strings, also on failure. They replace the
-// number NUMBER_ANY by the lowest free one.
+// number DEVICE_NUMBER_ANY by the lowest free one.
 int config_add_disk(struct machine_config *config, struct disk_config *disk, struct error *err);
 int config_add_net(struct machine_config *config, struct net_config *net, struct error *err);
 int config_parse_mac(const char *text, uint8_t mac[6], struct error *err);
@@ -44,3 +44,21 @@ int config_add_allow(struct net_config *net, const char *entry, struct error *er
 // machine_config_qcow2.c: read the keys "format" and "backing" of a disk.
 int config_read_disk_format(struct disk_config *disk, const json_t *value, struct error *err);
 int config_read_backing(struct disk_config *disk, const json_t *value, struct error *err);
+
+// machine_config_devices.c: the members "disks" and "nets".
+int config_read_disks(struct machine_config *config, const json_t *value, struct error *err);
+json_t *config_write_disks(const struct machine_config *config);
+int config_read_nets(struct machine_config *config, const json_t *value, struct error *err);
+json_t *config_write_nets(const struct machine_config *config);
+// Whether a tenant may choose these cards. They are claims, which the cluster then checks.
+bool config_nets_are_plain(const json_t *nets);
+
+// machine_config_json.c. Each returns 0, or -errno with a message.
+int config_wrong_type(struct error *err, const char *wanted);
+int config_unknown_key(struct error *err, const char *key);
+int config_read_text(char **member, bool nullable, const json_t *value, struct error *err);
+int config_read_size(uint64_t *size, const json_t *value, struct error *err);
+// The parser behind the gate. Only a description that is thrown away may get foreign members.
+int config_read_members(struct machine_config *config, const json_t *object, struct error *err);
+// Returns a new object with these members of a description, or NULL without memory.
+json_t *config_pick_members(const json_t *object, config_members members);

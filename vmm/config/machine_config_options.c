@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/text/hex.h"
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "devices/virtio/virtio_vsock.h"
 #include "vmm/config/machine_config_internal.h"
@@ -142,7 +143,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
 
 int machine_config_add_disk(struct machine_config *config, const char *text, struct error *err)
 {
-    struct disk_config disk = {.number = NUMBER_ANY};
+    struct disk_config disk = {.number = DEVICE_NUMBER_ANY};
     int r = parse_disk(&disk, text, err);
     if (r) {
         config_free_disk(&disk);
@@ -336,7 +337,7 @@ static int parse_net(struct net_config *net, const char *text, struct error *err
 
 int machine_config_add_net(struct machine_config *config, const char *text, struct error *err)
 {
-    struct net_config net = {.number = NUMBER_ANY, .queues = 1};
+    struct net_config net = {.number = DEVICE_NUMBER_ANY, .queues = 1};
     int r = parse_net(&net, text, err);
     if (r) {
         config_free_net(&net);
@@ -357,30 +358,107 @@ static struct net_config *find_user_net(struct machine_config *config, struct er
     return NULL;
 }
 
+// A --publish option in the notation of passt. The pointers lead into `text`.
+struct published_port {
+    char text[PORT_FORWARD_SIZE + 8];
+    const char *protocol, *spec;
+};
+
 // passt separates the address from the port with a slash. The last two colons, or the only one,
 // belong to ports, and IPv6 addresses have brackets.
-int machine_config_publish(struct machine_config *config, const char *text, struct error *err)
+static int config_parse_port(struct published_port *port, const char *text, struct error *err)
 {
-    char spec[PORT_FORWARD_SIZE + 8];
-    if ((size_t)snprintf(spec, sizeof(spec), "%s", text) >= sizeof(spec))
+    char *spec = port->text;
+    port->protocol = "tcp";
+    port->spec = spec;
+    if ((size_t)snprintf(spec, sizeof(port->text), "%s", text) >= sizeof(port->text))
         return error_set(err, EINVAL, "port '%.40s...': too long", text);
-    char *address = spec, *protocol = strrchr(spec, '/');
-    if (protocol)
-        *protocol++ = 0;
-    if (protocol && strcmp(protocol, "tcp") != 0 && strcmp(protocol, "udp") != 0)
+    char *slash = strrchr(spec, '/');
+    if (slash) {
+        *slash = 0;
+        port->protocol = slash + 1;
+    }
+    if (strcmp(port->protocol, "tcp") != 0 && strcmp(port->protocol, "udp") != 0)
         return error_set(err, EINVAL, "port '%s': the protocol must be tcp or udp", text);
     char *bracket = *spec == '[' ? strstr(spec, "]:") : NULL;
     char *colon = strchr(spec, ':');
     if (bracket) {
-        address++;
+        port->spec++;
         *bracket = '/';
         memmove(bracket + 1, bracket + 2, strlen(bracket + 2) + 1);
-    } else if (colon && strchr(colon + 1, ':')) {
+    } else if (colon && (strchr(colon + 1, ':') || memchr(spec, '.', (size_t)(colon - spec)))) {
         *colon = '/';
     }
+    return 0;
+}
+
+int machine_config_publish(struct machine_config *config, const char *text, struct error *err)
+{
+    struct published_port port;
+    int r = config_parse_port(&port, text, err);
+    if (r)
+        return r;
     struct net_config *net = find_user_net(config, err);
-    int r = net ? config_add_forward(net, protocol ? protocol : "tcp", address, err) : -err->code;
+    r = net ? config_add_forward(net, port.protocol, port.spec, err) : -err->code;
     return r ? error_prefix(err, "port '%s'", text) : 0;
+}
+
+// Whether an entry of a card's forwards has this protocol and these ports of the host. Without an
+// address, each address matches.
+static bool config_forward_is(const char *entry, const char *protocol,
+                              const struct port_forward *wanted)
+{
+    struct port_forward forward;
+    return strncmp(entry, protocol, 3) == 0 &&
+           port_forward_parse(entry + 4, &forward, &(struct error){0}) == 0 && forward.first &&
+           forward.first == wanted->first && forward.last == wanted->last &&
+           (!*wanted->address || strcmp(forward.address, wanted->address) == 0);
+}
+
+int machine_config_unpublish(struct machine_config *config, const char *text, struct error *err)
+{
+    struct published_port port;
+    struct port_forward wanted;
+    bool is_found = false;
+    if (config_parse_port(&port, text, err) != 0)
+        return -EINVAL;
+    if (port_forward_parse(port.spec, &wanted, err) < 0)
+        return error_prefix(err, "port '%s'", text);
+    for (struct net_config *net = config->nets; net < config->nets + config->net_count; net++) {
+        char kept[PORT_FORWARDS_LIMIT * (PORT_FORWARD_SIZE + 5)] = "";
+        char *rest = net->forwards;
+        while (rest) {
+            const char *entry = strsep(&rest, ",");
+            if (config_forward_is(entry, port.protocol, &wanted))
+                is_found = true;
+            else
+                text_list_add(kept, sizeof(kept), ",", "%s", entry);
+        }
+        if (machine_config_set_text(&net->forwards, *kept ? kept : NULL, err) != 0)
+            return -ENOMEM;
+    }
+    return is_found ? 0 : error_set(err, ENOENT, "the port '%s' isn't published", text);
+}
+
+const char *net_config_format(const struct net_config *net, char *out, size_t size)
+{
+    static const char *const words[] = {[NET_TAP] = "tap=",
+                                        [NET_NONE] = "none",
+                                        [NET_USER] = "user",
+                                        [NET_SOCKET] = "socket=",
+                                        [NET_NAMED] = ""};
+    snprintf(out, size, "%s%s", words[net->kind], net->interface ? net->interface : "");
+    if (net->listens)
+        text_list_add(out, size, ",", "listen");
+    if (net->forwards)
+        text_list_add(out, size, ",", "%s", net->forwards);
+    for (const char *at = net->allow; at && *at;) {
+        const size_t length = strcspn(at, ",");
+        text_list_add(out, size, ",", "allow=%.*s", (int)length, at);
+        at += length + (at[length] == ',');
+    }
+    card_rules_format(&net->rules, out, size);
+    return out;
 }
 
 static int parse_cid(const char *text, uint32_t *cid, struct error *err)

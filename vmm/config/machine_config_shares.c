@@ -41,6 +41,26 @@ static int add_share(struct machine_config *config, struct share_config *share, 
     return 0;
 }
 
+int machine_config_append_share(struct machine_config *config, const struct share_config *like,
+                                struct error *err)
+{
+    struct share_config share = {.read_only = like->read_only};
+    if (machine_config_set_text(&share.path, like->path, err) == 0 &&
+        machine_config_set_text(&share.tag, like->tag, err) == 0 &&
+        machine_config_set_text(&share.mount, like->mount, err) == 0)
+        return add_share(config, &share, err);
+    free_share(&share);
+    return -ENOMEM;
+}
+
+void machine_config_remove_share(struct machine_config *config, unsigned index)
+{
+    free_share(&config->shares[index]);
+    config->share_count--;
+    memmove(&config->shares[index], &config->shares[index + 1],
+            (config->share_count - index) * sizeof(config->shares[0]));
+}
+
 // ---- the option ----
 
 // Splits DIR[:/PATH] in place.
@@ -157,6 +177,11 @@ json_t *config_write_shares(const struct machine_config *config)
                                                share->read_only));
     }
     return array;
+}
+
+json_t *machine_config_share_in(const json_t *description, unsigned index)
+{
+    return json_array_get(json_object_get(description, "shares"), index);
 }
 
 // ---- checks ----

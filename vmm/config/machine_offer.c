@@ -41,18 +41,19 @@ static int machine_offer_take_claims(struct machine_offer *offer,
     return is_complete ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
-int machine_offer_read(struct machine_offer *offer, const json_t *description, struct error *err)
+int machine_offer_read(struct machine_offer *offer, const json_t *description,
+                       enum config_origin origin, struct error *err)
 {
     auto_config struct machine_config claimed;
     char dropped[MACHINE_OFFER_DROPPED_SIZE];
     *offer = (struct machine_offer){0};
     if (machine_config_init(&claimed) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_config_from_json(&claimed, description, err);
+    int r = config_read_members(&claimed, description, err);
     if (!r)
         r = machine_config_check(&claimed, err);
     if (!r)
-        r = guest_hardware_read(&offer->hardware, description, err);
+        r = guest_hardware_read(&offer->hardware, description, origin, err);
     if (r)
         return r;
     offer->uuid = claimed.uuid;
@@ -85,12 +86,13 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
                            struct error *err)
 {
     const struct guest_hardware *hardware = &offer->hardware;
-    json_auto_t *description =
-        json_pack("{s:s?, s:s?}", "kernel", hardware->has_kernel ? RECEIVED "kernel" : NULL,
-                  "initrd", hardware->has_initrd ? RECEIVED "initrd" : NULL);
-    int r = guest_hardware_put_settings(hardware, description, err);
+    int r = guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err);
     if (!r)
-        r = machine_config_from_json(config, description, err);
+        r = machine_config_set_text(&config->kernel,
+                                    hardware->has_kernel ? RECEIVED "kernel" : NULL, err);
+    if (!r)
+        r = machine_config_set_text(&config->initrd,
+                                    hardware->has_initrd ? RECEIVED "initrd" : NULL, err);
     config->uuid = offer->uuid;
     config->vsock.cid = hardware->vsock_cid;
     for (unsigned i = 0; i < hardware->disk_count && !r; i++) {
@@ -136,7 +138,7 @@ static bool machine_offer_has_disks_of(const struct machine_offer *offer,
 static bool machine_offer_has_cards_of(const struct machine_offer *offer,
                                        const struct machine_config *record)
 {
-    unsigned count = record->net_count && record->nets[0].kind == NET_NONE ? 0 : record->net_count;
+    const unsigned count = machine_config_card_count(record);
     bool fits = offer->hardware.card_count == count;
     for (unsigned i = 0; fits && i < count; i++) {
         const struct guest_card *seen = &offer->hardware.cards[i];

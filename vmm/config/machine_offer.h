@@ -38,7 +38,8 @@ struct machine_offer {
 
 // Reads a whole description. An unknown member is refused, because it may be a device of a newer
 // version. Free `offer` also after a failure.
-int machine_offer_read(struct machine_offer *offer, const json_t *description, struct error *err);
+int machine_offer_read(struct machine_offer *offer, const json_t *description,
+                       enum config_origin origin, struct error *err);
 void machine_offer_free(struct machine_offer *offer);
 
 // Gives the hardware and the identities to a new `config`. Its name, paths and interfaces are

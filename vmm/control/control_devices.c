@@ -143,7 +143,7 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     c->request = request;
     c->fd = fd;
     c->epoch_fd = epoch_fd;
-    rc = machine_config_add_disk_json(&c->one_disk, disk, err);
+    rc = machine_config_add_disk_json(&c->one_disk, disk, ORIGIN_HOST, err);
     c->socket = rc < 0 ? -1 : fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (rc == 0 && c->socket < 0)
         rc = error_set_errno(err, errno, "disk '%s'", c->one_disk.disks[0].path);

@@ -136,7 +136,7 @@ static int import_add_hardware(const struct appliance *a, json_t *record, struct
     json_auto_t *description = *a->settings ? json_incref(json_object_get(export, "hardware"))
                                             : import_describe_hardware(a);
     auto_hardware struct guest_hardware hardware;
-    int r = guest_hardware_read(&hardware, description, err);
+    int r = guest_hardware_read(&hardware, description, ORIGIN_ARCHIVE, err);
     if (r)
         return r;
     const bool has_seed = json_object_get(export, "seed") != NULL;

@@ -1,0 +1,52 @@
+// Sets of a description's members, for code that compares descriptions or changes a part of one.
+#pragma once
+
+#include <stdint.h>
+
+enum config_member {
+    CONFIG_NAME = 1 << 0,
+    CONFIG_UUID = 1 << 1,
+    CONFIG_KERNEL = 1 << 2,
+    CONFIG_INITRD = 1 << 3,
+    CONFIG_APPEND = 1 << 4,
+    CONFIG_FIRMWARE = 1 << 5,
+    CONFIG_FIRMWARE_VARS = 1 << 6,
+    CONFIG_BOOT = 1 << 7,
+    CONFIG_OEM_STRINGS = 1 << 8,
+    CONFIG_CPUS = 1 << 9,
+    CONFIG_MEMORY = 1 << 10,
+    CONFIG_CPU_MODEL = 1 << 11,
+    CONFIG_CPU_TIME = 1 << 12,
+    CONFIG_TUNING = 1 << 13,
+    CONFIG_DISKS = 1 << 14,
+    CONFIG_NETS = 1 << 15,
+    CONFIG_VIRTIO_CONSOLE = 1 << 16,
+    CONFIG_GUEST_AGENT = 1 << 17,
+    CONFIG_GUEST_PROGRAM = 1 << 18,
+    CONFIG_RNG = 1 << 19,
+    CONFIG_BALLOON = 1 << 20,
+    CONFIG_SCREEN = 1 << 21,
+    CONFIG_VSOCK = 1 << 22,
+    CONFIG_SHARES = 1 << 23,
+    CONFIG_ON_REBOOT = 1 << 24,
+    CONFIG_ON_TRIPLE_FAULT = 1 << 25,
+    CONFIG_ON_PANIC = 1 << 26,
+    CONFIG_RESTART = 1 << 27,
+    CONFIG_TEMPORARY = 1 << 28,
+    CONFIG_DEBUG_EXIT = 1 << 29,
+    CONFIG_FORCE = 1 << 30,
+};
+
+typedef uint64_t config_members;
+
+#define CONFIG_ALL     UINT64_MAX
+#define CONFIG_DEVICES (CONFIG_DISKS | CONFIG_NETS)
+
+// The allow list of the gate. A new member belongs to the host until it is listed here.
+#define CONFIG_GUEST_SETTINGS                                                                      \
+    (CONFIG_CPUS | CONFIG_MEMORY | CONFIG_CPU_MODEL | CONFIG_FIRMWARE | CONFIG_BOOT |              \
+     CONFIG_APPEND | CONFIG_OEM_STRINGS | CONFIG_VIRTIO_CONSOLE | CONFIG_GUEST_AGENT |             \
+     CONFIG_GUEST_PROGRAM | CONFIG_RNG | CONFIG_BALLOON | CONFIG_SCREEN | CONFIG_DEBUG_EXIT |      \
+     CONFIG_ON_REBOOT | CONFIG_ON_TRIPLE_FAULT | CONFIG_ON_PANIC)
+// A tenant has no kernel of its own, and no test devices.
+#define CONFIG_TENANT_SETTINGS (CONFIG_GUEST_SETTINGS & ~(CONFIG_APPEND | CONFIG_DEBUG_EXIT))

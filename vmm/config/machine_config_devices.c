@@ -1,0 +1,406 @@
+// Reads and writes the disks and network cards of a description as JSON.
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/json_fields.h"
+#include "devices/net/net_mac.h"
+#include "vmm/config/machine_config_internal.h"
+#include "vmm/config/machine_limits.h"
+#include "vmm/config/network_name.h"
+
+// Reads "id" or "slot", which disks and networks share. Returns 1 if `key` was one of them, 0 if
+// not, or -errno.
+static int read_id_or_slot(const char *kind, const char *key, const json_t *value, unsigned *number,
+                           unsigned *slot, struct error *err)
+{
+    if (strcmp(key, "slot") == 0) {
+        json_int_t n = json_integer_value(value);
+        if (!json_is_integer(value) || n < 0 || n >= SLOT_LIMIT)
+            return error_set(err, EINVAL, "slot: must be a number from 0 to %d", SLOT_LIMIT - 1);
+        *slot = (unsigned)n;
+        return 1;
+    }
+    if (strcmp(key, "id") != 0)
+        return 0;
+    const char *text = json_string_value(value);
+    int n = text ? config_parse_id(kind, text) : -1;
+    if (n < 0)
+        return error_set(err, EINVAL, "id: must be \"%s0\" to \"%s%d\"", kind, kind,
+                         NUMBER_LIMIT - 1);
+    *number = (unsigned)n;
+    return 1;
+}
+
+// Reads one key of a disk.
+static int read_disk_key(struct disk_config *disk, const char *key, const json_t *value,
+                         struct error *err)
+{
+    const char *text = json_string_value(value);
+    int r = read_id_or_slot("disk", key, value, &disk->number, &disk->slot, err);
+    if (r)
+        return r < 0 ? r : 0;
+    if (strcmp(key, "uuid") == 0 || strcmp(key, "history") == 0)
+        return 0; // disk_identity_from_json() has read them
+    if (strcmp(key, "limits") == 0)
+        return machine_limits_from_json(&disk->limits, value, err);
+    if (strcmp(key, "path") == 0 || strcmp(key, "base") == 0)
+        return config_read_text(*key == 'p' ? &disk->path : &disk->base, false, value, err)
+                   ? error_prefix(err, "%s", key)
+                   : 0;
+    if (strcmp(key, "format") == 0 || strcmp(key, "backing") == 0)
+        return (*key == 'f' ? config_read_disk_format : config_read_backing)(disk, value, err);
+    if (strcmp(key, "size") == 0)
+        return config_read_size(&disk->size, value, err) ? error_prefix(err, "size") : 0;
+    if (strcmp(key, "read_only") == 0 || strcmp(key, "no_links") == 0) {
+        *(*key == 'r' ? &disk->read_only : &disk->no_links) = json_is_true(value);
+        return json_is_boolean(value) ? 0
+                                      : error_set(err, EINVAL, "%s: must be true or false", key);
+    }
+    if (strcmp(key, "local") == 0) {
+        disk->is_local = json_is_true(value);
+        return 0;
+    }
+    if (strcmp(key, "cache") == 0) {
+        int cache = text ? config_find_name(config_disk_cache_names, text, strlen(text)) : -1;
+        if (cache < 0)
+            return error_set(err, EINVAL, "cache: must be \"writeback\", \"none\" or \"unsafe\"");
+        disk->cache = (enum block_cache)cache;
+        return 0;
+    }
+    if (strcmp(key, "sector_size") == 0) {
+        json_int_t size = json_integer_value(value);
+        for (const uint32_t *known = config_sector_sizes; *known; known++)
+            if (size == *known)
+                disk->sector_size = *known;
+        return disk->sector_size ? 0 : error_set(err, EINVAL, "sector_size: must be 512 or 4096");
+    }
+    if (strcmp(key, "reconnect_delay_ns") == 0) {
+        disk->reconnect_delay = (struct reconnect_delay){true, (uint64_t)json_integer_value(value)};
+        return json_is_integer(value) && json_integer_value(value) >= 0
+                   ? 0
+                   : error_set(err, EINVAL, "reconnect_delay_ns: must be a time in nanoseconds");
+    }
+    return config_unknown_key(err, key);
+}
+
+static int config_read_disk(struct machine_config *config, json_t *value, struct error *err)
+{
+    if (!json_is_object(value))
+        return config_wrong_type(err, "an object");
+    struct disk_config disk = {.number = DEVICE_NUMBER_ANY, .is_raw = true};
+    const char *key;
+    json_t *member;
+    int r = disk_identity_from_json(&disk.identity, value, err);
+    json_object_foreach (value, key, member) {
+        if (!r)
+            r = read_disk_key(&disk, key, member, err);
+    }
+    if (!r && !disk.path)
+        r = error_set(err, EINVAL, "no path given");
+    if (r) {
+        config_free_disk(&disk);
+        return r;
+    }
+    return config_add_disk(config, &disk, err);
+}
+
+int config_read_disks(struct machine_config *config, const json_t *value, struct error *err)
+{
+    if (!json_is_array(value))
+        return config_wrong_type(err, "an array");
+    config_clear_disks(config);
+    size_t i;
+    json_t *element;
+    json_array_foreach (value, i, element) {
+        if (config_read_disk(config, element, err) != 0)
+            return error_prefix(err, "number %zu", i);
+    }
+    return 0;
+}
+
+// Returns a new object with "id", and with "slot" if the device has a fixed one.
+static json_t *write_id_and_slot(const char *kind, unsigned number, unsigned slot)
+{
+    json_t *object = json_object();
+    json_object_set_new(object, "id", json_sprintf("%s%u", kind, number));
+    if (slot)
+        json_object_set_new(object, "slot", json_integer(slot));
+    return object;
+}
+
+json_t *disk_config_to_json(const struct disk_config *disk)
+{
+    json_t *object = write_id_and_slot("disk", disk->number, disk->slot);
+    disk_identity_to_json(&disk->identity, object);
+    json_object_set_new(object, "path", json_string(disk->path));
+    if (disk->base)
+        json_object_set_new(object, "base", json_string(disk->base));
+    if (disk->is_qcow2) {
+        json_object_set_new(object, "format", json_string("qcow2"));
+        json_object_set_new(object, "backing", disk_config_backing_json(disk));
+    }
+    if (disk->size)
+        json_object_set_new(object, "size", json_integer((json_int_t)disk->size));
+    json_object_set_new(object, "read_only", json_boolean(disk->read_only));
+    if (disk->no_links)
+        json_object_set_new(object, "no_links", json_true());
+    json_object_set_new(object, "cache", json_string(config_disk_cache_names[disk->cache]));
+    if (disk->sector_size)
+        json_object_set_new(object, "sector_size", json_integer(disk->sector_size));
+    if (disk->reconnect_delay.limited)
+        json_object_set_new(object, "reconnect_delay_ns",
+                            json_integer((json_int_t)disk->reconnect_delay.ns));
+    if (!machine_limits_are_none(&disk->limits))
+        json_object_set_new(object, "limits", machine_limits_to_json(&disk->limits));
+    return object;
+}
+
+json_t *config_write_disks(const struct machine_config *config)
+{
+    json_t *array = json_array();
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        if (json_array_append_new(array, disk_config_to_json(&config->disks[i])) != 0) {
+            json_decref(array);
+            return NULL;
+        }
+    }
+    return array;
+}
+
+static const char *const net_kind_names[] = {
+    [NET_TAP] = "tap",       [NET_NONE] = "none",   [NET_USER] = "user",
+    [NET_SOCKET] = "socket", [NET_NAMED] = "named", NULL};
+
+// The keys of each kind, in addition to "kind", "id", "slot" and "mac".
+static const char *const net_keys[][3] = {[NET_TAP] = {"interface", "queues", NULL},
+                                          [NET_NONE] = {NULL},
+                                          [NET_USER] = {"forward", "allow", NULL},
+                                          [NET_SOCKET] = {"path", "listen", NULL},
+                                          [NET_NAMED] = {"network", "queues", NULL}};
+
+static int read_forwards(struct net_config *net, const json_t *value, struct error *err)
+{
+    size_t i;
+    json_t *element;
+    if (!json_is_array(value))
+        return config_wrong_type(err, "an array");
+    json_array_foreach (value, i, element) {
+        const char *text = json_string_value(element);
+        if (!text || (strncmp(text, "tcp=", 4) != 0 && strncmp(text, "udp=", 4) != 0))
+            return error_set(err, EINVAL, "each entry must be \"tcp=SPEC\" or \"udp=SPEC\"");
+        int r = config_add_forward(net, text[0] == 't' ? "tcp" : "udp", text + 4, err);
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+static int read_allow(struct net_config *net, const json_t *value, struct error *err)
+{
+    size_t i;
+    json_t *element;
+    if (!json_is_array(value))
+        return config_wrong_type(err, "an array");
+    json_array_foreach (value, i, element) {
+        const char *text = json_string_value(element);
+        int r =
+            text ? config_add_allow(net, text, err) : config_wrong_type(err, "an array of strings");
+        if (r)
+            return r;
+    }
+    return 0;
+}
+
+static int read_net_key(struct net_config *net, const char *key, const json_t *value,
+                        struct error *err)
+{
+    if (net->kind != NET_NONE && strcmp(key, "limits") == 0)
+        return machine_limits_from_json(&net->limits, value, err);
+    const char *text = json_string_value(value);
+    int r = read_id_or_slot("net", key, value, &net->number, &net->slot, err);
+    if (r)
+        return r < 0 ? r : 0;
+    if (strcmp(key, "kind") == 0)
+        return 0;
+    if (strcmp(key, "mac") == 0 && net->kind != NET_NONE) {
+        if (!text)
+            return error_set(err, EINVAL, "mac: must be a string");
+        return config_parse_mac(text, net->mac, err) ? error_prefix(err, "mac") : 0;
+    }
+    if (net->kind == NET_NAMED && card_rules_have_key(key))
+        return card_rules_set_member(&net->rules, key, value, err);
+    if (config_find_name(net_keys[net->kind], key, strlen(key)) < 0)
+        return config_unknown_key(err, key);
+    if (strcmp(key, "queues") == 0) {
+        json_int_t n = json_integer_value(value);
+        if (!json_is_integer(value) || n < 1 || n > MACHINE_NET_QUEUES_LIMIT)
+            return error_set(err, EINVAL, "queues: must be a number from 1 to %d",
+                             MACHINE_NET_QUEUES_LIMIT);
+        net->queues = (unsigned)n;
+        return 0;
+    }
+    if (strcmp(key, "listen") == 0) {
+        net->listens = json_is_true(value);
+        return json_is_boolean(value) ? 0 : error_set(err, EINVAL, "listen: must be true or false");
+    }
+    if (strcmp(key, "forward") == 0)
+        return read_forwards(net, value, err) ? error_prefix(err, "forward") : 0;
+    if (strcmp(key, "allow") == 0)
+        return read_allow(net, value, err);
+    if (!text) // interface, path or network
+        return error_set(err, EINVAL, "%s: must be a string", key);
+    free(net->interface);
+    net->interface = strdup(text);
+    return net->interface ? 0 : error_set(err, ENOMEM, "out of memory");
+}
+
+static int read_net(struct net_config *net, json_t *value, struct error *err)
+{
+    const json_t *kind = json_object_get(value, "kind");
+    const char *text = json_string_value(kind), *key;
+    json_t *member;
+    if (kind && !text)
+        return error_set(err, EINVAL, "kind: must be a string");
+    int found = text ? config_find_name(net_kind_names, text, strlen(text)) : -1;
+    if (found < 0)
+        return error_set(err, EINVAL,
+                         "kind: must be \"named\", \"tap\", \"user\", \"socket\" or \"none\" "
+                         "(alone)");
+    net->kind = (enum net_kind)found;
+    json_object_foreach (value, key, member) {
+        int r = read_net_key(net, key, member, err);
+        if (r)
+            return r;
+    }
+    if (net->kind == NET_TAP && (!net->interface || !*net->interface))
+        return error_set(err, EINVAL, "no interface given");
+    if (net->kind == NET_SOCKET && (!net->interface || !*net->interface))
+        return error_set(err, EINVAL, "no path given");
+    if (net->kind == NET_NAMED && !net->interface)
+        return error_set(err, EINVAL, "no network given");
+    if (net->kind == NET_NAMED && !network_name_is_valid(net->interface))
+        return error_set(err, EINVAL, "'%s' is not the name of a network", net->interface);
+    return 0;
+}
+
+static int config_read_net(struct machine_config *config, json_t *value, struct error *err)
+{
+    if (!json_is_object(value))
+        return config_wrong_type(err, "an object");
+    struct net_config net = {.number = DEVICE_NUMBER_ANY, .queues = 1};
+    int r = read_net(&net, value, err);
+    if (r) {
+        config_free_net(&net);
+        return r;
+    }
+    return config_add_net(config, &net, err);
+}
+
+int config_read_nets(struct machine_config *config, const json_t *value, struct error *err)
+{
+    if (!json_is_array(value))
+        return config_wrong_type(err, "an array");
+    config_clear_nets(config);
+    size_t i;
+    json_t *element;
+    json_array_foreach (value, i, element) {
+        if (config_read_net(config, element, err) != 0)
+            return error_prefix(err, "number %zu", i);
+    }
+    return 0;
+}
+
+// Writes a list with commas as an array.
+static json_t *write_list(const char *list)
+{
+    json_t *array = json_array();
+    while (list && *list) {
+        size_t length = strcspn(list, ",");
+        json_array_append_new(array, json_stringn(list, length));
+        list += length + (list[length] == ',');
+    }
+    return array;
+}
+
+json_t *net_config_to_json(const struct net_config *net)
+{
+    static const uint8_t derived[6];
+    char mac[NET_MAC_TEXT_SIZE];
+    if (net->kind == NET_NONE)
+        return json_pack("{s:s}", "kind", "none");
+    json_t *object = write_id_and_slot("net", net->number, net->slot);
+    json_object_set_new(object, "kind", json_string(net_kind_names[net->kind]));
+    if (net_has_tap(net)) {
+        json_object_set_new(object, net->kind == NET_TAP ? "interface" : "network",
+                            json_string(net->interface));
+        json_object_set_new(object, "queues", json_integer(net->queues));
+    } else if (net->kind == NET_USER) {
+        json_object_set_new(object, "forward", write_list(net->forwards));
+        if (net->allow)
+            json_object_set_new(object, "allow", write_list(net->allow));
+    } else {
+        json_object_set_new(object, "path", json_string(net->interface));
+        json_object_set_new(object, "listen", json_boolean(net->listens));
+    }
+    if (net->kind == NET_NAMED)
+        card_rules_to_json(&net->rules, object);
+    if (!machine_limits_are_none(&net->limits))
+        json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
+    if (memcmp(net->mac, derived, 6) != 0)
+        json_object_set_new(object, "mac", json_string(net_mac_format(net->mac, mac)));
+    return object;
+}
+
+json_t *config_write_nets(const struct machine_config *config)
+{
+    json_t *array = json_array();
+    for (unsigned i = 0; i < config->net_count; i++) {
+        if (json_array_append_new(array, net_config_to_json(&config->nets[i])) != 0) {
+            json_decref(array);
+            return NULL;
+        }
+    }
+    return array;
+}
+
+// ---- origins ----
+
+int machine_config_add_disk_json(struct machine_config *config, const json_t *object,
+                                 enum config_origin origin, struct error *err)
+{
+    if (!config_origin_is_trusted(origin))
+        return config_origin_refuse(origin, "disks", err);
+    int r = config_read_disk(config, (json_t *)object, err);
+    if (!r && origin != ORIGIN_HOST)
+        config->disks[config->disk_count - 1].is_local = false;
+    return r;
+}
+
+int machine_config_add_net_json(struct machine_config *config, const json_t *object,
+                                enum config_origin origin, struct error *err)
+{
+    return config_origin_is_trusted(origin) ? config_read_net(config, (json_t *)object, err)
+                                            : config_origin_refuse(origin, "nets", err);
+}
+
+// A card in a named network, or a bare "user" or "none", which publishes no ports on the host.
+static bool config_net_is_plain(const json_t *net)
+{
+    static const char *const allowed[] = {"kind", "id", "network", "queues", "ip", "open"};
+    const char *kind = json_field_text(net, "kind");
+    size_t count = 0;
+    if (strcmp(kind, "user") == 0 || strcmp(kind, "none") == 0)
+        return json_object_size(net) == 1;
+    for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
+        count += json_object_get(net, allowed[i]) != NULL;
+    return strcmp(kind, "named") == 0 && count == json_object_size(net) &&
+           json_object_get(net, "network");
+}
+
+bool config_nets_are_plain(const json_t *nets)
+{
+    for (size_t i = 0; i < json_array_size(nets); i++)
+        if (!config_net_is_plain(json_array_get(nets, i)))
+            return false;
+    return json_is_array(nets);
+}
