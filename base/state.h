@@ -34,6 +34,12 @@ struct state_field {
         .name = #member, .type = kind, .offset = offsetof(structure, member), .count = 1,          \
         .since = 1                                                                                 \
     }
+// A field that older versions neither write nor need.
+#define STATE_OPTIONAL(kind, structure, member)                                                    \
+    {                                                                                              \
+        .name = #member, .type = kind, .offset = offsetof(structure, member), .count = 1,          \
+        .since = 1, .optional = true                                                               \
+    }
 #define STATE_ARRAY(kind, structure, member)                                                       \
     {                                                                                              \
         .name = #member, .type = kind, .offset = offsetof(structure, member),                      \

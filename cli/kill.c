@@ -6,6 +6,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/kill.h"
+#include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
 
@@ -17,9 +18,11 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
     // The machine has ended, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)
         r = 0;
-    if (!r)
-        output_ended(name, "killed", common->format);
-    return r;
+    if (r)
+        return r;
+    forwarding_text_dismiss(dir->path, name);
+    output_ended(name, "killed", common->format);
+    return 0;
 }
 
 // The cluster would start the machine again, so set the desired state to stopped first.

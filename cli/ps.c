@@ -14,6 +14,7 @@
 #include "cli/cluster/cluster_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
 #include "host/backups/backup_schedules.h"
@@ -136,10 +137,12 @@ static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
             json_object_set_new(machine, "forwarding", json_array());
         json_array_append_new(
             json_object_get(machine, "forwarding"),
-            json_pack("{s:o, s:O, s:O}", "id",
+            json_pack("{s:o, s:O, s:O, s:O, s:O}", "id",
                       json_sprintf("net%" PRIu64, json_field_number(card, "card")), "ports",
                       json_object_get(card, "ports"), "connections",
-                      json_object_get(card, "connections")));
+                      json_object_get(card, "connections"), "udp_flows",
+                      json_object_get(card, "udp_flows"), "former_hosts",
+                      json_object_get(card, "former_hosts")));
     }
 }
 
@@ -241,28 +244,9 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     return out;
 }
 
-static void ps_add_forwarding_cell(struct table *table, const json_t *cards)
-{
-    char ports[200] = "";
-    uint64_t connections = 0;
-    const json_t *card, *port;
-    size_t i, j;
-    json_array_foreach (cards, i, card) {
-        connections += json_field_number(card, "connections");
-        json_array_foreach (json_object_get(card, "ports"), j, port)
-            snprintf(ports + strlen(ports), sizeof(ports) - strlen(ports), ", %s",
-                     output_text(port));
-    }
-    if (cards)
-        table_add(table, "%" PRIu64 " connection%s%s", connections, connections == 1 ? "" : "s",
-                  ports);
-    else
-        table_add(table, "%s", "");
-}
-
 static void ps_add_row(struct table *table, const json_t *machine)
 {
-    char memory[32] = "-", uptime[32] = "-", state[112];
+    char memory[32] = "-", uptime[32] = "-", state[112], carried[FORWARDING_TEXT_SIZE];
     const char *reason = explain_state(machine, state, sizeof(state));
     bool runs = json_object_get(machine, "pid") != NULL;
     if (runs) {
@@ -279,7 +263,7 @@ static void ps_add_row(struct table *table, const json_t *machine)
     const json_t *age = json_object_get(machine, "backup_age_ms");
     table_add(table, age ? "%s ago" : "%s",
               age ? format_uptime(json_integer_value(age), uptime, sizeof(uptime)) : "");
-    ps_add_forwarding_cell(table, json_object_get(machine, "forwarding"));
+    table_add(table, "%s", forwarding_text_format(json_object_get(machine, "forwarding"), carried));
     table_add(table, "%s", output_text_of(machine, "uuid"));
 }
 

@@ -1,9 +1,12 @@
 // ferry restart
 #include "cli/access/machine_access.h"
+#include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/start.h"
 #include "cli/stop.h"
+#include "cli/text/forwarding_text.h"
 #include "host/disks/inventory.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/saved_machine.h"
 #include "libvirt/domains/transient.h"
 
@@ -42,6 +45,21 @@ static int stop_if_alive(const struct runtime_dir *dir, const char *name, void *
                : stop_machine(dir, o->common.runtime_dir, name, stop_timeout(o), &how, err);
 }
 
+// Former hosts can't go on forwarding to a card whose ports or rules have changed.
+static int restart_start(const struct common_options *common, const char *name,
+                         const struct subcommand *command)
+{
+    struct runtime_dir dir;
+    struct error err = {0};
+    if (runtime_dir_open(&dir, common->runtime_dir, &err) != 0)
+        return command_fail(command, &err);
+    const unsigned former_hosts = forwarding_count_former_hosts(dir.path, name);
+    int status = start_machine(common, name, command);
+    forwarding_text_note_loss(dir.path, name, former_hosts);
+    runtime_dir_close(&dir);
+    return status;
+}
+
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct vm_options *o = opaque;
@@ -60,7 +78,7 @@ static int restart_run(const struct subcommand *command, void *values, struct er
         char *one[] = {*name, NULL};
         int r = machine_access_each(command, &o->common, one, stop_if_alive, restart_in_cluster, o);
         if (!r && !o->common.in_cluster)
-            r = start_machine(&o->common, *name, command);
+            r = restart_start(&o->common, *name, command);
         status = r ? r : status;
     }
     return status;

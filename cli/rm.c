@@ -11,6 +11,7 @@
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "cluster/records/tombstones.h"
 #include "host/machines/forwarding.h"
@@ -145,6 +146,32 @@ static int rm_confirm(const struct rm_options *o, const char *name, struct error
     return rm_ask(err);
 }
 
+// The connections and ports of former hosts don't belong to this copy, so they go on.
+static int rm_end_forwarding(const char *directory, const char *name, struct error *err)
+{
+    char text[FORWARDING_TEXT_SIZE];
+    json_auto_t *cards = forwarding_list(directory, name);
+    bool has_own = false, has_others = false;
+    json_t *card;
+    size_t i;
+    json_array_foreach (cards, i, card) {
+        has_own |= json_is_true(json_object_get(card, "has_ports"));
+        has_others |= json_field_number(card, "former_hosts") > 0;
+        json_object_del(card, "former_hosts");
+    }
+    forwarding_text_dismiss(directory, name);
+    int r = forwarding_end(directory, name, true, err);
+    if (!r && has_own)
+        fprintf(stderr, "note: %s: this host no longer forwards %s\n", name,
+                forwarding_text_format(cards, text));
+    if (!r && has_others)
+        fprintf(stderr,
+                "note: %s: the traffic of former hosts still passes through this host: `ferry "
+                "unforward %s` ends that\n",
+                name, name);
+    return r;
+}
+
 static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
     const struct common_options *common = &((const struct rm_options *)opaque)->vm.common;
@@ -159,7 +186,7 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     if (!r)
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (!r)
-        r = forwarding_end(dir->path, name, err);
+        r = rm_end_forwarding(dir->path, name, err);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;

@@ -10,6 +10,7 @@
 #include "cli/commands.h"
 #include "cli/kill.h"
 #include "cli/stop.h"
+#include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "host/machines/saved_machine.h"
 
@@ -77,9 +78,11 @@ static int stop_one(const struct runtime_dir *dir, const char *name, void *opaqu
     const struct stop_options *o = opaque;
     const char *how;
     int r = stop_machine(dir, o->vm.common.runtime_dir, name, stop_timeout(&o->vm), &how, err);
-    if (!r)
-        output_ended(name, how, o->vm.common.format);
-    return r;
+    if (r)
+        return r;
+    forwarding_text_dismiss(dir->path, name);
+    output_ended(name, how, o->vm.common.format);
+    return 0;
 }
 
 static int stop_in_cluster(const char *name, void *opaque, struct error *err)

@@ -5,6 +5,7 @@
 #include "base/json_fields.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "host/machines/forwarding.h"
 #include "vmm/runtime_dir.h"
@@ -29,6 +30,14 @@ static void unforward_choose(json_t *chosen, const json_t *card)
     json_object_set(chosen, json_field_text(card, "name"), json_object_get(card, known));
 }
 
+static bool unforward_affects_others(const json_t *cards)
+{
+    for (size_t i = 0; i < json_array_size(cards); i++)
+        if (json_field_number(json_array_get(cards, i), "former_hosts"))
+            return true;
+    return false;
+}
+
 static int unforward_in(const char *directory, const struct unforward_options *o, struct error *err)
 {
     json_auto_t *cards = forwarding_list(directory, NULL), *chosen = json_object();
@@ -48,9 +57,14 @@ static int unforward_in(const char *directory, const struct unforward_options *o
         unforward_choose(chosen, card);
     }
     json_object_foreach (chosen, name, known) {
-        int r = forwarding_end(directory, name, err);
+        char text[FORWARDING_TEXT_SIZE];
+        json_auto_t *ended = forwarding_list(directory, name);
+        int r = forwarding_end(directory, name, false, err);
         if (r)
             return r;
+        if (unforward_affects_others(ended))
+            fprintf(stderr, "note: %s: this host no longer forwards %s\n", output_text(known),
+                    forwarding_text_format(ended, text));
         output_name(output_text(known), "ended", o->common.format);
     }
     return 0;

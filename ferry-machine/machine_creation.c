@@ -56,7 +56,7 @@ int machine_creation_claim(struct process *p, struct error *err)
         p->machine_lock = machine_lock_take(lease->host, &lease->uuid, err);
     if (lease && lease->host[0] && p->machine_lock < 0)
         return p->machine_lock;
-    if (p->request->incoming)
+    if (p->request->incoming || lease)
         p->saving.former_ssh_port = forwarding_login_port(p->dir.path, p->config);
     if (getenv(SUPERVISOR_RESTARTS))
         log_info("started again by its policy (restart %s)", getenv(SUPERVISOR_RESTARTS));

@@ -353,13 +353,16 @@ static int process_start_machine(struct process *p, struct error *err)
     if (r)
         return r;
     process_pass_changes(p);
-    if (p->request->offline || p->request->paused)
-        return machine_start_loaded(p->machine, false, err);
-    return p->request->snapshot
-               ? machine_start_loaded(
-                     p->machine, p->request->is_clone || snapshot_was_running(p->request->snapshot),
-                     err)
-               : machine_start(p->machine, err);
+    const struct start_request *request = p->request;
+    const bool stays_paused = request->offline || request->paused;
+    if (!request->snapshot)
+        return stays_paused ? machine_start_loaded(p->machine, false, err)
+                            : machine_start(p->machine, err);
+    const bool runs = request->is_clone || snapshot_was_running(request->snapshot);
+    r = machine_start_loaded(p->machine, runs && !stays_paused, err);
+    if (!r && !request->is_clone) // ferry-guest gives a clone its new identity
+        machine_renew_addresses(p->machine);
+    return r;
 }
 
 // A managed machine waits for its disks as long as its lease is renewed, however long its

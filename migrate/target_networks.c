@@ -34,7 +34,9 @@ void target_networks_link(struct migration_target *t, struct channel *channel,
                           const struct migrate_hello *hello)
 {
     struct link_call call = {t->machine,
-                             {.kind = USER_REQUEST_FROM_SOURCE, .card = hello->index},
+                             {.kind = USER_REQUEST_FROM_SOURCE,
+                              .card = hello->index,
+                              .uuid = t->description.config.uuid},
                              channel->fd,
                              channel->tls != NULL};
     struct byte_writer key;

@@ -455,6 +455,7 @@ void machine_destroy(struct machine *m)
     if (!m)
         return;
     machine_announce_stop(m);
+    machine_renewal_stop(m);
     machine_space_forget(m);
     vcpus_destroy(&m->vcpus);
     machine_devices_destroy(m);

@@ -67,6 +67,12 @@ struct machine_listener {
     void *opaque;
 };
 
+// What the sandbox hides from a machine about the network of a card.
+struct net_facts {
+    uint16_t mtu; // of a tap; 0 when unknown
+    struct net_addressing addressing;
+};
+
 // Files that are opened for the machine before its start. After the start it opens no path by name.
 // Once machine_create() succeeded, the descriptors belong to the machine.
 struct machine_files {
@@ -83,7 +89,7 @@ struct machine_files {
     // For a tap, one descriptor for each queue pair. For other networks, one socket to the helper
     // that brings connections.
     int net_fds[MACHINE_NETS_LIMIT][MACHINE_NET_QUEUES_LIMIT];
-    uint16_t net_mtus[MACHINE_NETS_LIMIT]; // of taps; 0 when unknown
+    struct net_facts net_facts[MACHINE_NETS_LIMIT];
     int vsock_fd, vsock_helper_fd; // for the host's clients, for the guest's connections; or -1
     struct fs_server_files shares[MACHINE_SHARES_LIMIT];
     uid_t share_user; // as whom virtiofsd can act; 0: as any user

@@ -42,6 +42,7 @@ static void machine_announce_on_timer(uv_timer_t *timer)
 void machine_announce(struct machine *m)
 {
     bool cards = false;
+    machine_renew_addresses(m);
     for (struct device *d = m->devices; d; d = d->next) {
         if (strcmp(d->ops->kind, "virtio-net") != 0)
             continue;

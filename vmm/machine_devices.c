@@ -312,12 +312,12 @@ static int create_net_device(struct machine *m, unsigned index, struct io_thread
                              const char *id, struct error *err)
 {
     const struct net_config *net = &m->config.nets[index];
-    struct virtio_net_options config = {.limits = net->limits};
+    const struct net_facts *facts = &m->files.net_facts[index];
+    struct virtio_net_options config = {.limits = net->limits, .addressing = facts->addressing};
     machine_net_mac(&m->config, index, config.mac);
     int *fds = m->files.net_fds[index];
-    int rc = net_has_tap(net)
-                 ? net_tap_create(&config.backend, fds, net->queues, m->files.net_mtus[index], err)
-                 : net_stream_create(&config.backend, fds[0], id, err);
+    int rc = net_has_tap(net) ? net_tap_create(&config.backend, fds, net->queues, facts->mtu, err)
+                              : net_stream_create(&config.backend, fds[0], id, err);
     if (rc < 0)
         return rc;
     memset(fds, 0xff, sizeof(m->files.net_fds[index])); // the backend owns them now

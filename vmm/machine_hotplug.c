@@ -197,8 +197,8 @@ static int add_net_files(struct machine *m, unsigned index, const int *fds, unsi
     return 0;
 }
 
-int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_count, uint16_t mtu,
-                    char id[MACHINE_ID_SIZE], struct error *err)
+int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_count,
+                    const struct net_facts *facts, char id[MACHINE_ID_SIZE], struct error *err)
 {
     int rc = machine_devices_may_change(m, err);
     if (rc < 0)
@@ -216,7 +216,7 @@ int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_
         rc = machine_config_check(&m->config, err);
     if (rc == 0)
         rc = add_net_files(m, index, fds, fd_count, err);
-    m->files.net_mtus[index] = mtu;
+    m->files.net_facts[index] = *facts;
     if (rc == 0)
         rc = machine_devices_add_net(m, index, err);
     if (rc == 0)
@@ -441,10 +441,10 @@ int machine_set_link(struct machine *m, const char *id, bool up, struct error *e
     if (find_net(m, id) < 0)
         return error_set(err, ENODEV, "there is no network '%s'", id);
     struct device *d = machine_devices_find(m, id);
-    if (virtio_net_link_is_up(d) == up)
-        return 0;
-    virtio_net_set_link(d, up);
-    hotplug_tell(m, "device-changed", id);
+    const bool was_up = virtio_net_link_is_up(d);
+    virtio_net_set_link(d, up); // a link that is down for a renewal then stays down
+    if (was_up != up)
+        hotplug_tell(m, "device-changed", id);
     return 0;
 }
 

@@ -30,7 +30,7 @@ int machine_add_disk(struct machine *machine, json_t *disk, struct block_files *
                      struct error *err);
 // Does the same for a network, with one descriptor for each queue pair.
 int machine_add_net(struct machine *machine, json_t *net, const int *fds, unsigned fd_count,
-                    uint16_t mtu, char id[MACHINE_ID_SIZE], struct error *err);
+                    const struct net_facts *facts, char id[MACHINE_ID_SIZE], struct error *err);
 // Requests that the guest release a disk or network. When it has done so, "device-removed" follows.
 // With `force`, removes the device at once, which may cause errors in the guest. *gone returns
 // whether it was removed.

@@ -70,6 +70,7 @@ struct machine {
     uv_loop_t *loop;
     uv_async_t *wake_up;                 // woken by vCPU threads; freed by its close callback
     struct machine_announcer *announcer; // used for a second after a migration; machine_announce.c
+    struct machine_renewal *renewal; // while links are down for new addresses; machine_renewal.c
 
     const struct machine_layout *layout;
     struct kvm kvm;
@@ -165,6 +166,8 @@ void machine_end(struct machine *machine, enum machine_stop_reason reason);
 void machine_disk_close(struct machine *machine, unsigned index);
 // machine_announce.c: ends the announcements of machine_announce() early.
 void machine_announce_stop(struct machine *machine);
+// machine_renewal.c: frees the timer of machine_renew_addresses().
+void machine_renewal_stop(struct machine *machine);
 
 // machine_lease.c: checks whether the lease was lost, and stops the machine if so. Main thread
 // only.

@@ -13,8 +13,10 @@
 #include "cli/cluster/vm_snapshots.h"
 #include "cli/commands.h"
 #include "cli/start.h"
+#include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
+#include "host/machines/forwarding.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshot_clone.h"
@@ -104,8 +106,13 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
                          name, machine);
     int r = snapshots_make_sure(machine, name, yes, err);
-    if (!r)
-        r = machine_snapshot_restore(&request, notes, err);
+    if (r)
+        return r;
+    const unsigned former_hosts = forwarding_count_former_hosts(dir->path, machine);
+    r = machine_snapshot_restore(&request, notes, err);
+    if (r == 0) // the machine stays stopped
+        forwarding_dismiss(dir->path, machine);
+    forwarding_text_note_loss(dir->path, machine, former_hosts);
     for (size_t i = 0; i < json_array_size(notes); i++)
         fprintf(stderr, "note: %s\n", json_string_value(json_array_get(notes, i)));
     if (r == 0)

@@ -311,12 +311,20 @@ static void net_reset(struct virtio_device *d)
 struct net_state {
     uint8_t mac[6];
     uint16_t status, active_pairs;
+    struct net_addressing addressing;
+    bool is_renewing;
 };
 
 static const struct state_field net_fields[] = {
     STATE_ARRAY(STATE_U8, struct net_state, mac),
     STATE_FIELD(STATE_U16, struct net_state, status),
     STATE_FIELD(STATE_U16, struct net_state, active_pairs),
+    STATE_OPTIONAL(STATE_U8, struct net_state, addressing.kind),
+    STATE_OPTIONAL(STATE_U8, struct net_state, addressing.prefix),
+    STATE_OPTIONAL(STATE_BOOL, struct net_state, addressing.has_route),
+    STATE_OPTIONAL(STATE_U32, struct net_state, addressing.gateway),
+    STATE_OPTIONAL(STATE_U32, struct net_state, addressing.address),
+    STATE_OPTIONAL(STATE_BOOL, struct net_state, is_renewing),
     {.name = NULL},
 };
 
@@ -326,9 +334,13 @@ static const struct state_section net_section = {
 static void net_save(struct virtio_device *d, struct byte_writer *writer)
 {
     struct virtio_net *net = virtio_net_from_virtio(d);
-    struct net_state state = {.active_pairs = net->active_pairs};
+    struct net_state state = {.active_pairs = net->active_pairs,
+                              .addressing = net->addressing,
+                              .is_renewing = net->is_renewing};
     memcpy(state.mac, d->config + CONFIG_MAC, sizeof(state.mac));
     state.status = bytes_get_u16(d->config + CONFIG_STATUS);
+    if (net->is_renewing)
+        state.status |= VIRTIO_NET_S_LINK_UP;
     state_section_save(&net_section, &state, writer);
 }
 
@@ -347,6 +359,8 @@ static int net_load(struct virtio_device *d, struct byte_reader *reader, struct 
         return error_set(err, EBADMSG, "invalid number of queue pairs, status or MAC address");
     net->active_pairs = state.active_pairs;
     net->link_up = state.status & VIRTIO_NET_S_LINK_UP;
+    net->needs_renewal =
+        state.is_renewing || net_addressing_has_changed(&state.addressing, &net->addressing);
     memcpy(d->config + CONFIG_MAC, state.mac, sizeof(state.mac));
     bytes_put_u16(d->config + CONFIG_STATUS, state.status);
     return 0;
@@ -433,6 +447,7 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
     }
     net->active_pairs = 1;
     net->link_up = true;
+    net->addressing = config->addressing;
     memcpy(net->mac, config->mac, sizeof(net->mac));
     for (unsigned i = 0; i < pairs; i++) {
         receivers[i].net = net;
@@ -465,13 +480,14 @@ static struct virtio_net *virtio_net_from_device(const struct device *device)
 
 struct link_call {
     struct virtio_net *net;
-    bool up;
+    bool up, is_renewing;
 };
 
 static void set_link(void *opaque)
 {
     struct link_call *call = opaque;
     call->net->link_up = call->up;
+    call->net->is_renewing = call->is_renewing;
     change_status(call->net, call->up ? VIRTIO_NET_S_LINK_UP : 0,
                   call->up ? 0 : VIRTIO_NET_S_LINK_UP);
 }
@@ -480,6 +496,22 @@ void virtio_net_set_link(struct device *device, bool up)
 {
     struct link_call call = {.net = virtio_net_from_device(device), .up = up};
     virtio_device_call(&call.net->virtio, set_link, &call);
+}
+
+bool virtio_net_begin_renewal(struct device *device)
+{
+    struct link_call call = {.net = virtio_net_from_device(device), .is_renewing = true};
+    if (!call.net->needs_renewal || !virtio_net_link_is_up(device))
+        return false;
+    call.net->needs_renewal = false;
+    virtio_device_call(&call.net->virtio, set_link, &call);
+    return true;
+}
+
+void virtio_net_end_renewal(struct device *device)
+{
+    if (virtio_net_from_device(device)->is_renewing) // changes only while this thread waits
+        virtio_net_set_link(device, true);
 }
 
 bool virtio_net_link_is_up(struct device *device)
@@ -509,7 +541,7 @@ bool virtio_net_announce(struct device *device)
     return true;
 }
 
-enum { RARP_SIZE = 60, RARP_REQUEST = 3 };
+enum { ARP_FRAME_SIZE = 60, ARP_REQUEST = 1, RARP_REQUEST = 3 };
 
 static void put_big_u16(uint8_t *p, unsigned v)
 {
@@ -517,33 +549,46 @@ static void put_big_u16(uint8_t *p, unsigned v)
     p[1] = (uint8_t)v;
 }
 
-// Sends a reverse ARP request (RFC 903) with the card's address, as other hypervisors do. Switches
-// learn the address from it. It contains no IP address, which only the guest knows.
-static void send_rarp(void *opaque)
+// Broadcasts a request of ARP or reverse ARP from the card. If it gets lost, others follow.
+static void net_send_arp(struct virtio_net *net, unsigned type, uint32_t sender, uint32_t target)
 {
-    struct virtio_net *net = opaque;
     const uint8_t *mac = net->virtio.config + CONFIG_MAC;
-    uint8_t header[NET_HEADER_SIZE] = {0}, frame[RARP_SIZE] = {0};
-    if (!net->link_up)
-        return;
+    uint8_t header[NET_HEADER_SIZE] = {0}, frame[ARP_FRAME_SIZE] = {0};
     memset(frame, 0xff, 6);
     memcpy(frame + 6, mac, 6);
-    put_big_u16(frame + 12, ETH_P_RARP);
+    put_big_u16(frame + 12, type);
     put_big_u16(frame + 14, 1); // Ethernet
     put_big_u16(frame + 16, ETH_P_IP);
     frame[18] = 6;
     frame[19] = 4;
-    put_big_u16(frame + 20, RARP_REQUEST);
+    put_big_u16(frame + 20, type == ETH_P_RARP ? RARP_REQUEST : ARP_REQUEST);
     memcpy(frame + 22, mac, 6);
-    memcpy(frame + 32, mac, 6);
+    bytes_put_u32(frame + 28, __builtin_bswap32(sender));
+    if (type == ETH_P_RARP)
+        memcpy(frame + 32, mac, 6);
+    bytes_put_u32(frame + 38, __builtin_bswap32(target));
     struct iovec iov[2] = {{header, sizeof(header)}, {frame, sizeof(frame)}};
-    net->backend->ops->send(net->backend, 0, iov, 2); // if it gets lost, others follow
+    net->backend->ops->send(net->backend, 0, iov, 2);
+}
+
+static void net_announce_for_guest(void *opaque)
+{
+    struct virtio_net *net = opaque;
+    if (!net->link_up)
+        return;
+    // Switches learn the card's address from a reverse ARP request (RFC 903), as with other
+    // hypervisors. It contains no IP address, which only the guest may know.
+    net_send_arp(net, ETH_P_RARP, 0, 0);
+    // This host's bridge may have another MAC address than the guest remembers. The gateway's
+    // answer corrects the guest's ARP cache. passt has the same address on all hosts.
+    if (net_addressing_has_subnet(&net->addressing) && !net->backend->connection)
+        net_send_arp(net, ETH_P_ARP, net->addressing.address, net->addressing.gateway);
 }
 
 void virtio_net_announce_for_guest(struct device *device)
 {
     struct virtio_net *net = virtio_net_from_device(device);
-    virtio_device_call(&net->virtio, send_rarp, net);
+    virtio_device_call(&net->virtio, net_announce_for_guest, net);
 }
 
 struct net_backend *virtio_net_backend(struct device *device)

@@ -2,6 +2,7 @@
 // backend. It has as many queue pairs as the backend.
 #pragma once
 
+#include "devices/net/net_addressing.h"
 #include "devices/net/net_backend.h"
 #include "devices/rate_limiter.h"
 #include "devices/virtio/virtio.h"
@@ -10,6 +11,7 @@ struct virtio_net_options {
     struct net_backend *backend; // belongs to the device after a successful create
     uint8_t mac[6];
     struct rate_limits limits;
+    struct net_addressing addressing;
 };
 
 int virtio_net_create(struct device **device, const struct virtio_environment *env,
@@ -25,8 +27,15 @@ struct connection_state *virtio_net_connection(struct device *device);
 // Asks the guest's driver to announce its addresses after a migration. On the main thread. False if
 // the driver cannot do it.
 bool virtio_net_announce(struct device *device);
-// Sends one frame that announces the card's address, in place of the guest. On the main thread.
+// Announces the card's address, in place of the guest, and makes the host's gateway announce its
+// own address to the guest. On the main thread.
 void virtio_net_announce_for_guest(struct device *device);
+// Takes the link down if the loaded state is from a network with other addresses, and returns
+// whether it has done so. Call virtio_net_end_renewal() when the guest has had time to notice. The
+// saved state never has a link that is down for this reason. On the main thread.
+bool virtio_net_begin_renewal(struct device *device);
+// Brings the link up again, unless virtio_net_set_link() was called meanwhile.
+void virtio_net_end_renewal(struct device *device);
 
 // Frames that did not reach the guest or the network. Any thread.
 struct virtio_net_drops {

@@ -152,7 +152,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
 {
     const struct net_config *net = &config->nets[index];
     int fds[MACHINE_NET_QUEUES_LIMIT];
-    uint16_t mtu;
+    struct net_facts facts;
     char path[LOCAL_SOCKET_PATH_LIMIT];
     if (net->kind == NET_NONE)
         return error_set(err, EINVAL, "the network 'none' can't be added");
@@ -168,12 +168,14 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
         json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
     json_object_set_new(object, "files", files);
     // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): `r` is never positive
-    r = machine_files_attach_net(config, index, fds[0], &mtu, err);
-    if (mtu)
-        json_object_set_new(object, "mtu", json_integer(mtu));
+    r = machine_files_attach_net(config, index, fds[0], &facts, err);
+    if (facts.mtu)
+        json_object_set_new(object, "mtu", json_integer(facts.mtu));
     if (r == 0)
-        r = run_record_call(client, "device.add", json_pack("{s:O}", "net", object), fds,
-                            net->queues, ACCESS_TIMEOUT_MS, result, err);
+        r = run_record_call(client, "device.add",
+                            json_pack("{s:O, s:o}", "net", object, "addressing",
+                                      card_addressing_to_json(&facts.addressing)),
+                            fds, net->queues, ACCESS_TIMEOUT_MS, result, err);
     for (unsigned i = 0; i < net->queues; i++)
         close(fds[i]);
     return r;

@@ -6,6 +6,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 
 #include "base/cleanup.h"
@@ -46,7 +47,8 @@ static json_t *forwarding_call(const char *directory, const char *file,
     return json_loadfd(fd, 0, NULL);
 }
 
-json_t *forwarding_list(const char *directory, const char *name)
+// Lists all helpers that have taken part in a migration, also those of machines that are here.
+static json_t *forwarding_list_all(const char *directory, const char *name)
 {
     auto_free char **files = directory_names(AT_FDCWD, directory);
     json_t *list = json_array();
@@ -60,6 +62,25 @@ json_t *forwarding_list(const char *directory, const char *name)
     return list;
 }
 
+static bool forwarding_is_away(const json_t *card)
+{
+    return json_is_true(json_object_get(card, "is_away"));
+}
+
+static json_t *forwarding_select(const char *directory, const char *name, bool is_away)
+{
+    json_t *list = forwarding_list_all(directory, name);
+    for (size_t i = json_array_size(list); i-- > 0;)
+        if (forwarding_is_away(json_array_get(list, i)) != is_away)
+            json_array_remove(list, i);
+    return list;
+}
+
+json_t *forwarding_list(const char *directory, const char *name)
+{
+    return forwarding_select(directory, name, true);
+}
+
 static bool forwarding_ask(const char *directory, const json_t *card,
                            enum forwarding_request_kind kind, int passed)
 {
@@ -67,13 +88,14 @@ static bool forwarding_ask(const char *directory, const json_t *card,
     return answer;
 }
 
-int forwarding_end(const char *directory, const char *name, struct error *err)
+int forwarding_end(const char *directory, const char *name, bool keeps_others, struct error *err)
 {
     json_auto_t *list = forwarding_list(directory, name);
     const json_t *card;
     size_t i;
     json_array_foreach (list, i, card)
-        if (!forwarding_ask(directory, card, FORWARDING_END, -1) &&
+        if (!forwarding_ask(directory, card, keeps_others ? FORWARDING_RELEASE : FORWARDING_END,
+                            -1) &&
             forwarding_ask(directory, card, FORWARDING_DESCRIBE, -1))
             return error_set(
                 err, EBUSY, "'%s' is migrating back to this host, which ends the forwarding", name);
@@ -90,7 +112,25 @@ void forwarding_limit(const char *directory, uint64_t limit_ns)
     }
 }
 
-// ---- a machine returns ----
+// ---- on the machine's present host ----
+
+unsigned forwarding_count_former_hosts(const char *directory, const char *name)
+{
+    json_auto_t *list = forwarding_select(directory, name, false);
+    uint64_t most = 0;
+    for (size_t i = 0; i < json_array_size(list); i++)
+        most = MAX(most, json_field_number(json_array_get(list, i), "former_hosts"));
+    return (unsigned)most;
+}
+
+void forwarding_dismiss(const char *directory, const char *name)
+{
+    json_auto_t *list = forwarding_select(directory, name, false);
+    for (size_t i = 0; i < json_array_size(list); i++)
+        forwarding_ask(directory, json_array_get(list, i), FORWARDING_END, -1);
+}
+
+// ---- a machine returns or restarts ----
 
 static bool forwarding_has(const json_t *card, const char *member, const char *text)
 {
@@ -100,7 +140,7 @@ static bool forwarding_has(const json_t *card, const char *member, const char *t
 static json_t *forwarding_list_own(const char *directory, const struct machine_config *config)
 {
     char uuid[UUID_TEXT_SIZE];
-    json_t *list = forwarding_list(directory, config->name);
+    json_t *list = forwarding_list_all(directory, config->name);
     uuid_format(&config->uuid, uuid);
     for (size_t i = json_array_size(list); i-- > 0;)
         if (!forwarding_has(json_array_get(list, i), "uuid", uuid))
@@ -136,6 +176,8 @@ static bool forwarding_has_ports(const json_t *card, const struct port_forward *
 {
     auto_free char *entries = strdup(json_field_text(card, "forwards"));
     struct port_forward held;
+    if (!json_is_true(json_object_get(card, "has_ports")))
+        return false;
     for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
         if (strncmp(entry, tcp ? "tcp=" : "udp=", 4) == 0 &&
             port_forward_parse(entry + 4, &held, NULL) == 0 && held.first <= wanted->first &&
@@ -176,7 +218,8 @@ bool forwarding_must_end(const char *directory, const struct machine_config *con
     size_t i;
     json_array_foreach (list, i, card)
         for (unsigned n = 0; n < config->net_count; n++)
-            if (!forwarding_is_unchanged(card, config) && forwarding_blocks(card, &config->nets[n]))
+            if (forwarding_is_away(card) && !forwarding_is_unchanged(card, config) &&
+                forwarding_blocks(card, &config->nets[n]))
                 return true;
     return false;
 }
@@ -203,7 +246,7 @@ static int forwarding_attach(const char *directory, const json_t *card)
 }
 
 int forwarding_take_back(const char *machine_path, const struct machine_config *config,
-                         const struct net_config *net)
+                         const struct net_config *net, bool may_return)
 {
     char copy[PATH_MAX];
     snprintf(copy, sizeof(copy), "%s", machine_path);
@@ -212,12 +255,14 @@ int forwarding_take_back(const char *machine_path, const struct machine_config *
     const json_t *card;
     size_t i;
     json_array_foreach (list, i, card)
-        if (forwarding_fits(card, config, net))
+        if (forwarding_fits(card, config, net) && (may_return || !forwarding_is_away(card)))
             return forwarding_attach(directory, card);
     json_array_foreach (list, i, card) {
         const unsigned number = (unsigned)json_field_number(card, "card");
-        if (!forwarding_fits(card, config, machine_config_find_net(config, number)) &&
-            port_forwards_check_free(net->forwards, NULL) != 0)
+        const bool fits = forwarding_fits(card, config, machine_config_find_net(config, number));
+        const bool is_in_the_way = forwarding_is_away(card) && (!fits || !may_return) &&
+                                   port_forwards_check_free(net->forwards, NULL) != 0;
+        if (is_in_the_way || (!forwarding_is_away(card) && !fits))
             forwarding_ask(directory, card, FORWARDING_END, -1);
     }
     return -1;

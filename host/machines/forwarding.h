@@ -10,18 +10,27 @@
 #include "vmm/helpers/port_forward.h"
 
 // Returns a new list of objects with "name", "cluster_name", "uuid", "card", "target", "forwards",
-// "allow", "ports" (a list), "login_port" and "connections". The values of "cluster_name", "uuid",
+// "allow", "ports" (a list), "login_port", "connections", "udp_flows" and "former_hosts", which
+// counts the hosts whose frames pass through this one. The values of "cluster_name", "uuid",
 // "card" and "target" come from the machine's process. A `name` other than NULL selects one
 // machine.
 json_t *forwarding_list(const char *directory, const char *name);
-// Ends the forwarding for a machine, and waits until its ports are free. Returns 0, also if there
-// was none, or -errno with a message.
-int forwarding_end(const char *directory, const char *name, struct error *err);
+// Ends the forwarding for a machine, and waits until its ports are free. With `keeps_others`, the
+// frames of former hosts go on passing through. Returns 0, also if there was none, or -errno with a
+// message.
+int forwarding_end(const char *directory, const char *name, bool keeps_others, struct error *err);
 // Sets a time limit on every existing forwarding, counted from when that forwarding first got a
 // limit. 0 removes the limits. Doesn't wait for the helpers.
 void forwarding_limit(const char *directory, uint64_t limit_ns);
 
-// ---- a machine returns ----
+// ---- on the machine's present host ----
+
+// Counts the hosts that forward to the machine. They go on if it starts again within 30 s.
+unsigned forwarding_count_former_hosts(const char *directory, const char *name);
+// Ends their forwarding as soon as the machine's process has ended.
+void forwarding_dismiss(const char *directory, const char *name);
+
+// ---- a machine returns or restarts ----
 
 // Returns the port for `ferry ssh` of the forwarding that the machine will take back, or 0.
 uint16_t forwarding_login_port(const char *directory, const struct machine_config *config);
@@ -30,9 +39,10 @@ bool forwarding_holds(const char *directory, const struct machine_config *config
                       const struct port_forward *wanted, bool tcp);
 // Whether the machine needs a published port of a forwarding that it can't take back.
 bool forwarding_must_end(const char *directory, const struct machine_config *config);
-// Reconnects a returning machine's card to its former helper, and returns a socket like that of
-// helper_passt_start(). Returns -1 if no helper has the same ports and `allow` rule. In that case,
-// if the card's ports are in use, ends the machine's forwardings that match none of its cards.
-// `machine_path` is DIRECTORY/NAME.
+// Reconnects a card to the helper of the machine's last process here, and returns a socket like
+// that of helper_passt_start(). A helper that forwards to another host counts only with
+// `may_return`, which is for a guest that keeps its connections. Returns -1 if no helper has the
+// same ports and `allow` rule. In that case, ends the machine's helpers that it can't use and that
+// wait for it or may have the card's ports. `machine_path` is DIRECTORY/NAME.
 int forwarding_take_back(const char *machine_path, const struct machine_config *config,
-                         const struct net_config *net);
+                         const struct net_config *net, bool may_return);

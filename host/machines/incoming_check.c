@@ -30,6 +30,7 @@ struct preview {
     struct migrate_description description;
     struct machine_config source; // the machine as the source has recorded it
     bool runs_here;               // the source's process uses this host's ports
+    const json_t *addressing;     // of each card on the source, or NULL
     json_t *obstacles, *notes;
 };
 
@@ -296,6 +297,44 @@ static void preview_note_forwarding(const struct preview *p)
     runtime_dir_close(&dir);
 }
 
+enum { ADDRESSING_TEXT_SIZE = 80 };
+
+static const char *preview_format_addressing(const struct net_addressing *addressing,
+                                             char out[ADDRESSING_TEXT_SIZE])
+{
+    char address[SUBNET_TEXT_SIZE], gateway[SUBNET_ADDRESS_SIZE];
+    struct subnet subnet = {.prefix = addressing->prefix};
+    if (!net_addressing_has_subnet(addressing))
+        return "an address that ferry doesn't manage";
+    subnet.address =
+        addressing->address ? addressing->address : addressing->gateway & subnet_mask(&subnet);
+    snprintf(out, ADDRESSING_TEXT_SIZE, "%s%s (%s%s)", addressing->address ? "" : "an address in ",
+             subnet_format(&subnet, address), addressing->has_route ? "gateway " : "no gateway",
+             addressing->has_route ? subnet_format_address(addressing->gateway, gateway) : "");
+    return out;
+}
+
+// The machine's process makes the same comparison when it arrives (vmm/machine_renewal.c).
+static void preview_note_addresses(const struct preview *p)
+{
+    const struct machine_config *config = &p->description.config;
+    char texts[2][ADDRESSING_TEXT_SIZE];
+    for (unsigned i = 0; i < config->net_count && !p->request->offline; i++) {
+        const struct net_addressing former =
+            card_addressing_from_json(json_array_get(p->addressing, i));
+        const struct net_addressing present =
+            machine_files_find_addressing(&p->source, i, &config->nets[i]);
+        if (net_addressing_has_changed(&former, &present))
+            json_array_append_new(
+                p->notes,
+                json_sprintf("net%u changes from %s to %s, which breaks its connections. Its link "
+                             "goes down for a few seconds, so that the guest asks DHCP again. If "
+                             "the guest has a fixed address or ignores the link, change it there",
+                             config->nets[i].number, preview_format_addressing(&former, texts[0]),
+                             preview_format_addressing(&present, texts[1])));
+    }
+}
+
 static int preview_check_tuning(struct preview *p, struct error *err)
 {
     return tuning_check_host(&p->source, err);
@@ -316,6 +355,7 @@ static int preview_complete(struct preview *p, struct error *err)
     if (r)
         return r;
     preview_note_forwarding(p);
+    preview_note_addresses(p);
     return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 
@@ -367,6 +407,7 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *prev
     struct preview p = {.request = request,
                         .runs_here = !request->offline &&
                                      json_equal(stack, json_object_get(preview, "network_stack")),
+                        .addressing = json_object_get(preview, "addressing"),
                         .obstacles = json_array(),
                         .notes = json_array()};
     if (preview_run(&p, preview, &err) != 0)

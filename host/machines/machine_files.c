@@ -255,21 +255,34 @@ static struct network_card machine_files_describe_card(const struct machine_conf
     return card;
 }
 
+struct net_addressing machine_files_find_addressing(const struct machine_config *config,
+                                                    unsigned index, const struct net_config *net)
+{
+    if (net->kind == NET_USER)
+        return net_addressing_of_user;
+    if (net->kind != NET_NAMED)
+        return (struct net_addressing){.kind = NET_ADDRESSING_FOREIGN};
+    struct network_card card = machine_files_describe_card(config, index);
+    card.rules = net->rules;
+    return network_find_addressing(net->interface, &card);
+}
+
 int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
-                             uint16_t *mtu, struct error *err)
+                             struct net_facts *facts, struct error *err)
 {
     const struct net_config *net = &config->nets[index];
     char interface[IFNAMSIZ];
-    *mtu = 0;
-    if (!net_has_tap(net))
-        return 0;
-    const struct network_card card = machine_files_describe_card(config, index);
-    int r = net_tap_name(fd, interface, err);
-    if (!r && net->kind == NET_NAMED)
+    *facts = (struct net_facts){0};
+    int r = net_has_tap(net) ? net_tap_name(fd, interface, err) : 0;
+    if (!r && net->kind == NET_NAMED) {
+        const struct network_card card = machine_files_describe_card(config, index);
         r = network_attach(net->interface, interface, &card, err);
-    if (!r)
-        *mtu = net_tap_mtu(interface);
-    return r;
+    }
+    if (r)
+        return r;
+    facts->mtu = net_has_tap(net) ? net_tap_mtu(interface) : 0;
+    facts->addressing = machine_files_find_addressing(config, index, net);
+    return 0;
 }
 
 int machine_files_check_card(const struct machine_config *config, unsigned index, struct error *err)
@@ -323,15 +336,13 @@ static int open_devices(struct machine_files *files, const struct machine_config
             return rc;
     }
     for (unsigned i = 0; i < config->net_count; i++) {
-        if (config->nets[i].kind == NET_USER && !at_once)
-            files->net_fds[i][0] = forwarding_take_back(machine_path, config, &config->nets[i]);
-        if (files->net_fds[i][0] >= 0)
-            continue;
-        int rc =
-            machine_files_open_net(&config->nets[i], machine_path, at_once, files->net_fds[i], err);
+        const struct net_config *net = &config->nets[i];
+        int *fds = files->net_fds[i];
+        if (net->kind == NET_USER)
+            fds[0] = forwarding_take_back(machine_path, config, net, !at_once);
+        int rc = fds[0] >= 0 ? 0 : machine_files_open_net(net, machine_path, at_once, fds, err);
         if (rc == 0)
-            rc =
-                machine_files_attach_net(config, i, files->net_fds[i][0], &files->net_mtus[i], err);
+            rc = machine_files_attach_net(config, i, fds[0], &files->net_facts[i], err);
         if (rc < 0)
             return rc;
     }

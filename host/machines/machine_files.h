@@ -49,6 +49,10 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
 int machine_files_open_net(const struct net_config *net, const char *machine_path, bool at_once,
                            int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err);
 // Call this after machine_files_open_net(), with fds[0] as `fd`. Connects the card to its named
-// network, if any, and finds its MTU (0: unknown).
+// network, if any, and fills `facts`.
 int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
-                             uint16_t *mtu, struct error *err);
+                             struct net_facts *facts, struct error *err);
+// Returns the addresses that the card with this index has, or would get, if it is connected as
+// `net` says. Changes nothing.
+struct net_addressing machine_files_find_addressing(const struct machine_config *config,
+                                                    unsigned index, const struct net_config *net);

@@ -410,6 +410,27 @@ int network_check_card(const char *name, const struct network_card *card, struct
                                                            : 0;
 }
 
+struct net_addressing network_find_addressing(const char *name, const struct network_card *card)
+{
+    char directory[PATH_MAX];
+    struct network network;
+    struct error err = {0};
+    auto_close int lock = network_open(name, true, &network, directory, &err);
+    if (lock < 0)
+        return (struct net_addressing){0};
+    const bool is_private = network.own_bridge && !network.vxlan && !network.cluster.uplink[0];
+    if (!network.subnet.prefix || (!is_private && !network.dhcp))
+        return (struct net_addressing){.kind = NET_ADDRESSING_FOREIGN};
+    struct net_addressing found = {.kind =
+                                       is_private ? NET_ADDRESSING_PRIVATE : NET_ADDRESSING_SHARED,
+                                   .prefix = (uint8_t)network.subnet.prefix,
+                                   .has_route = network.nat};
+    if (network_find_router(&network, &found.gateway, &err) != 0 ||
+        network_ports_find_address(&network, directory, card, &found.address, &err) != 0)
+        return (struct net_addressing){0};
+    return found;
+}
+
 // ---- create, remove, inspect ----
 
 struct taken {

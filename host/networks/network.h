@@ -104,6 +104,9 @@ int network_attach(const char *name, const char *tap, const struct network_card 
 // Returns -EADDRINUSE with a message if a machine of this host has the card's addresses or host
 // name in the network. A copy of a machine would take over its traffic.
 int network_check_card(const char *name, const struct network_card *card, struct error *err);
+// Returns the addresses that the card has in the network, or would get now. Their kind is
+// NET_ADDRESSING_UNKNOWN if the network can't be read, or can't take the card.
+struct net_addressing network_find_addressing(const char *name, const struct network_card *card);
 // Writes a machine's name as a host name, which has only letters, digits and hyphens. The length
 // stays the same.
 void network_write_host_name(const char *machine, char *out);

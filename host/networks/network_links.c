@@ -84,7 +84,9 @@ int network_find_router(const struct network *network, uint32_t *address, struct
     const struct subnet *subnet = &network->subnet;
     struct ifaddrs *all;
     char text[SUBNET_TEXT_SIZE], first[SUBNET_ADDRESS_SIZE];
-    *address = 0;
+    *address = network->own_bridge ? subnet->address + 1 : 0; // also while the network is down
+    if (*address)
+        return 0;
     if (getifaddrs(&all) != 0)
         return error_set_errno(err, errno, "reading the addresses of this host");
     for (const struct ifaddrs *one = all; one; one = one->ifa_next) {
@@ -109,8 +111,9 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 // ---- the bridge ----
 
 // Gives the bridge a fixed MAC address. Otherwise it would borrow a tap's address and change it
-// when that tap disappears, so the machines would lose their router for a while. In a cluster all
-// hosts use the same MAC address, so a machine keeps its router when it migrates.
+// when that tap disappears, so the machines would lose their router for a while. All hosts of a
+// cluster's network use the same MAC address, and so do unconnected hosts with the same subnet. So
+// a machine keeps its router when it migrates, or is restored after a reboot.
 static int make_bridge(const struct network *network, struct error *err)
 {
     uint8_t mac[6] = {0x02};
@@ -120,6 +123,8 @@ static int make_bridge(const struct network *network, struct error *err)
         return error_set_errno(err, -r, "random bytes");
     if (network->cluster.id)
         net_mac_derive("gateway", network->cluster.id, mac);
+    else if (network->subnet.prefix && !network->vxlan)
+        net_mac_derive("gateway", network->subnet.address, mac);
     // With multicast snooping, a migrated machine would miss multicasts until its next IGMP report.
     return RUN_IP(err, "link", "add", network->bridge, "address", net_mac_format(mac, text), "mtu",
                   network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");

@@ -176,6 +176,22 @@ static int network_port_check_planned(const char *directory, const struct networ
                      card->mac);
 }
 
+int network_ports_find_address(const struct network *network, const char *directory,
+                               const struct network_card *card, uint32_t *address,
+                               struct error *err)
+{
+    struct network_card chosen = *card;
+    json_auto_t *ports = network_ports_list(network, directory);
+    int r = 0;
+    if (network->cluster.id)
+        chosen.rules.address =
+            subnet_parse_address(json_field_text(json_list_find(ports, "mac", card->mac), "ip"));
+    else if (network->filters && network->dhcp && !card->rules.address)
+        r = network_port_choose_address(network, directory, ports, &chosen, err);
+    *address = chosen.rules.address;
+    return r;
+}
+
 int network_ports_add(const struct network *network, const char *directory, const char *tap,
                       const struct network_card *card, struct error *err)
 {
@@ -185,7 +201,7 @@ int network_ports_add(const struct network *network, const char *directory, cons
                                 : network_ports_check(network, ports, card, err);
     if (network->cluster.id)
         saved.rules = (struct card_rules){0};
-    else if (!r && network->filters && network->dhcp && !card->rules.address)
-        r = network_port_choose_address(network, directory, ports, &saved, err);
+    else if (!r)
+        r = network_ports_find_address(network, directory, card, &saved.rules.address, err);
     return r ? r : network_port_write(network, directory, tap, &saved, err);
 }

@@ -14,6 +14,10 @@ void network_ports_forget(const char *directory, const char *tap);
 // Checks that the card's name and rules suit the network and its `ports`.
 int network_ports_check(const struct network *network, const json_t *ports,
                         const struct network_card *card, struct error *err);
+// Finds the address that the card has or would get. *address is 0 if ferry chooses none.
+int network_ports_find_address(const struct network *network, const char *directory,
+                               const struct network_card *card, uint32_t *address,
+                               struct error *err);
 // Checks the card, gives it an address if the network has a DHCP server, and writes its file.
 int network_ports_add(const struct network *network, const char *directory, const char *tap,
                       const struct network_card *card, struct error *err);

@@ -15,6 +15,7 @@
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/machine_files.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
@@ -193,6 +194,18 @@ static struct migrate_disk request_preview_disk(struct migration_request *q,
     return offer;
 }
 
+// Returns a new list with the addresses of each card. A guest that doesn't run has none.
+static json_t *request_list_addressing(const struct migration_request *q)
+{
+    json_t *list = json_array();
+    for (unsigned i = 0; q->client && i < q->config.net_count; i++) {
+        const struct net_addressing addressing =
+            machine_files_find_addressing(&q->config, i, &q->config.nets[i]);
+        json_array_append_new(list, card_addressing_to_json(&addressing));
+    }
+    return list;
+}
+
 static json_t *request_make_preview(struct migration_request *q)
 {
     json_auto_t *processor = NULL;
@@ -213,9 +226,10 @@ static json_t *request_make_preview(struct migration_request *q)
                             &processor, &ignored);
     if (q->dry_run && !processor)
         request_report(q->notes, "only the migration itself compares the hosts' processors");
-    return json_pack("{s:o, s:o*, s:O*, s:O*}", "disks", disks, "network_stack",
-                     incoming_check_network_stack(), "cpuid", json_object_get(processor, "cpuid"),
-                     "processor", json_object_get(processor, "processor"));
+    return json_pack("{s:o, s:o, s:o*, s:O*, s:O*}", "disks", disks, "addressing",
+                     request_list_addressing(q), "network_stack", incoming_check_network_stack(),
+                     "cpuid", json_object_get(processor, "cpuid"), "processor",
+                     json_object_get(processor, "processor"));
 }
 
 // ---- the request ----

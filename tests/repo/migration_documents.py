@@ -46,7 +46,7 @@ def source_sections(path):
                        r"\.fields = (\w+)", text)
     for name, version, table in found:
         fields = []
-        for shape, kind, member in re.findall(r"STATE_(FIELD|ARRAY)\(STATE_(\w+), struct \w+, ([^)]+)\)",
+        for shape, kind, member in re.findall(r"STATE_(FIELD|OPTIONAL|ARRAY)\(STATE_(\w+), struct \w+, ([^)]+)\)",
                                               tables[table]):
             fields.append((member.strip(), kind.lower() + (" x N" if shape == "ARRAY" else "")))
         yield name, int(version), fields

@@ -152,7 +152,7 @@ int machine_add_disk(struct machine *machine, json_t *disk, struct block_files *
     return 0;
 }
 int machine_add_net(struct machine *machine, json_t *net, const int *fds, unsigned fd_count,
-                    uint16_t mtu, char id[MACHINE_ID_SIZE], struct error *error)
+                    const struct net_facts *facts, char id[MACHINE_ID_SIZE], struct error *error)
 {
     snprintf(id, MACHINE_ID_SIZE, "net%u", fd_count);
     for (unsigned i = 0; i < fd_count; i++)

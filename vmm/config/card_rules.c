@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 
@@ -169,4 +170,24 @@ void card_rules_format(const struct card_rules *rules, char *list, size_t size)
         json_auto_t *ports = card_format_ports(&rules->open[i]);
         text_list_add(list, size, ",", "open=%s", ports ? json_string_value(ports) : "");
     }
+}
+
+json_t *card_addressing_to_json(const struct net_addressing *addressing)
+{
+    return json_pack("{s:i, s:i, s:b, s:I, s:I}", "kind", addressing->kind, "prefix",
+                     addressing->prefix, "has_route", addressing->has_route, "gateway",
+                     (json_int_t)addressing->gateway, "address", (json_int_t)addressing->address);
+}
+
+struct net_addressing card_addressing_from_json(const json_t *object)
+{
+    const uint64_t kind = json_field_number(object, "kind");
+    const uint64_t prefix = json_field_number(object, "prefix");
+    if (kind > NET_ADDRESSING_PRIVATE || prefix > 32)
+        return (struct net_addressing){0};
+    return (struct net_addressing){.kind = (uint8_t)kind,
+                                   .prefix = (uint8_t)prefix,
+                                   .has_route = json_is_true(json_object_get(object, "has_route")),
+                                   .gateway = (uint32_t)json_field_number(object, "gateway"),
+                                   .address = (uint32_t)json_field_number(object, "address")};
 }

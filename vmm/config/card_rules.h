@@ -7,6 +7,7 @@
 #include <stdint.h>
 
 #include "base/error.h"
+#include "devices/net/net_addressing.h"
 
 enum { CARD_OPEN_LIMIT = 16 };
 
@@ -48,3 +49,8 @@ int card_rules_from_json(struct card_rules *rules, const json_t *object, struct 
 void card_rules_to_json(const struct card_rules *rules, json_t *object);
 // Appends them to a list of options with commas, which has `size` bytes.
 void card_rules_format(const struct card_rules *rules, char *list, size_t size);
+
+// Returns a card's addressing as a new object, for another process of ferry.
+json_t *card_addressing_to_json(const struct net_addressing *addressing);
+// Reads such an object. Anything else, also NULL, gives NET_ADDRESSING_UNKNOWN.
+struct net_addressing card_addressing_from_json(const json_t *object);

@@ -219,7 +219,8 @@ static int control_devices_add_disk(struct control_devices *d, struct control_re
 // ---- methods ----
 
 static int control_devices_add_net(struct machine *machine, struct control_request *request,
-                                   json_t *net, char id[MACHINE_ID_SIZE], struct error *err)
+                                   json_t *net, const json_t *addressing, char id[MACHINE_ID_SIZE],
+                                   struct error *err)
 {
     int fds[MACHINE_NET_QUEUES_LIMIT];
     unsigned count;
@@ -231,9 +232,11 @@ static int control_devices_add_net(struct machine *machine, struct control_reque
     if (rc == 0 && mtu && (!json_is_integer(mtu) || bytes < NET_MTU_LEAST || bytes > UINT16_MAX))
         rc = error_set(err, EINVAL, "\"mtu\" must be a number from %d to %d", NET_MTU_LEAST,
                        UINT16_MAX);
+    const struct net_facts facts = {.mtu = (uint16_t)bytes,
+                                    .addressing = card_addressing_from_json(addressing)};
     json_object_del(net, "mtu");
     if (rc == 0)
-        rc = machine_add_net(machine, net, fds, count, (uint16_t)bytes, id, err);
+        rc = machine_add_net(machine, net, fds, count, &facts, id, err);
     for (unsigned i = 0; rc < 0 && i < count; i++)
         close(fds[i]);
     return rc;
@@ -254,7 +257,8 @@ static void device_add(void *opaque, struct control_request *request, json_t *pa
     if (json_is_object(disk) && !net)
         rc = control_devices_add_disk(opaque, request, disk, id, &comes, &err);
     else if (json_is_object(net) && !disk)
-        rc = control_devices_add_net(machine_of(opaque), request, net, id, &err);
+        rc = control_devices_add_net(machine_of(opaque), request, net,
+                                     json_object_get(params, "addressing"), id, &err);
     else
         rc = error_set(&err, EINVAL, "device.add needs \"disk\" or \"net\", an object");
     if (rc < 0)

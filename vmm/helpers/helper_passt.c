@@ -15,6 +15,7 @@
 #include "base/control/local_socket.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "base/log.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_user.h"
@@ -25,6 +26,9 @@
 #include "vmm/user_net/user_request.h"
 
 enum { NEARBY_PORTS = 32 };
+
+// How long the links of former hosts stay open after the machine's process has ended.
+#define RESTART_LIMIT (30 * NSEC_PER_SEC)
 
 struct passt_arguments {
     struct net_reach reach;
@@ -42,11 +46,14 @@ struct passt_helper {
     // Where the last migration reached this host. The family is 0 after the address was used.
     struct sockaddr_in6 arrival;
 
-    struct user_request migration; // the last TO_TARGET
-    bool is_forwarding;
+    struct user_request migration; // the last TO_TARGET, or FROM_SOURCE if that came later
+    bool is_forwarding;            // the machine has migrated away
+    bool is_waiting;               // the machine has ended here, and may start again
+    bool is_dismissed;             // a user has stopped the machine: don't wait
+    const char *end_reason;        // for the log; NULL if the relay has ended by itself
     int listener; // in the runtime directory, from the start of a migration on; else -1
     char path[LOCAL_SOCKET_PATH_LIMIT + 16];
-    uint64_t limit_ns, limited_at; // of FORWARDING_LIMIT
+    uint64_t limit_ns, limited_at; // of FORWARDING_LIMIT, or of the wait
     int ender;                     // the client that waits for the end, or -1
 };
 
@@ -192,7 +199,7 @@ static bool helper_passt_listen(struct passt_helper *h)
 
 static void helper_passt_stop_forwarding(struct passt_helper *h)
 {
-    h->is_forwarding = false;
+    h->is_forwarding = h->is_waiting = false;
     h->limit_ns = 0;
 }
 
@@ -202,6 +209,41 @@ static void helper_passt_release_machine(struct passt_helper *h)
     helper_passt_close(&h->machine_end);
 }
 
+// Returns zeroes if the relay doesn't answer in time.
+static struct user_counts helper_passt_count(struct passt_helper *h, uint64_t limit_ns)
+{
+    struct user_counts counts = {0};
+    int ends[2];
+    if (pipe2(ends, O_CLOEXEC | O_NONBLOCK) != 0)
+        return counts;
+    helper_passt_tell_relay(h, USER_REQUEST_COUNT, ends[1]);
+    close(ends[1]);
+    if (wait_ready(ends[0], POLLIN, clock_monotonic_ns() + limit_ns) == 0)
+        (void)!read(ends[0], &counts, sizeof(counts));
+    close(ends[0]);
+    return counts;
+}
+
+// Ends passt, which frees its ports. Returns whether former hosts still need the relay.
+static bool helper_passt_close_ports(struct passt_helper *h)
+{
+    helper_passt_tell_relay(h, USER_REQUEST_PASST, -1);
+    // The relay would end with a passt that it still uses, so its answer comes first.
+    const struct user_counts counts = helper_passt_count(h, 3 * NSEC_PER_SEC);
+    passt_process_end(&h->passt, h->control);
+    return counts.former_hosts > 0;
+}
+
+// The published ports of former hosts outlast a restart of the machine.
+static void helper_passt_await_restart(struct passt_helper *h)
+{
+    if (h->is_forwarding || h->is_dismissed || h->listener < 0 || !helper_passt_close_ports(h))
+        return;
+    h->is_waiting = true;
+    h->limited_at = clock_monotonic_ns();
+    h->limit_ns = RESTART_LIMIT;
+}
+
 static void helper_passt_serve_machine(struct passt_helper *h)
 {
     struct user_request request;
@@ -209,6 +251,7 @@ static void helper_passt_serve_machine(struct passt_helper *h)
     auto_close int fd = -1;
     if (!helper_passt_receive(h->control, &request, &fd)) {
         helper_passt_release_machine(h);
+        helper_passt_await_restart(h);
         return;
     }
     if (!h->relay.pid || request.kind > USER_REQUEST_DEPART)
@@ -219,6 +262,8 @@ static void helper_passt_serve_machine(struct passt_helper *h)
         h->migration = request;
     } else if (request.kind == USER_REQUEST_FROM_SOURCE) {
         getsockname(fd, (struct sockaddr *)&h->arrival, &size);
+        if (!h->is_forwarding && helper_passt_listen(h))
+            h->migration = request;
     } else if (request.kind == USER_REQUEST_DEPART) {
         helper_passt_tell_relay(h, USER_REQUEST_UNREAD, h->machine_end);
         helper_passt_release_machine(h);
@@ -270,20 +315,6 @@ static bool helper_passt_serve_relay(struct passt_helper *h)
 
 // ---- requests of commands and ferryd ----
 
-static uint32_t helper_passt_count_connections(struct passt_helper *h)
-{
-    uint32_t count = 0;
-    int ends[2];
-    if (pipe2(ends, O_CLOEXEC | O_NONBLOCK) != 0)
-        return 0;
-    helper_passt_tell_relay(h, USER_REQUEST_COUNT, ends[1]);
-    close(ends[1]);
-    if (wait_ready(ends[0], POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) == 0)
-        (void)!read(ends[0], &count, sizeof(count));
-    close(ends[0]);
-    return count;
-}
-
 // Text that isn't UTF-8 must not hide the whole description.
 static json_t *helper_passt_text(const char *text)
 {
@@ -297,7 +328,10 @@ static void helper_passt_describe(struct passt_helper *h, int client)
     char uuid[UUID_TEXT_SIZE];
     uint16_t login;
     const bool is_of_cluster = helper_passt_is_of_cluster(h);
+    const struct user_counts counts = helper_passt_count(h, NSEC_PER_SEC);
     json_t *ports = helper_passt_list_ports(h->arguments->forwards, &login);
+    if (!h->passt.pid)
+        json_array_clear(ports);
     json_auto_t *card = json_from_fields((const struct json_field[]){
         {"name", helper_passt_text(name)},
         {"cluster_name", helper_passt_text(is_of_cluster ? h->migration.name : "")},
@@ -308,23 +342,74 @@ static void helper_passt_describe(struct passt_helper *h, int client)
         {"allow", helper_passt_text(h->arguments->allow)},
         {"ports", ports},
         {"login_port", json_integer(login)},
-        {"connections", json_integer(helper_passt_count_connections(h))},
+        {"connections", json_integer(counts.connections)},
+        {"udp_flows", json_integer(counts.udp_flows)},
+        {"former_hosts", json_integer(counts.former_hosts)},
+        {"is_away", json_boolean(h->is_forwarding)},
+        {"has_ports", json_boolean(h->passt.pid)},
         {0},
     });
     if (card)
         json_file_write(client, card);
 }
 
-// The relay goes on forwarding until the migration is complete, and also if the migration fails.
+static bool helper_passt_open_ports(struct passt_helper *h, int control)
+{
+    auto_close int passt = passt_process_start(&h->passt, control);
+    if (passt < 0)
+        passt_process_end(&h->passt, control);
+    else
+        helper_passt_tell_relay(h, USER_REQUEST_PASST, passt);
+    return passt >= 0;
+}
+
+// If the machine returns, the relay goes on forwarding until the migration is complete, and also if
+// the migration fails.
 static bool helper_passt_take_machine(struct passt_helper *h, int control)
 {
-    auto_close int wire = control < 0 ? -1 : helper_passt_make_wire(h);
+    if (h->control >= 0 || control < 0 || (!h->passt.pid && !helper_passt_open_ports(h, control)))
+        return false;
+    auto_close int wire = helper_passt_make_wire(h);
     if (wire < 0)
         return false;
+    if (h->is_waiting)
+        helper_passt_stop_forwarding(h);
     h->control = fcntl(control, F_DUPFD_CLOEXEC, 0);
     helper_passt_tell_relay(h, USER_REQUEST_MACHINE, wire);
     helper_provide(h->control, h->machine_end);
     return true;
+}
+
+// The machine's process has ended, so the helper writes to the machine's log by itself. That
+// process may have replaced the file.
+static void helper_passt_log_end(const struct passt_helper *h)
+{
+    char path[LOCAL_SOCKET_PATH_LIMIT + 8];
+    snprintf(path, sizeof(path), "%s/log", h->arguments->machine_path);
+    auto_close int fd = open(path, O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    log_open(fd, LOG_LEVEL_INFO);
+    log_info("net%u: the forwarding %s has ended: %s", h->migration.card,
+             h->is_forwarding ? "by this host" : "by former hosts",
+             h->end_reason ? h->end_reason
+                           : "no connection is left, the machine has stopped, or a link is lost");
+    log_open(-1, LOG_LEVEL_ERROR);
+}
+
+static void helper_passt_end_for_client(struct passt_helper *h, int client, bool keeps_others)
+{
+    if (h->is_forwarding && h->control >= 0) // the machine is returning
+        return;
+    helper_passt_describe(h, client);
+    if (h->control >= 0) {
+        h->is_dismissed = true;
+        return;
+    }
+    if (keeps_others && h->is_forwarding && helper_passt_close_ports(h))
+        return;
+    h->end_reason = "a command has ended it";
+    helper_passt_log_end(h);
+    helper_passt_stop_forwarding(h);
+    h->ender = fcntl(client, F_DUPFD_CLOEXEC, 0);
 }
 
 static void helper_passt_serve_client(struct passt_helper *h)
@@ -333,19 +418,15 @@ static void helper_passt_serve_client(struct passt_helper *h)
     auto_close int client = local_socket_accept(h->listener), passed = -1;
     if (client < 0 || wait_ready(client, POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) != 0 ||
         descriptor_message_receive(client, &request, sizeof(request), &passed, 0) !=
-            sizeof(request) ||
-        !h->is_forwarding)
+            sizeof(request))
         return;
-    if (request.kind == FORWARDING_LIMIT) {
+    if (request.kind == FORWARDING_LIMIT && h->is_forwarding) {
         h->limited_at = h->limit_ns ? h->limited_at : clock_monotonic_ns();
         h->limit_ns = request.limit_ns;
-    } else if (request.kind == FORWARDING_END && h->control < 0) {
-        helper_passt_describe(h, client);
-        helper_passt_stop_forwarding(h);
-        h->ender = fcntl(client, F_DUPFD_CLOEXEC, 0);
+    } else if (request.kind == FORWARDING_END || request.kind == FORWARDING_RELEASE) {
+        helper_passt_end_for_client(h, client, request.kind == FORWARDING_RELEASE);
     } else if (request.kind == FORWARDING_DESCRIBE ||
-               (request.kind == FORWARDING_TAKE_BACK && h->control < 0 &&
-                helper_passt_take_machine(h, passed))) {
+               (request.kind == FORWARDING_TAKE_BACK && helper_passt_take_machine(h, passed))) {
         helper_passt_describe(h, client);
     }
 }
@@ -355,14 +436,17 @@ static void helper_passt_serve_client(struct passt_helper *h)
 // Serves requests until the relay ends, or isn't wanted any more.
 static void helper_passt_serve(struct passt_helper *h)
 {
-    while (h->control >= 0 || h->is_forwarding) {
+    while (h->control >= 0 || h->is_forwarding || h->is_waiting) {
         struct pollfd fds[] = {{.fd = h->relay.socket, .events = POLLIN},
                                {.fd = h->control, .events = POLLIN},
                                {.fd = h->listener, .events = POLLIN}};
         const uint64_t elapsed = clock_monotonic_ns() - h->limited_at;
         const bool is_limited = h->limit_ns && h->control < 0;
-        if (is_limited && elapsed >= h->limit_ns)
+        if (is_limited && elapsed >= h->limit_ns) {
+            h->end_reason = h->is_waiting ? "the machine hasn't started again"
+                                          : "the time for this host's drain is over";
             return;
+        }
         poll(fds, 3, is_limited ? clock_poll_ms(h->limit_ns - elapsed) : -1);
         if (fds[0].revents && !helper_passt_serve_relay(h))
             return;
@@ -376,6 +460,8 @@ static void helper_passt_serve(struct passt_helper *h)
 
 static void helper_passt_end_both(struct passt_helper *h)
 {
+    if (h->is_forwarding || h->is_waiting)
+        helper_passt_log_end(h);
     helper_child_close(&h->relay);
     helper_passt_close(&h->machine_end);
     passt_process_end(&h->passt, h->control);

@@ -1,6 +1,7 @@
 // The helper of a `user` network. It runs passt and the relay (vmm/user_net/user_relay.h), and
 // starts both again if one ends. After a migration it outlives the machine's process for as long as
-// the relay forwards, and answers at a socket in the runtime directory.
+// the relay forwards, and answers at a socket in the runtime directory. On the machine's new host,
+// it keeps the links of former hosts while the machine restarts.
 #pragma once
 
 #include <stdbool.h>
@@ -28,12 +29,13 @@ int helper_passt_start(const struct helper_passt_options *options, int *socket, 
 #define FORWARDING_SOCKET_PREFIX ".fwd-"
 
 // A connection has one request. The answer is the helper's description in JSON, or nothing if the
-// helper doesn't forward, or refuses. The layout is fixed, because helpers outlast upgrades.
+// helper refuses. The layout is fixed, because helpers outlast upgrades.
 enum forwarding_request_kind {
     FORWARDING_DESCRIBE = 1,
     FORWARDING_END,       // the connection closes when the ports are free
     FORWARDING_LIMIT,     // end `limit_ns` after the first such request; 0 removes the limit
-    FORWARDING_TAKE_BACK, // with the helper's end of the returning machine's socket
+    FORWARDING_TAKE_BACK, // with the helper's end of the socket of the machine's next process
+    FORWARDING_RELEASE,   // like END, but the frames of former hosts go on passing through
 };
 struct forwarding_request {
     uint64_t kind, limit_ns;

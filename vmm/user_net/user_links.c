@@ -84,6 +84,14 @@ struct user_link *user_links_route(struct user_links *links, uint64_t origin)
     return route ? route->link : NULL;
 }
 
+unsigned user_links_count_former_hosts(struct user_links *links)
+{
+    unsigned count = 0;
+    for (struct user_route *at = links->routes; at < links->routes + links->route_count; at++)
+        count += user_links_best(links, at->origin, false) == at;
+    return count;
+}
+
 static struct user_route *user_links_route_by(struct user_links *links, uint64_t origin,
                                               const struct user_link *link)
 {

@@ -80,6 +80,8 @@ struct user_relay;
 // Both return NULL if there is no such link.
 struct user_link *user_links_find(struct user_links *links, enum user_link_role role);
 struct user_link *user_links_route(struct user_links *links, uint64_t origin);
+// Counts the hosts whose frames come up to this relay after a completed migration.
+unsigned user_links_count_former_hosts(struct user_links *links);
 // Queues a message. Ignores a NULL link, and drops frames if the link is congested.
 void user_link_send(struct user_link *link, enum user_link_type type, uint64_t origin,
                     const void *contents, size_t length);

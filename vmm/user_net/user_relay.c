@@ -197,6 +197,14 @@ static void user_relay_from_machine(struct user_relay *r, const uint8_t *frame, 
 void user_relay_from_later_host(struct user_relay *r, const uint8_t *frame, size_t length)
 {
     const struct user_frame f = user_frame_read(frame, length, true);
+    if (r->passt.fd < 0) {
+        uint8_t reset[USER_FRAME_REFUSAL];
+        const size_t size = user_frame_reset(frame, length, reset);
+        if (size)
+            user_link_send(user_links_find(&r->links, USER_LINK_UP), USER_LINK_FRAME, r->id, reset,
+                           size);
+        return;
+    }
     if (user_relay_origin_of(r, &f) != r->id || user_stream_queued(&r->passt) > USER_RELAY_QUEUE)
         return;
     user_relay_note_closing(r, &f);
@@ -315,18 +323,32 @@ static void user_relay_open_machine(struct user_relay *r, int fd)
     setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &size, sizeof(size));
 }
 
-// Returns when the last flow of this host ends, and counts its open connections.
-static uint32_t user_relay_survey(const struct user_relay *r, uint32_t *connections)
+// Takes ownership of `fd`. With -1, the relay only carries the frames of other hosts.
+static void user_relay_replace_passt(struct user_relay *r, int fd)
+{
+    user_stream_close(&r->passt);
+    if (fd >= 0)
+        user_stream_open(&r->passt, fd, NET_FRAME_LIMIT);
+    r->passt.is_passt = true;
+    for (size_t i = 0; i < r->flows.count; i++)
+        if (r->flows.entries[i].origin == r->id)
+            r->flows.entries[i] = (struct user_flow){0};
+    r->check_at = 0;
+}
+
+// Returns when the last flow of this host ends, and counts what the relay carries.
+static uint32_t user_relay_survey(struct user_relay *r, struct user_counts *counts)
 {
     uint32_t last = 0;
-    *connections = 0;
+    *counts = (struct user_counts){.former_hosts = user_links_count_former_hosts(&r->links)};
     for (size_t i = 0; i < r->flows.count; i++) {
         const struct user_flow *flow = &r->flows.entries[i];
         if (flow->origin != r->id ||
             (flow->protocol == IPPROTO_UDP && user_relay_is_dhcp(flow->guest_port)))
             continue;
         last = MAX(last, user_flow_end(flow));
-        *connections += user_flow_end(flow) == UINT32_MAX;
+        counts->connections += user_flow_end(flow) == UINT32_MAX;
+        counts->udp_flows += flow->protocol == IPPROTO_UDP && user_flow_end(flow) > r->now;
     }
     return last;
 }
@@ -335,7 +357,7 @@ static uint32_t user_relay_survey(const struct user_relay *r, uint32_t *connecti
 static bool user_relay_take_request(struct user_relay *r)
 {
     struct user_request request = {0};
-    uint32_t connections;
+    struct user_counts counts;
     int fd;
     if (descriptor_message_receive(r->options->helper, &request, sizeof(request), &fd, 0) <= 0)
         return false;
@@ -352,9 +374,12 @@ static bool user_relay_take_request(struct user_relay *r)
         cleanup_close(&fd);
         break;
     case USER_REQUEST_COUNT:
-        user_relay_survey(r, &connections);
-        (void)!write(fd, &connections, sizeof(connections));
+        user_relay_survey(r, &counts);
+        (void)!write(fd, &counts, sizeof(counts));
         cleanup_close(&fd);
+        break;
+    case USER_REQUEST_PASST:
+        user_relay_replace_passt(r, fd);
         break;
     default:
         user_links_take_request(r, &request, fd);
@@ -366,15 +391,17 @@ static bool user_relay_take_request(struct user_relay *r)
 
 static bool user_relay_is_needed(struct user_relay *r)
 {
-    uint32_t connections;
+    struct user_counts counts;
     if (r->machine.fd >= 0)
         return true;
+    if (!r->is_away) // the machine may start again; the helper limits the wait
+        return user_links_count_former_hosts(&r->links) > 0;
     if (!user_links_find(&r->links, USER_LINK_UP))
         return false;
     if (r->now >= r->check_at)
-        r->check_at = r->options->publishes_ports || r->links.route_count
+        r->check_at = (r->options->publishes_ports && r->passt.fd >= 0) || r->links.route_count
                           ? UINT32_MAX
-                          : user_relay_survey(r, &connections);
+                          : user_relay_survey(r, &counts);
     return r->now < r->check_at;
 }
 
@@ -395,7 +422,7 @@ bool user_relay_serve(struct user_relay *r, bool may_wait)
         {.fd = r->options->helper, .events = POLLIN}};
     for (unsigned i = 0; i < USER_DNS_QUERIES; i++)
         fds[QUERIES + i] = (struct pollfd){.fd = r->dns.queries[i].fd, .events = POLLIN};
-    uint32_t deadline = r->machine.fd < 0 ? r->check_at : UINT32_MAX;
+    uint32_t deadline = r->machine.fd < 0 && r->is_away ? r->check_at : UINT32_MAX;
     const unsigned links = user_links_prepare_poll(r, fds + LINKS, &deadline);
     const int limit_ms =
         deadline == UINT32_MAX ? -1 : (int)(deadline - MIN(deadline, r->now)) * 1000;

@@ -22,5 +22,6 @@ struct user_relay_options {
 };
 
 // Returns when passt or the machine has ended. After the machine has migrated, returns when there
-// is nothing left to forward, or no link.
+// is nothing left to forward, or no link. While former hosts forward to the machine, the relay
+// waits for the machine's next process.
 void user_relay_run(const struct user_relay_options *options);

@@ -20,11 +20,19 @@ enum user_request_kind {
     USER_REQUEST_UNREAD,   // before DEPART, with the machine's end of the relay's socket
     USER_REQUEST_MACHINE,  // with a socket to the process of the returning machine
     USER_REQUEST_LISTENER, // with a listening socket for direct links
-    USER_REQUEST_COUNT,    // with a pipe, which gets the number of open TCP connections (uint32_t)
+    USER_REQUEST_COUNT,    // with a pipe, which gets a struct user_counts
     // From the relay to the helper.
     USER_REQUEST_REPORT, // `text` is for the machine's log
     USER_REQUEST_LISTEN, // asks for LISTENER
     USER_REQUEST_HOME,   // the machine has returned, and the relay no longer forwards
+    // From the helper to the relay. The connections of the relay's present passt end.
+    USER_REQUEST_PASST, // with the socket of a new passt; or without, before passt is ended
+};
+
+// What a relay carries.
+struct user_counts {
+    uint32_t connections, udp_flows; // of this host's passt
+    uint32_t former_hosts;           // that reach the machine through this relay
 };
 
 struct user_request {

@@ -58,14 +58,54 @@ touch "$work/only-ssh"
 says "it migrates to a host that only SSH reaches" 0 "*through SSH*" on 1 migrate web 2
 rm "$work/only-ssh"
 invariant "so the third host's connection passes through a chain" streams_work first third
+says "the host in the middle shows that" 0 "*web*the traffic of 1 former host, 1 connection*" on 1 ps
 relay=$(processes_on 3 ferry-relay)
 kill -STOP "$relay"
 check "a former host that hangs doesn't disturb the machine" port_answers 10.9.0.2
 kill -KILL "$relay"
 invariant "nor does its loss" streams_work first
-on 2 kill web >/dev/null
+says "the end of the machine isn't silent" 0 "*1 former host no longer forwards*" on 2 kill web
 for host in 1 2 3; do
     check "with the machine, all helpers of host $host end" await has_no_helpers $host
+done
+check "the old host's log says so, too" grep -q "forwarding by this host has ended" "$work/1/web/log"
+
+touch "$work/only-ssh"
+require "a machine restarts by itself" start shop "" --net user,tcp=8080:7,udp=8080:7 --restart always
+require "a client connects to it" stream_open chained hub 10.9.0.1 8080
+echo datagram | hub socat -u - UDP:10.9.0.1:8080
+check "it migrates" on 1 migrate shop 2
+says "UDP flows count" 0 "*shop*1 connection, 1 UDP flow, *" on 1 ps
+require "a client connects to the second host" stream_open middle hub 10.9.0.2 8080
+check "it migrates on, behind a firewall" on 2 migrate shop 3
+rm "$work/only-ssh"
+says "the copy in the middle is removed" 0 "*no longer forwards 1 connection, *still passes through*" on 2 rm shop
+check "which frees its port" port_is_closed 2
+check "and breaks its connection" await stream_has_ended middle
+invariant "but not the first host's" streams_work chained
+pid_of() { on 3 ps --format json | jq -e '.[] | select(.name == "shop") | .pid'; }
+runs_again() { local now; now=$(pid_of) && [ "$now" != "$pid" ] && grep -q "net ready" "$work/3/shop/console.log"; }
+on 3 snapshot shop saved >/dev/null
+for event in restart restore crash; do
+    pid=$(pid_of)
+    case $event in
+    restart) on 3 restart shop --timeout 1ms ;;
+    restore) on 3 restore shop saved --yes ;;
+    crash) kill -KILL "$pid" ;;
+    esac >"$work/said" 2>&1
+    [ $event = restore ] || await runs_again
+    check "after a $event, the first host's port answers" port_answers 10.9.0.1
+    check "and the present host's" port_answers 10.9.0.3
+    check "so there is no note" not grep forward "$work/said"
+done
+on 3 set shop --restart no >/dev/null
+on 3 restart shop --timeout 1ms >/dev/null
+kill -KILL "$(pid_of)"
+require "the ended machine gets another port" await on 3 set shop --remove net0 --net user,tcp=8082:7
+says "a restart with other ports ends the forwarding" 0 "*2 former hosts no longer forward*" on 3 restart shop --timeout 1ms
+on 3 kill shop >/dev/null
+for host in 1 2 3; do
+    check "host $host has no helper left" await has_no_helpers $host
 done
 
 # The port for logins is no published port.
