@@ -16,13 +16,16 @@ enum { TEXT_COLUMN = 28 };
 
 struct doctor_options {
     struct common_options common;
-    bool self_test;
+    bool self_test, record_kvm;
 };
 
 static const struct option_spec options[] = {
     FLAG_OPTION(
         "self-test", struct doctor_options, self_test,
         "run test machines for less than a minute, and print a report without personal data"),
+    FLAG_OPTION("record-kvm", struct doctor_options, record_kvm,
+                "print what KVM answers, so that ferry's tests can play this host",
+                .excludes = "self-test"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -134,6 +137,8 @@ static int doctor(const struct subcommand *command, void *values, struct error *
 {
     const struct doctor_options *o = values;
     const struct common_options *common = &o->common;
+    if (o->record_kvm)
+        return doctor_record_kvm(stdout, err);
     struct runtime_dir dir;
     bool have_dir = runtime_dir_open(&dir, common->runtime_dir, err) == 0;
     if (!have_dir)

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <stdbool.h>
+#include <stdio.h>
 
 #include "base/error.h"
 #include "vmm/runtime_dir.h"
@@ -41,3 +42,7 @@ int doctor_ring0_is_native(int kvm_fd, const struct runtime_dir *dir, bool *nati
                            struct error *err);
 // Measures the speed of ring 0 in a temporary VM, in millions of instructions per second.
 int doctor_ring0_measure(int kvm_fd, double *mips, struct error *err);
+
+// Prints the answers of /dev/kvm as a recorded host: capabilities, CPUID leaves and MSRs. They
+// contain no personal data. Returns 0 or -errno with a message.
+int doctor_record_kvm(FILE *out, struct error *err);

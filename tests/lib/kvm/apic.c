@@ -164,11 +164,17 @@ static uint64_t tick_ns(struct vcpu *v)
     return UINT64_C(1) << ((power + 1) & 7);
 }
 
+static uint64_t deadline_ns(const struct vcpu *v)
+{
+    int64_t cycles = (int64_t)(v->deadline - v->tsc_offset);
+    return cycles <= 0 ? 0 : (uint64_t)(((__int128)cycles * 1000000 + v->tsc_khz - 1) / v->tsc_khz);
+}
+
 // When it fires, on the host's clock; UINT64_MAX: it doesn't.
 static uint64_t timer_end(struct vcpu *v)
 {
     if ((*reg(v, REGISTER_TIMER) & TIMER_MODE) == TIMER_DEADLINE)
-        return v->deadline ? v->deadline - v->tsc_offset : UINT64_MAX;
+        return v->deadline ? deadline_ns(v) : UINT64_MAX;
     uint32_t count = *reg(v, REGISTER_INITIAL_COUNT);
     return count && v->timer_start ? v->timer_start + count * tick_ns(v) : UINT64_MAX;
 }

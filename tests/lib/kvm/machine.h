@@ -12,6 +12,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "tests/lib/kvm/recording.h"
+
 enum {
     RUN_SIZE = 3 * 4096, // as KVM's: struct kvm_run, port data, coalesced MMIO
     PORT_DATA = 4096,
@@ -21,12 +23,10 @@ enum {
     EVENTS = 1024,
     ROUTES = 4096,
     CPUID_ENTRIES = 256,
-    MSRS = 64,
+    MSRS = 512,
     ACCESSES = 4,
     IOAPIC_PINS = 24,
 };
-
-#define TSC_KHZ 1000000 // a guest's TSC counts the nanoseconds of CLOCK_MONOTONIC
 
 struct slot {
     uint64_t gpa, size; // size 0: unused
@@ -79,6 +79,7 @@ struct vcpu {
     struct kvm_cpuid_entry2 cpuid[CPUID_ENTRIES];
     unsigned cpuid_count;
     bool has_run;
+    uint32_t tsc_khz;
     uint64_t tsc_offset;
     atomic_bool clock_is_old; // kvmclock's record has to be written again
 
@@ -128,9 +129,14 @@ struct vm {
 };
 
 uint64_t host_ns(void);
+// A host's TSC begins with its CLOCK_MONOTONIC.
+static inline uint64_t tsc_at(uint64_t ns, uint32_t khz)
+{
+    return ns / 1000000 * khz + ns % 1000000 * khz / 1000000;
+}
 static inline uint64_t guest_tsc(const struct vcpu *v)
 {
-    return host_ns() + v->tsc_offset;
+    return tsc_at(host_ns(), v->tsc_khz) + v->tsc_offset;
 }
 
 // ---- x86.c ----
@@ -170,9 +176,12 @@ bool msr_get(struct vcpu *v, uint32_t index, uint64_t *value);
 bool msr_set(struct vcpu *v, uint32_t index, uint64_t value);
 void msrs_reset(struct vcpu *v);
 void cpuid_get(const struct vcpu *v, uint32_t leaf, uint32_t subleaf, uint32_t registers[4]);
-int cpuid_supported(struct kvm_cpuid2 *to); // -errno
-int msr_list(struct kvm_msr_list *to);      // -errno
-void clock_write(struct vcpu *v);           // kvmclock's record, where the guest wants one
+int cpuid_supported(struct kvm_cpuid2 *to);    // -errno
+int msr_list(struct kvm_msr_list *to);         // -errno
+int feature_msr_list(struct kvm_msr_list *to); // -errno
+int feature_msrs_get(struct kvm_msrs *msrs);   // how many were read
+bool msr_is_refused(uint32_t index);           // by KVM_SET_MSRS
+void clock_write(struct vcpu *v);              // kvmclock's record, where the guest wants one
 
 // ---- stand_in.c ----
 

@@ -1,48 +1,18 @@
 // What the stand-in's vCPUs say of themselves: CPUID, and the machine-specific registers (MSRs)
 // that KVM keeps.
+#include <assert.h>
 #include <errno.h>
 #include <string.h>
 #include <time.h>
 
 #include "tests/lib/kvm/machine.h"
 
-// A processor of level x86-64-v3, as ferry's CPU models want one. What its guests execute is less:
-// x86.c.
-static const struct kvm_cpuid_entry2 cpuid_table[] = {
-    {.function = 0,
-     .eax = 0xd,
-     .ebx = 0x68747541,
-     .ecx = 0x444d4163,
-     .edx = 0x69746e65}, // AuthenticAMD
-    {.function = 1, .eax = 0x00800f12, .ebx = 0x00010800, .ecx = 0xf6f83203, .edx = 0x178bfbff},
-    {.function = 7, .flags = KVM_CPUID_FLAG_SIGNIFCANT_INDEX, .ebx = 0x001003ab},
-    {.function = 0xd, .flags = KVM_CPUID_FLAG_SIGNIFCANT_INDEX, .eax = 7, .ebx = 832, .ecx = 832},
-    {.function = 0xd, .index = 1, .flags = KVM_CPUID_FLAG_SIGNIFCANT_INDEX, .eax = 7, .ebx = 832},
-    {.function = 0xd, .index = 2, .flags = KVM_CPUID_FLAG_SIGNIFCANT_INDEX, .eax = 256, .ebx = 576},
-    {.function = 0x40000000,
-     .eax = 0x40000001,
-     .ebx = 0x4b4d564b,
-     .ecx = 0x564b4d56,
-     .edx = 0x4d}, // KVMKVMKVM
-    {.function = 0x40000001,
-     .eax = 1u << 24 | 1 << 5 | 1 << 3 | 1 << 0}, // kvmclock, which is stable; steal time
-    {.function = 0x80000000,
-     .eax = 0x80000008,
-     .ebx = 0x68747541,
-     .ecx = 0x444d4163,
-     .edx = 0x69746e65},
-    {.function = 0x80000001, .eax = 0x00800f12, .ecx = 0x000001f3, .edx = 0x2fd3fbff},
-    {.function = 0x80000007, .edx = 0x100},
-    {.function = 0x80000008, .eax = 0x3028},
-};
-
 int cpuid_supported(struct kvm_cpuid2 *to)
 {
-    enum { COUNT = sizeof(cpuid_table) / sizeof(cpuid_table[0]) };
-    if (to->nent < COUNT)
+    if (to->nent < recording.cpuid_count)
         return -E2BIG;
-    to->nent = COUNT;
-    memcpy(to->entries, cpuid_table, sizeof(cpuid_table));
+    to->nent = recording.cpuid_count;
+    memcpy(to->entries, recording.cpuid, recording.cpuid_count * sizeof(recording.cpuid[0]));
     return 0;
 }
 
@@ -75,61 +45,96 @@ enum {
 #define MSR_FS_BASE 0xc0000100
 #define MSR_GS_BASE 0xc0000101
 
+enum { MSR_MTRR_CAP = 0xfe, MSR_MISC_ENABLE = 0x1a0, MSR_PAT = 0x277 };
+
+// KVM has the MTRRs, and doesn't list them.
 static const struct {
-    uint32_t index;
-    bool listed; // by KVM_GET_MSR_INDEX_LIST, which names no MTRR, and what is in kvm_sregs neither
-    uint64_t reset;
-} msr_table[] = {
-    {MSR_TSC, true, 0},       {0x3b, true, 0}, // TSC_ADJUST
-    {0xfe, false, 0x508},                      // MTRRs: eight, fixed ones, write-combining
-    {0x174, true, 0},                          // SYSENTER
-    {0x175, true, 0},         {0x176, true, 0},
-    {0x1a0, true, 1}, // MISC_ENABLE
-    {0x200, false, 0},        {0x201, false, 0},
-    {0x202, false, 0},        {0x203, false, 0},
-    {0x204, false, 0},        {0x205, false, 0},
-    {0x206, false, 0},        {0x207, false, 0},
-    {0x208, false, 0},        {0x209, false, 0},
-    {0x20a, false, 0},        {0x20b, false, 0},
-    {0x20c, false, 0},        {0x20d, false, 0},
-    {0x20e, false, 0},        {0x20f, false, 0},
-    {0x250, false, 0},        {0x258, false, 0},
-    {0x259, false, 0},        {0x268, false, 0},
-    {0x269, false, 0},        {0x26a, false, 0},
-    {0x26b, false, 0},        {0x26c, false, 0},
-    {0x26d, false, 0},        {0x26e, false, 0},
-    {0x26f, false, 0},        {0x277, true, 0x0007040600070406}, // PAT
-    {0x2ff, false, 0},        {MSR_DEADLINE, true, 0},
-    {0x4b564d00, true, 0},                           // kvmclock: wall clock, time
-    {MSR_KVM_CLOCK, true, 0}, {0x4b564d03, true, 0}, // steal time
-    {0xc0000081, true, 0},                           // STAR, LSTAR, CSTAR, SYSCALL_MASK
-    {0xc0000082, true, 0},    {0xc0000083, true, 0},
-    {0xc0000084, true, 0},    {0xc0000102, true, 0}, // KERNEL_GS_BASE
-    {0xc0000103, true, 0},                           // TSC_AUX
-};
-enum { MSR_COUNT = sizeof(msr_table) / sizeof(msr_table[0]) };
-_Static_assert((int)MSR_COUNT <= (int)MSRS, "machine.h");
+    uint32_t first, last;
+} mtrrs[] = {{MSR_MTRR_CAP, MSR_MTRR_CAP},
+             {0x200, 0x20f},
+             {0x250, 0x250},
+             {0x258, 0x259},
+             {0x268, 0x26f},
+             {0x2ff, 0x2ff}};
 
 int msr_list(struct kvm_msr_list *to)
 {
-    uint32_t count = 0, capacity = to->nmsrs;
-    for (unsigned i = 0; i < MSR_COUNT; i++) {
-        if (!msr_table[i].listed)
-            continue;
-        if (count < capacity)
-            to->indices[count] = msr_table[i].index;
-        count++;
+    uint32_t capacity = to->nmsrs;
+    to->nmsrs = recording.msr_count;
+    if (to->nmsrs > capacity)
+        return -E2BIG;
+    for (unsigned i = 0; i < recording.msr_count; i++)
+        to->indices[i] = recording.msrs[i].index;
+    return 0;
+}
+
+int feature_msr_list(struct kvm_msr_list *to)
+{
+    uint32_t capacity = to->nmsrs;
+    to->nmsrs = recording.feature_msr_count;
+    if (to->nmsrs > capacity)
+        return -E2BIG;
+    for (unsigned i = 0; i < recording.feature_msr_count; i++)
+        to->indices[i] = recording.feature_msrs[i].index;
+    return 0;
+}
+
+static const struct kvm_msr_entry *feature_msr_find(uint32_t index)
+{
+    for (unsigned i = 0; i < recording.feature_msr_count; i++)
+        if (recording.feature_msrs[i].index == index)
+            return &recording.feature_msrs[i];
+    return NULL;
+}
+
+int feature_msrs_get(struct kvm_msrs *msrs)
+{
+    for (uint32_t i = 0; i < msrs->nmsrs; i++) {
+        const struct kvm_msr_entry *found = feature_msr_find(msrs->entries[i].index);
+        if (!found)
+            return (int)i;
+        msrs->entries[i].data = found->data;
     }
-    to->nmsrs = count;
-    return count > capacity ? -E2BIG : 0;
+    return (int)msrs->nmsrs;
+}
+
+bool msr_is_refused(uint32_t index)
+{
+    for (unsigned i = 0; i < recording.msr_count; i++)
+        if (recording.msrs[i].index == index)
+            return recording.msrs[i].is_refused;
+    return false;
+}
+
+static uint64_t msr_after_reset(uint32_t index)
+{
+    switch (index) {
+    case MSR_MTRR_CAP:
+        return 0x508; // eight variable ranges, the fixed ones, write-combining
+    case MSR_MISC_ENABLE:
+        return 1;
+    case MSR_PAT:
+        return 0x0007040600070406;
+    default:
+        return 0;
+    }
+}
+
+static void msr_add(struct vcpu *v, uint32_t index)
+{
+    assert(v->msr_count < MSRS);
+    v->msrs[v->msr_count++] =
+        (struct kvm_msr_entry){.index = index, .data = msr_after_reset(index)};
 }
 
 void msrs_reset(struct vcpu *v)
 {
-    v->msr_count = MSR_COUNT;
-    for (unsigned i = 0; i < MSR_COUNT; i++)
-        v->msrs[i] =
-            (struct kvm_msr_entry){.index = msr_table[i].index, .data = msr_table[i].reset};
+    v->msr_count = 0;
+    for (unsigned i = 0; i < recording.msr_count; i++)
+        msr_add(v, recording.msrs[i].index);
+    for (unsigned i = 0; i < sizeof(mtrrs) / sizeof(mtrrs[0]); i++)
+        for (uint32_t index = mtrrs[i].first; index <= mtrrs[i].last; index++)
+            msr_add(v, index);
 }
 
 static uint64_t *kept(struct vcpu *v, uint32_t index)
@@ -174,7 +179,7 @@ bool msr_set(struct vcpu *v, uint32_t index, uint64_t value)
     if (index == MSR_DEADLINE)
         apic_set_deadline(v, value);
     else if (index == MSR_TSC)
-        v->tsc_offset = value - host_ns();
+        v->tsc_offset = value - tsc_at(host_ns(), v->tsc_khz);
     else
         *to = value;
     if (index == MSR_TSC || index == MSR_KVM_CLOCK)
@@ -209,13 +214,17 @@ void clock_write(struct vcpu *v)
     if (!slot || slot->read_only)
         return;
     struct clock_record *to = (void *)(slot->hva + ((where & ~UINT64_C(1)) - slot->gpa));
-    // A cycle is a nanosecond: twice the cycles, times one half. Odd versions are being written.
-    const struct clock_record record = {.version = (to->version | 1) + 1,
-                                        .tsc = now + v->tsc_offset,
-                                        .ns = now + (uint64_t)v->vm->clock_offset,
-                                        .multiplier = 0x80000000,
-                                        .shift = 1,
-                                        .flags = 1};
+    // Nanoseconds are (cycles << shift) * multiplier >> 32, and the multiplier has 32 bits.
+    int8_t shift = 0;
+    while ((uint64_t)v->tsc_khz << shift <= 1000000)
+        shift++;
+    const struct clock_record record = {
+        .version = (to->version | 1) + 1, // odd versions are being written
+        .tsc = tsc_at(now, v->tsc_khz) + v->tsc_offset,
+        .ns = now + (uint64_t)v->vm->clock_offset,
+        .multiplier = (uint32_t)((UINT64_C(1000000) << 32) / ((uint64_t)v->tsc_khz << shift)),
+        .shift = shift,
+        .flags = 1};
     *to = record;
     memory_written(v, slot, where & ~UINT64_C(1), sizeof(record));
 }

@@ -1,6 +1,7 @@
 // A stand-in for KVM, to be preloaded (LD_PRELOAD) by tests on hosts that have none: it answers for
 // /dev/kvm, and its vCPUs interpret the test guest (x86.c). Everything else of ferry is the real
-// thing: devices, migration, sandbox.
+// thing: devices, migration, sandbox. What it says about its host comes from a recording
+// (recording.h).
 //
 // It lives inside ferry's process and under its system call filters: a vCPU's thread only makes
 // calls that those allow, and there is no thread besides ferry's. A stock kernel doesn't run, and
@@ -14,6 +15,7 @@
 #include <sys/eventfd.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -250,6 +252,7 @@ static int create_vcpu(struct vm *vm, uint32_t index)
     memset(v, 0, sizeof(*v));
     v->vm = vm;
     v->index = index;
+    v->tsc_khz = recording.tsc_khz;
     v->mp_state = index ? KVM_MP_STATE_UNINITIALIZED : KVM_MP_STATE_RUNNABLE;
     // KVM needs no descriptor after this, so the stand-in must not either.
     v->wake = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
@@ -404,7 +407,8 @@ static int get_msrs(struct vcpu *v, struct kvm_msrs *msrs)
 static int set_msrs(struct vcpu *v, const struct kvm_msrs *msrs)
 {
     for (uint32_t i = 0; i < msrs->nmsrs; i++)
-        if (!msr_set(v, msrs->entries[i].index, msrs->entries[i].data))
+        if (msr_is_refused(msrs->entries[i].index) ||
+            !msr_set(v, msrs->entries[i].index, msrs->entries[i].data))
             return (int)i;
     return (int)msrs->nmsrs;
 }
@@ -419,6 +423,35 @@ static int tsc_offset(struct vcpu *v, const struct kvm_device_attr *a, bool is_w
         return 0;
     }
     v->tsc_offset = *value;
+    atomic_store(&v->clock_is_old, true);
+    return 0;
+}
+
+static int extension(long capability)
+{
+    int answer = 0;
+    for (unsigned i = 0; i < recording.capability_count; i++)
+        if (recording.capabilities[i].number == capability)
+            answer = recording.capabilities[i].answer;
+    // These sizes are limited by the stand-in's own tables.
+    switch (capability) {
+    case KVM_CAP_NR_MEMSLOTS:
+        return MIN(answer, SLOTS);
+    case KVM_CAP_NR_VCPUS:
+    case KVM_CAP_MAX_VCPUS:
+        return MIN(answer, VCPUS);
+    case KVM_CAP_XSAVE2:
+        return MIN(answer, XSAVE_SIZE);
+    default:
+        return answer;
+    }
+}
+
+static int set_tsc_khz(struct vcpu *v, uint32_t khz)
+{
+    if (!extension(KVM_CAP_TSC_CONTROL) || !khz || khz >= INT32_MAX)
+        return -EINVAL;
+    v->tsc_khz = khz;
     atomic_store(&v->clock_is_old, true);
     return 0;
 }
@@ -517,7 +550,9 @@ static int vcpu_call(struct vcpu *v, unsigned request, void *argument)
         return 0;
     }
     case KVM_GET_TSC_KHZ:
-        return TSC_KHZ;
+        return (int)v->tsc_khz;
+    case KVM_SET_TSC_KHZ:
+        return set_tsc_khz(v, (uint32_t)(uintptr_t)argument);
     case KVM_GET_DEVICE_ATTR:
     case KVM_SET_DEVICE_ATTR:
         return tsc_offset(v, argument, request == (unsigned)KVM_SET_DEVICE_ATTR);
@@ -573,7 +608,7 @@ static int get_clock(const struct vm *vm, struct kvm_clock_data *data)
         .clock = now + (uint64_t)vm->clock_offset,
         .flags = KVM_CLOCK_TSC_STABLE | KVM_CLOCK_REALTIME | KVM_CLOCK_HOST_TSC,
         .realtime = (uint64_t)real.tv_sec * 1000000000 + (uint64_t)real.tv_nsec,
-        .host_tsc = now};
+        .host_tsc = tsc_at(now, recording.tsc_khz)};
     return 0;
 }
 
@@ -581,7 +616,7 @@ static int set_clock(struct vm *vm, const struct kvm_clock_data *data)
 {
     struct kvm_clock_data now;
     get_clock(vm, &now);
-    vm->clock_offset = (int64_t)(data->clock - now.host_tsc);
+    vm->clock_offset += (int64_t)(data->clock - now.clock);
     if (data->flags & KVM_CLOCK_REALTIME && now.realtime > data->realtime)
         vm->clock_offset += (int64_t)(now.realtime - data->realtime);
     for (unsigned i = 0; i < vm->vcpu_count; i++)
@@ -699,49 +734,6 @@ static int create_vm(void)
     return -1;
 }
 
-static int extension(long capability)
-{
-    switch (capability) {
-    case KVM_CAP_NR_MEMSLOTS:
-        return SLOTS;
-    case KVM_CAP_NR_VCPUS:
-    case KVM_CAP_MAX_VCPUS:
-        return VCPUS;
-    case KVM_CAP_XSAVE2:
-        return XSAVE_SIZE;
-    case KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2:
-        return KVM_DIRTY_LOG_MANUAL_PROTECT_ENABLE | KVM_DIRTY_LOG_INITIALLY_SET;
-    case KVM_CAP_ADJUST_CLOCK:
-        return KVM_CLOCK_TSC_STABLE | KVM_CLOCK_REALTIME | KVM_CLOCK_HOST_TSC;
-    case KVM_CAP_USER_MEMORY:
-    case KVM_CAP_READONLY_MEM:
-    case KVM_CAP_IRQCHIP:
-    case KVM_CAP_PIT2:
-    case KVM_CAP_PIT_STATE2:
-    case KVM_CAP_IRQ_ROUTING:
-    case KVM_CAP_IRQFD:
-    case KVM_CAP_IOEVENTFD:
-    case KVM_CAP_IOEVENTFD_ANY_LENGTH:
-    case KVM_CAP_EXT_CPUID:
-    case KVM_CAP_MP_STATE:
-    case KVM_CAP_IMMEDIATE_EXIT:
-    case KVM_CAP_VCPU_EVENTS:
-    case KVM_CAP_DEBUGREGS:
-    case KVM_CAP_XSAVE:
-    case KVM_CAP_XCRS:
-    case KVM_CAP_SET_TSS_ADDR:
-    case KVM_CAP_SET_IDENTITY_MAP_ADDR:
-    case KVM_CAP_SIGNAL_MSI:
-    case KVM_CAP_TSC_DEADLINE_TIMER:
-    case KVM_CAP_X2APIC_API:
-    case KVM_CAP_KVMCLOCK_CTRL:
-    case KVM_CAP_BINARY_STATS_FD:
-        return 1;
-    default:
-        return 0;
-    }
-}
-
 static int system_call(unsigned request, void *argument)
 {
     switch (request) {
@@ -755,6 +747,10 @@ static int system_call(unsigned request, void *argument)
         return cpuid_supported(argument);
     case KVM_GET_MSR_INDEX_LIST:
         return msr_list(argument);
+    case KVM_GET_MSR_FEATURE_INDEX_LIST:
+        return feature_msr_list(argument);
+    case KVM_GET_MSRS:
+        return feature_msrs_get(argument);
     default:
         return -EINVAL;
     }

@@ -737,6 +737,15 @@ static void step(struct vcpu *v)
     v->rip += i.length;
 }
 
+// KVM's emulator takes this long for an instruction. ferry finds that by the thread's CPU time.
+static void emulate_slowly(void)
+{
+    enum { INSTRUCTION_NS = 400 };
+    uint64_t end = host_ns() + INSTRUCTION_NS;
+    while (host_ns() < end)
+        continue;
+}
+
 void x86_run(struct vcpu *v, unsigned budget)
 {
     v->stop = STOP_NONE;
@@ -750,6 +759,8 @@ void x86_run(struct vcpu *v, unsigned budget)
         return;
     }
     for (unsigned n = 0; n < budget; n++) {
+        if (recording.emulates_ring0 && !(v->sregs.cs.selector & 3))
+            emulate_slowly();
         v->used = 0;
         step(v);
         v->answered = 0;
