@@ -56,7 +56,6 @@ static void add_hosts(struct simulation *s)
                                             .healthy = true,
                                             .cpus = host_kinds[kind].cpus,
                                             .memory = host_kinds[kind].memory,
-                                            .cpu_level = 3,
                                             .pools = pools,
                                             .nets = nets};
         if (placement_set_host(s->placement, &host) < 0)
@@ -95,7 +94,6 @@ static bool arrive(struct simulation *s)
                                         .labels = labels,
                                         .pools = pools,
                                         .nets = nets,
-                                        .cpu_level = 2,
                                         .rules = &rule,
                                         .rule_count = s->rules && id % 5 == 0};
     machine_size(id, &machine.cpus, &machine.memory);

@@ -70,10 +70,9 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     const struct host_record *about = &entry->host;
     json_t *facts = about->facts ? json_loads(about->facts, 0, NULL) : NULL;
     json_t *pool_names = facts_pool_names(facts, false);
-    struct word_list labels = {0}, pools = {0}, nets = {0}, features = {0};
+    struct word_list labels = {0}, pools = {0}, nets = {0};
     int r = word_list_take(&labels, json_object_get(facts, "labels"));
     r |= word_list_take(&nets, json_object_get(facts, "nets"));
-    r |= word_list_take(&features, json_object_get(facts, "cpu_features"));
     r |= word_list_take(&pools, pool_names);
     struct placement_space space[FACTS_WORDS_LIMIT];
     const struct placement_host host = {
@@ -84,9 +83,7 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
         .memory = about->memory,
         .cpu_ratio = placer_number_of(facts, "cpu_ratio"),
         .memory_ratio = placer_number_of(facts, "memory_ratio"),
-        .cpu_level = placer_number_of(facts, "cpu_level"),
         .cpu_id = json_string_value(json_object_get(facts, "cpu_id")),
-        .cpu_features = features.list,
         .processor = constraints_host_processor(facts),
         .labels = labels.list,
         .pools = pools.list,
@@ -99,7 +96,6 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     word_list_free(&labels);
     word_list_free(&pools);
     word_list_free(&nets);
-    word_list_free(&features);
     json_decref(pool_names);
     json_decref(facts);
     return r;
@@ -214,11 +210,11 @@ static struct placement_processor placer_processor_of(const struct constraints *
                                                       bool would_migrate, const json_t *facts)
 {
     struct placement_processor needs = constraints->processor;
-    struct placement_processor source = constraints_host_processor(would_migrate ? facts : NULL);
+    const struct cpu_model source = constraints_host_model(would_migrate ? facts : NULL);
     if (*source.vendor)
-        memcpy(needs.vendor, source.vendor, sizeof(needs.vendor));
+        memcpy(needs.profile.vendor, source.vendor, sizeof(needs.profile.vendor));
     if (source.tsc_khz || !would_migrate)
-        needs.tsc_khz = source.tsc_khz;
+        needs.profile.tsc_khz = source.tsc_khz;
     return needs;
 }
 
@@ -299,9 +295,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .cpus = wanted.cpus,
         .memory = wanted.memory,
         .processor = placer_processor_of(&constraints, would_migrate, facts),
-        .cpu_level = constraints.cpu_level,
         .cpu_id = same_cpu ? json_string_value(json_object_get(facts, "cpu_id")) : NULL,
-        .cpu_features = constraints.features.list,
         .labels = constraints.labels.list,
         .host_labels = constraints.host_labels.list,
         .pools = constraints.pools.list,

@@ -6,7 +6,6 @@
 #include <string.h>
 
 #include "base/text/text_list.h"
-#include "base/tsc.h"
 #include "base/units.h"
 #include "cluster/placement/placement_internal.h"
 
@@ -246,32 +245,16 @@ static enum placement_reason decide_check_disks(const struct known_host *h,
     return m->copies.count ? PLACEMENT_FITS : PLACEMENT_DISKS;
 }
 
-// If the processor doesn't fit, writes the reason to `out`, whose size may be 0.
-static bool decide_processor_fits(const struct placement_processor *has,
-                                  const struct placement_processor *needs, char *out, size_t size)
+static bool decide_cpu_is_unknown(const struct known_host *h, const struct known_machine *m)
 {
-    if (needs->described && !has->described)
-        snprintf(out, size, "it lacks KVM, or its ferry is too old for the machine's CPU model");
-    else if (*needs->vendor && *has->vendor && strcmp(needs->vendor, has->vendor) != 0)
-        snprintf(out, size, "its CPU is from %s, and the machine's from %s", has->vendor,
-                 needs->vendor);
-    else if (has->address_bits && needs->address_bits > has->address_bits)
-        snprintf(out, size, "its CPU has physical addresses of %u bits, and the machine needs %u",
-                 has->address_bits, needs->address_bits);
-    else if (needs->tsc_khz && has->tsc_khz && !tsc_frequencies_match(needs->tsc_khz, has->tsc_khz))
-        snprintf(out, size, "its CPU can't scale its TSC from %u kHz to the machine's %u kHz",
-                 has->tsc_khz, needs->tsc_khz);
-    else
-        return true;
-    return false;
+    return m->processor.described && !h->processor.described;
 }
 
 static enum placement_reason decide_check_cpu(const struct known_host *h,
-                                              const struct known_machine *m, word *lacking)
+                                              const struct known_machine *m)
 {
-    bool fits = decide_processor_fits(&h->processor, &m->processor, NULL, 0) &&
-                h->cpu_level >= m->cpu_level && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
-                have_all(&m->features, &h->features, lacking);
+    bool fits = !decide_cpu_is_unknown(h, m) && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
+                cpu_profile_compare(&m->processor.profile, &h->processor.profile) == CPU_FITS;
     return fits ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL;
 }
 
@@ -323,7 +306,7 @@ static enum placement_reason filter(const struct known_host *h, const struct que
         return PLACEMENT_NETS;
     enum placement_reason reason = decide_check_disks(h, m, lacking);
     if (reason == PLACEMENT_FITS)
-        reason = decide_check_cpu(h, m, lacking);
+        reason = decide_check_cpu(h, m);
     if (reason == PLACEMENT_FITS)
         reason = decide_check_capacity(h, q);
     return reason == PLACEMENT_FITS ? check_rules(h, q) : reason;
@@ -516,6 +499,36 @@ static void explain_with(const struct placement *p, const struct known_host *h,
              placement_word_text(p, q->pull.host));
 }
 
+static void explain_cpu(const struct known_host *h, const struct known_machine *m, char *out,
+                        size_t size)
+{
+    const struct cpu_profile *needs = &m->processor.profile, *has = &h->processor.profile;
+    if (decide_cpu_is_unknown(h, m)) {
+        snprintf(out, size, "it lacks KVM, or its ferry is too old for the machine's CPU model");
+        return;
+    }
+    switch (cpu_profile_compare(needs, has)) {
+    case CPU_OTHER_VENDOR:
+        snprintf(out, size, "its CPU is from %s, and the machine's from %s", has->vendor,
+                 needs->vendor);
+        break;
+    case CPU_LACKS_FEATURE:
+        snprintf(out, size, "its CPU lacks '%s'", cpu_profile_missing_feature(needs, has)->name);
+        break;
+    case CPU_NARROW_ADDRESSES:
+        snprintf(out, size, "its CPU has physical addresses of %u bits, and the machine needs %u",
+                 has->address_bits, needs->address_bits);
+        break;
+    case CPU_OTHER_FREQUENCY:
+        snprintf(out, size, "its CPU can't scale its TSC from %u kHz to the machine's %u kHz",
+                 has->tsc_khz, needs->tsc_khz);
+        break;
+    case CPU_FITS:
+        snprintf(out, size, "its CPU differs from the one on which the machine was started");
+        break;
+    }
+}
+
 static void explain_rejection(const struct placement *p, const struct known_host *h,
                               const struct question *q, enum placement_reason reason, word lacking,
                               char *out, size_t size)
@@ -535,13 +548,7 @@ static void explain_rejection(const struct placement *p, const struct known_host
         explain_disks(p, h, q->machine, lacking, out, size);
         break;
     case PLACEMENT_CPU_MODEL:
-        if (lacking)
-            snprintf(out, size, "its CPU lacks '%s'", placement_word_text(p, lacking));
-        else if (h->cpu_level < q->machine->cpu_level)
-            snprintf(out, size, "its CPU is x86-64-v%u, and the machine needs v%u", h->cpu_level,
-                     q->machine->cpu_level);
-        else if (decide_processor_fits(&h->processor, &q->machine->processor, out, size))
-            snprintf(out, size, "its CPU differs from the one on which the machine was started");
+        explain_cpu(h, q->machine, out, size);
         break;
     case PLACEMENT_CPUS:
     case PLACEMENT_MEMORY:

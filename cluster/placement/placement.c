@@ -234,7 +234,6 @@ static void free_host(struct known_host *h)
 {
     if (!h)
         return;
-    free(h->features.list);
     free(h->labels.list);
     free(h->pools.list);
     free(h->nets.list);
@@ -261,11 +260,9 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     h->draining = host->draining;
     h->cpus = host->cpus;
     h->processor = host->processor;
-    h->cpu_level = host->cpu_level;
     h->cpu_capacity = scale((uint64_t)host->cpus * 1000, host->cpu_ratio, p->policy.cpu_ratio);
     h->memory_capacity = scale(host->memory, host->memory_ratio, p->policy.memory_ratio);
     h->cpu_id = intern(p, host->cpu_id, rc);
-    intern_all(p, host->cpu_features, &h->features, rc);
     intern_all(p, host->labels, &h->labels, rc);
     intern_all(p, host->pools, &h->pools, rc);
     intern_all(p, host->nets, &h->nets, rc);
@@ -334,7 +331,6 @@ static void free_machine(struct known_machine *m)
 {
     if (!m)
         return;
-    free(m->features.list);
     free(m->labels.list);
     free(m->host_labels.list);
     free(m->pools.list);
@@ -378,9 +374,7 @@ static struct known_machine *make_machine(struct placement *p,
     m->cpus = machine->cpus;
     m->memory = machine->memory;
     m->processor = machine->processor;
-    m->cpu_level = machine->cpu_level;
     m->cpu_id = intern(p, machine->cpu_id, rc);
-    intern_all(p, machine->cpu_features, &m->features, rc);
     intern_all(p, machine->labels, &m->labels, rc);
     intern_all(p, machine->host_labels, &m->host_labels, rc);
     intern_all(p, machine->pools, &m->pools, rc);

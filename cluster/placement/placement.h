@@ -18,6 +18,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "vmm/cpu/features/cpu_profile.h"
+
 enum { PLACEMENT_RULES_LIMIT = 16, PLACEMENT_REASON_SIZE = 200 };
 
 // A list of names that ends with NULL, or NULL for none. Labels are "key=value" or any other word.
@@ -29,13 +31,10 @@ struct placement_space {
     uint64_t bytes;
 };
 
-// What a host's processor has besides features, or what a machine needs. Each member is empty or 0
-// if it is unknown, or if any value will do.
+// What a host's processor offers, or what a machine needs.
 struct placement_processor {
-    bool described; // the host reports these properties; the machine needs a host that does
-    char vendor[13];
-    uint32_t address_bits;
-    uint32_t tsc_khz; // 0 for a host that can scale its TSC
+    bool described; // the host reports more than its features; the machine needs a host that does
+    struct cpu_profile profile;
 };
 
 struct placement_host {
@@ -45,9 +44,7 @@ struct placement_host {
     uint32_t cpus;
     uint64_t memory;
     uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: the policy's
-    uint32_t cpu_level;               // of x86-64: 1 to 4
     const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
-    placement_names cpu_features; // the features that guests can get
     struct placement_processor processor;
     placement_names labels, pools, nets;
     const struct placement_space *space; // free space for copies of disks
@@ -78,9 +75,7 @@ struct placement_machine {
     uint32_t cpus;            // vCPUs
     uint64_t memory;
     struct placement_processor processor;
-    uint32_t cpu_level;                               // the minimum x86-64 level; 0: any
     const char *cpu_id;                               // must equal the host's; NULL: any
-    placement_names cpu_features;                     // required features
     placement_names labels, host_labels, pools, nets; // the last three are required of its host
     placement_names near;                             // hosts that already have its data
     placement_names avoided; // hosts that are only chosen if no other host fits

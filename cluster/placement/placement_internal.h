@@ -1,6 +1,6 @@
 // The internal data of placement.
 //
-// Words (labels, pools, nets, features, names in rules) are interned: equal words have equal
+// Words (labels, pools, nets, names in rules) are interned: equal words have equal
 // numbers, so a decision only compares numbers. The table is a hash table.
 #pragma once
 
@@ -36,12 +36,12 @@ struct known_host {
     uint64_t version;
     word word;
     bool healthy, draining;
-    uint32_t cpus, cpu_level;
+    uint32_t cpus;
     uint64_t cpu_capacity, memory_capacity; // with overcommit; CPUs in thousandths
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;
     struct placement_processor processor;
-    struct words features, labels, pools, nets;
+    struct words labels, pools, nets;
     struct spaces space;
     // For the present decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
@@ -55,11 +55,11 @@ struct known_machine {
     word word;
     word host, migrating_to, only_on, disks_on; // host names; the hosts needn't exist
     struct known_host *at, *to;                 // `host` and `migrating_to`; NULL if not found
-    uint32_t cpus, cpu_level;
+    uint32_t cpus;
     uint64_t memory;
     word cpu_id;
     struct placement_processor processor;
-    struct words features, labels, host_labels, pools, nets, near, avoided;
+    struct words labels, host_labels, pools, nets, near, avoided;
     struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;

@@ -6,7 +6,6 @@
 #include "base/json_fields.h"
 #include "host/pools/pools.h"
 #include "vmm/config/machine_config.h"
-#include "vmm/cpu/cpu_model.h"
 
 static const struct {
     const char *prefix;
@@ -170,19 +169,34 @@ static struct cpu_model constraints_read_model(const json_t *text)
 
 static struct placement_processor constraints_processor_of(const struct cpu_model *model)
 {
-    struct placement_processor processor = {
+    return (struct placement_processor){
         .described = *model->vendor || model->signature || model->address_bits || model->tsc_khz,
-        .address_bits = cpu_model_address_bits(model),
-        .tsc_khz = model->tsc_khz,
+        .profile = cpu_model_profile(model),
     };
-    memcpy(processor.vendor, model->vendor, sizeof(processor.vendor));
-    return processor;
 }
 
+struct cpu_model constraints_host_model(const json_t *facts)
+{
+    return constraints_read_model(json_object_get(facts, "cpu_model"));
+}
+
+// A host's model leaves out the features that don't suit migrations. Its list has all of them, and
+// hosts with ferry 0.2.0 report only that list.
 struct placement_processor constraints_host_processor(const json_t *facts)
 {
-    struct cpu_model model = constraints_read_model(json_object_get(facts, "cpu_model"));
-    return constraints_processor_of(&model);
+    const struct cpu_model model = constraints_host_model(facts);
+    struct placement_processor processor = constraints_processor_of(&model);
+    const json_t *name;
+    size_t i;
+    json_array_foreach (json_object_get(facts, "cpu_features"), i, name) {
+        const struct cpu_feature *feature =
+            json_is_string(name)
+                ? cpu_feature_find(json_string_value(name), json_string_length(name))
+                : NULL;
+        if (feature)
+            cpu_feature_put(feature, &processor.profile.features, true);
+    }
+    return processor;
 }
 
 static void take_cpu(struct constraints *constraints)
@@ -190,11 +204,7 @@ static void take_cpu(struct constraints *constraints)
     struct cpu_model model =
         constraints_read_model(json_object_get(constraints->description, "cpu"));
     constraints->host_cpu = model.level > CPU_V4;
-    constraints->cpu_level = constraints->host_cpu ? 0 : model.level;
     constraints->processor = constraints_processor_of(&model);
-    for (const struct cpu_feature *f = cpu_features; *f->name; f++)
-        if (cpu_feature_is_in(f, &model.added) && cpu_model_requires(&model, f))
-            json_array_append_new(constraints->feature_names, json_string(f->name));
 }
 
 // Returns the word qualified with the tenant's name, or NULL if out of memory.
@@ -231,22 +241,20 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
         .description = description ? json_loads(description, 0, NULL) : NULL,
         .pool_names = json_array(),
         .net_names = json_array(),
-        .feature_names = json_array(),
         .own_words = json_array(),
     };
     take_pools(constraints);
     take_nets(constraints);
     take_cpu(constraints);
     const json_t *words = constraints->placement;
-    if (!constraints->pool_names || !constraints->net_names || !constraints->feature_names ||
+    if (!constraints->pool_names || !constraints->net_names ||
         word_list_take(&constraints->labels, json_object_get(words, "labels")) ||
         word_list_take(&constraints->host_labels, json_object_get(words, "host_labels")) ||
         word_list_take(
             &constraints->near,
             json_object_get(json_object_get(constraints->description, "image"), "near")) ||
         word_list_take(&constraints->nets, constraints->net_names) ||
-        word_list_take(&constraints->pools, constraints->pool_names) ||
-        word_list_take(&constraints->features, constraints->feature_names)) {
+        word_list_take(&constraints->pools, constraints->pool_names)) {
         constraints_free(constraints);
         return -ENOMEM;
     }
@@ -267,13 +275,11 @@ void constraints_free(struct constraints *constraints)
     word_list_free(&constraints->host_labels);
     word_list_free(&constraints->pools);
     word_list_free(&constraints->nets);
-    word_list_free(&constraints->features);
     word_list_free(&constraints->near);
     json_decref(constraints->placement);
     json_decref(constraints->description);
     json_decref(constraints->pool_names);
     json_decref(constraints->net_names);
-    json_decref(constraints->feature_names);
     json_decref(constraints->own_words);
     *constraints = (struct constraints){0};
 }

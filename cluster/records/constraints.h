@@ -9,6 +9,7 @@
 
 #include "cluster/placement/placement.h"
 #include "cluster/records/facts.h"
+#include "vmm/cpu/cpu_model.h"
 
 // Validates the constraints that a client has sent. `placement` and `description` may be NULL.
 int constraints_check(const json_t *placement, const json_t *description, struct error *err);
@@ -16,13 +17,12 @@ int constraints_check(const json_t *placement, const json_t *description, struct
 // Parsed constraints, as input for placement. The struct owns everything in it.
 struct constraints {
     json_t *placement, *description;
-    json_t *pool_names, *net_names, *feature_names, *own_words;
-    struct word_list labels, host_labels, pools, nets, features;
+    json_t *pool_names, *net_names, *own_words;
+    struct word_list labels, host_labels, pools, nets;
     struct word_list near; // hosts that had the machine's image when the machine was created
     struct placement_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
-    uint32_t cpu_level;                   // the lowest x86-64 level that will do; 0: any
-    struct placement_processor processor; // the properties of the CPU model
+    struct placement_processor processor; // what the CPU model needs
     // The guest sees the CPU of its host, so it can only go to hosts with the same CPU.
     bool host_cpu;
 };
@@ -33,7 +33,9 @@ struct constraints {
 int constraints_read(struct constraints *constraints, const char *tenant, const char *placement,
                      const char *description);
 void constraints_free(struct constraints *constraints);
-// The properties of the processor of a host with these facts, which may be NULL.
+// The best CPU model of a host with these facts, which may be NULL; "host" if it reports none.
+struct cpu_model constraints_host_model(const json_t *facts);
+// What the processor of a host with these facts offers to guests.
 struct placement_processor constraints_host_processor(const json_t *facts);
 // Whether the machine has files in a pool that only the host with these facts has.
 bool constraints_need_local_pool(const struct constraints *constraints, const json_t *facts);

@@ -16,7 +16,8 @@ INCLUDE = re.compile(r'^#include "([^"]+)/[^"/]+"', re.M)
 LAYERS = {
     "base": [],
     "devices": ["base"],
-    "vmm": ["devices"],
+    "vmm/cpu/features": ["base"],
+    "vmm": ["devices", "vmm/cpu/features"],
     "migrate": ["vmm"],
     "host/images": ["migrate"],
     "host/networks": ["migrate"],
@@ -40,7 +41,7 @@ LAYERS = {
     "store/net": ["base"],
     "store/etcd": ["store/state"],
     "store/client": ["store/net", "store/state"],
-    "cluster/placement": ["base"],
+    "cluster/placement": ["vmm/cpu/features"],
     "cluster/worker": ["host"],
     "ferry-machine": ["cluster/worker"],
     "cluster/records": ["store/client", "store/wal", "cluster/placement", "cluster/worker"],

@@ -7,8 +7,7 @@
 
 static inline struct placement_host host(const char *name)
 {
-    return (struct placement_host){
-        .name = name, .healthy = true, .cpus = 8, .memory = 32 * GIB, .cpu_level = 3};
+    return (struct placement_host){.name = name, .healthy = true, .cpus = 8, .memory = 32 * GIB};
 }
 
 static inline struct placement_machine machine(const char *id)

@@ -74,10 +74,12 @@ START_TEST(test_constraints_follow_from_the_description)
     ck_assert_str_eq(constraints.pools.list[2], "data");
     ck_assert_str_eq(constraints.pools.list[3], "images");
     ck_assert_ptr_null(constraints.pools.list[4]);
-    ck_assert_uint_eq(constraints.cpu_level, 3);
     ck_assert(!constraints.host_cpu);
-    ck_assert_str_eq(constraints.features.list[0], "gfni");
-    ck_assert_ptr_null(constraints.features.list[1]);
+    const struct cpu_feature_set *needed = &constraints.processor.profile.features;
+    ck_assert(cpu_feature_is_in(cpu_feature_find("gfni", 4), needed));
+    ck_assert(cpu_feature_is_in(cpu_feature_find("bmi2", 4), needed));
+    ck_assert(!cpu_feature_is_in(cpu_feature_find("avx", 3), needed));
+    ck_assert(!cpu_feature_is_in(cpu_feature_find("avx512f", 7), needed));
     constraints_free(&constraints);
 }
 END_TEST
@@ -166,6 +168,12 @@ static const struct {
     {MACHINE("\"description\":{\"cpu\":\"host\"}"), "\"stage\":\"started\",\"host\":\"a\"", NULL},
     {MACHINE("\"description\":{\"cpu\":\"x86-64-v2\"}"), "\"stage\":\"started\",\"host\":\"a\"",
      "b"},
+    // A host needs only the features of a level that the model keeps.
+    {MACHINE("\"description\":{\"cpu\":\"x86-64-v3\"}"), "\"stage\":\"started\",\"host\":\"a\"",
+     NULL},
+    {MACHINE("\"description\":{\"cpu\":\"x86-64-v3,-fma,-movbe,-xsave,-avx,-f16c,-bmi1,-avx2,-bmi2,"
+             "-abm\"}"),
+     "\"stage\":\"started\",\"host\":\"a\"", "b"},
     // Its files are on the host that had it.
     {MACHINE("\"description\":{\"disks\":[{\"path\":\"data:d\"}]}"),
      "\"stage\":\"none\",\"host\":\"\",\"ran\":true,\"home\":\"b\"", "b"},
@@ -180,11 +188,14 @@ static void add_hosts(struct record_view *view)
     add(view, RECORD_HOST_STATUS, "a", LIFE);
     add(view, RECORD_HOST_STATUS, "b", LIFE);
     add(view, RECORD_HOST, "a",
-        "{\"v\":1,\"cpus\":4,\"memory\":100,\"facts\":{\"nets\":[\"lan\"],\"cpu_level\":4,"
+        "{\"v\":1,\"cpus\":4,\"memory\":100,\"facts\":{\"nets\":[\"lan\"],\"cpu_model\":\"x86-64-"
+        "v4\","
         "\"cpu_id\":\"x\",\"cpu_features\":[\"gfni\"],\"pools\":[{\"name\":\"data\","
         "\"path\":\"/a\",\"shared\":false}]}}");
     add(view, RECORD_HOST, "b",
-        "{\"v\":1,\"cpus\":4,\"memory\":100,\"facts\":{\"labels\":[\"fast\"],\"cpu_level\":3,"
+        "{\"v\":1,\"cpus\":4,\"memory\":100,\"facts\":{\"labels\":[\"fast\"],"
+        "\"cpu_features\":[\"pni\",\"ssse3\",\"cx16\",\"sse4_1\",\"sse4_2\",\"popcnt\",\"lahf_lm\"]"
+        ","
         "\"cpu_id\":\"y\",\"pools\":[{\"name\":\"data\",\"path\":\"/b\",\"shared\":false}]}}");
 }
 

@@ -84,12 +84,14 @@ static void check_reason(const char *id, const char *where, enum placement_reaso
 START_TEST(test_filters)
 {
     static const char *const labels[] = {"disk=ssd", NULL}, *const pools[] = {"fast", NULL};
-    static const char *const nets[] = {"br0", NULL}, *const features[] = {"avx512f", NULL};
+    static const char *const nets[] = {"br0", NULL};
+    struct cpu_feature_set features = {0};
+    cpu_feature_put(cpu_feature_find("avx512f", 7), &features, true);
     struct placement_host h = host("good");
     h.labels = labels;
     h.pools = pools;
     h.nets = nets;
-    h.cpu_features = features;
+    h.processor.profile.features = features;
     h.cpu_id = "epyc-9";
     placement_set_host(p, &h);
     h.name = "dead", h.healthy = false;
@@ -102,19 +104,19 @@ START_TEST(test_filters)
     placement_set_host(p, &h);
     h.name = "netless", h.pools = pools, h.nets = NULL;
     placement_set_host(p, &h);
-    h.name = "old", h.nets = nets, h.cpu_level = 2;
+    h.name = "old", h.nets = nets, h.processor.profile.address_bits = 36;
     placement_set_host(p, &h);
-    h.name = "bare", h.cpu_level = 3, h.cpu_features = NULL;
+    h.name = "bare", h.processor.profile = (struct cpu_profile){0};
     placement_set_host(p, &h);
-    h.name = "other", h.cpu_features = features, h.cpu_id = "xeon-8";
+    h.name = "other", h.processor.profile.features = features, h.cpu_id = "xeon-8";
     placement_set_host(p, &h);
     h.name = "small", h.cpu_id = "epyc-9", h.cpus = 1;
     placement_set_host(p, &h);
     h.name = "tight", h.cpus = 8, h.memory = 2 * GIB;
     placement_set_host(p, &h);
     struct placement_machine m = machine("m");
-    m.cpus = 2, m.memory = 4 * GIB, m.cpu_level = 3, m.cpu_id = "epyc-9";
-    m.cpu_features = features, m.host_labels = labels, m.pools = pools, m.nets = nets;
+    m.cpus = 2, m.memory = 4 * GIB, m.processor.profile.address_bits = 39, m.cpu_id = "epyc-9";
+    m.processor.profile.features = features, m.host_labels = labels, m.pools = pools, m.nets = nets;
     placement_set_machine(p, &m);
     ck_assert_str_eq(decide("m"), "good");
     check_reason("m", "dead", PLACEMENT_UNHEALTHY, "doesn't answer");
@@ -122,7 +124,7 @@ START_TEST(test_filters)
     check_reason("m", "plain", PLACEMENT_LABELS, "lacks the label 'disk=ssd'");
     check_reason("m", "poolless", PLACEMENT_POOLS, "lacks the pool 'fast'");
     check_reason("m", "netless", PLACEMENT_NETS, "lacks the net 'br0'");
-    check_reason("m", "old", PLACEMENT_CPU_MODEL, "is x86-64-v2, and the machine needs v3");
+    check_reason("m", "old", PLACEMENT_CPU_MODEL, "of 36 bits, and the machine needs 39");
     check_reason("m", "bare", PLACEMENT_CPU_MODEL, "avx512f");
     check_reason("m", "other", PLACEMENT_CPU_MODEL, "differs");
     check_reason("m", "small", PLACEMENT_CPUS, "needs 2, the host has 1");

@@ -76,7 +76,9 @@ int cpu_host_check(const struct cpuid_table *wanted, const char *model_name, str
     struct kvm kvm = {0};
     auto_close int fd = -1;
     int r = cpu_host_open(&fd, &kvm, &supported, err);
-    return r || !wanted->count
-               ? r
-               : cpu_host_compare(wanted, model_name, &supported, kvm.abilities.tsc_deadline, err);
+    if (r || !wanted->count)
+        return r;
+    if (!kvm.abilities.tsc_control && cpu_host_read_tsc_khz(&kvm, &supported.tsc_khz, err))
+        return -err->code;
+    return cpu_host_compare(wanted, model_name, &supported, kvm.abilities.tsc_deadline, err);
 }

@@ -151,6 +151,16 @@ uint32_t cpu_model_address_bits(const struct cpu_model *model)
     return model->level == CPU_V2 ? 36 : 39; // as the smallest processors of the level
 }
 
+struct cpu_profile cpu_model_profile(const struct cpu_model *model)
+{
+    struct cpu_profile profile = {.address_bits = cpu_model_address_bits(model),
+                                  .tsc_khz = model->tsc_khz};
+    memcpy(profile.vendor, model->vendor, sizeof(profile.vendor));
+    for (const struct cpu_feature *f = cpu_features; *f->name; f++)
+        cpu_feature_put(f, &profile.features, cpu_model_requires(model, f));
+    return profile;
+}
+
 void cpu_model_set_features(struct cpu_model *model, const struct cpu_feature_set *features)
 {
     model->level = CPU_V4;
@@ -200,14 +210,8 @@ int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_mod
     // Newer kernels lower a width of 52 to 48 on some processors, and a model outlives such
     // updates.
     common->address_bits = MIN(common->address_bits, 48);
-    for (size_t i = 1; i < count; i++) {
-        if (strcmp(hosts[i].vendor, common->vendor) != 0)
-            return error_set(err, ENOTSUP,
-                             "processors of %s and %s have no common model: machines migrate only "
-                             "between hosts of one vendor",
-                             common->vendor, hosts[i].vendor);
-        common->address_bits = MIN(common->address_bits, hosts[i].address_bits);
-    }
+    for (size_t i = 1; i < count; i++)
+        common->address_bits = MIN(common->address_bits, cpu_model_address_bits(&hosts[i]));
     struct cpu_feature_set features = {0};
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
         size_t having = 0;
@@ -218,5 +222,15 @@ int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_mod
     cpu_model_set_features(common, &features);
     common->signature = cpu_model_oldest_signature(hosts, count);
     common->tsc_khz = cpu_model_common_tsc_khz(hosts, count);
+    // The model has the least of everything else, so only a vendor can differ.
+    const struct cpu_profile needed = cpu_model_profile(common);
+    for (size_t i = 0; i < count; i++) {
+        const struct cpu_profile offered = cpu_model_profile(&hosts[i]);
+        if (cpu_profile_compare(&needed, &offered) != CPU_FITS)
+            return error_set(err, ENOTSUP,
+                             "processors of %s and %s have no common model: machines migrate only "
+                             "between hosts of one vendor",
+                             common->vendor, hosts[i].vendor);
+    }
     return 0;
 }

@@ -2,13 +2,13 @@
 //
 //   BASE[,+FEATURE|,-FEATURE|,PROPERTY=VALUE]...
 //
-// The base `host` has all features of vmm/cpu/cpu_features.h that this host supports. A model whose
-// base is a level of the x86-64 psABI is the same on all hosts of a vendor that support it. A
-// cluster replaces the base `common` by the best such model of its hosts.
+// The base `host` has all features of vmm/cpu/features/cpu_features.h that this host supports. A
+// model whose base is a level of the x86-64 psABI is the same on all hosts of a vendor that support
+// it. A cluster replaces the base `common` by the best such model of its hosts.
 #pragma once
 
 #include "base/error.h"
-#include "vmm/cpu/cpu_features.h"
+#include "vmm/cpu/features/cpu_profile.h"
 
 #define CPU_MODEL_COMMON "common"
 
@@ -16,7 +16,6 @@ enum {
     CPU_MODEL_COMMON_LEVEL = 254,
     CPU_MODEL_HOST_LEVEL = 255,
     CPU_MODEL_TEXT_SIZE = 4096, // enough for a model that names every feature
-    CPU_VENDOR_SIZE = 13,
 };
 
 struct cpu_model {
@@ -38,6 +37,9 @@ int cpu_model_check_resolved(const struct cpu_model *model, struct error *err);
 char *cpu_model_format(const struct cpu_model *model, char text[CPU_MODEL_TEXT_SIZE]);
 // Whether a host must have the feature to run this model.
 bool cpu_model_requires(const struct cpu_model *model, const struct cpu_feature *feature);
+// What a host needs to run this model, for cpu_profile_compare(). For a host's best model, that is
+// also what the host offers.
+struct cpu_profile cpu_model_profile(const struct cpu_model *model);
 // The width of physical addresses that a model has at least; 0 if it has its host's.
 uint32_t cpu_model_address_bits(const struct cpu_model *model);
 // Makes the model a level with changes that has these features, as far as they suit migrations.

@@ -9,6 +9,7 @@
 #include <sys/ioctl.h>
 #include <sys/param.h>
 
+#include "base/tsc.h"
 #include "vmm/cpu/msr.h"
 
 enum {
@@ -287,34 +288,41 @@ int cpuid_check_ram(const struct cpuid_table *table, uint64_t ram_end, struct er
         cpuid_bits_for(ram_end), cpuid_mappable_bits(table));
 }
 
-static int cpuid_check_model(const struct cpuid_table *supported, const struct cpu_model *model,
+// A guest that boots takes any frequency of the TSC, so the host's profile names none.
+static int cpuid_check_model(const struct cpuid_table *supported,
+                             const struct cpu_feature_set *offered, const struct cpu_model *model,
                              struct error *err)
 {
-    char vendor[CPU_VENDOR_SIZE];
     if (cpu_model_check_resolved(model, err))
         return -EINVAL;
-    if (*model->vendor && strcmp(model->vendor, cpuid_vendor(supported, vendor)) != 0)
+    const struct cpu_profile guest = cpu_model_profile(model);
+    struct cpu_profile host = {.address_bits = cpuid_mappable_bits(supported),
+                               .features = *offered};
+    cpuid_vendor(supported, host.vendor);
+    switch (cpu_profile_compare(&guest, &host)) {
+    case CPU_OTHER_VENDOR:
         return error_set(err, ENOTSUP, "the CPU model is for the vendor %s, and this host's is %s",
-                         model->vendor, vendor);
-    if (cpu_model_address_bits(model) > cpuid_mappable_bits(supported))
+                         guest.vendor, host.vendor);
+    case CPU_LACKS_FEATURE:
+        return error_set(err, ENOTSUP,
+                         "the CPU model needs the feature '%s', which this host's "
+                         "KVM lacks: `ferry cpu-model` prints this host's best model",
+                         cpu_profile_missing_feature(&guest, &host)->name);
+    case CPU_NARROW_ADDRESSES:
         return error_set(err, ENOTSUP,
                          "the CPU model has physical addresses of %u bits, which this "
                          "host lacks: add ,phys-bits=%u to the model",
-                         cpu_model_address_bits(model), cpuid_mappable_bits(supported));
-    return 0;
+                         guest.address_bits, host.address_bits);
+    default:
+        return 0;
+    }
 }
 
-static int cpuid_choose_features(const struct cpu_feature_set *offered,
-                                 const struct cpu_model *model, struct cpu_feature_set *chosen,
-                                 struct error *err)
+static void cpuid_choose_features(const struct cpu_feature_set *offered,
+                                  const struct cpu_model *model, struct cpu_feature_set *chosen)
 {
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
         bool required = cpu_model_requires(model, f), present = cpu_feature_is_in(f, offered);
-        if (required && !present)
-            return error_set(err, ENOTSUP,
-                             "the CPU model needs the feature '%s', which this host's "
-                             "KVM lacks: `ferry cpu-model` prints this host's best model",
-                             f->name);
         bool inherited = f->kind == CPU_WEAKNESS ||
                          ((model->level == CPU_MODEL_HOST_LEVEL || f->kind == CPU_BASIC) &&
                           !cpu_feature_is_in(f, &model->removed));
@@ -330,7 +338,6 @@ static int cpuid_choose_features(const struct cpu_feature_set *offered,
         chosen->words[CPU_ARCH_CAPABILITIES] = 0;
     chosen->words[CPU_EXT_1_EDX] |=
         chosen->words[CPU_1_EDX] & offered->words[CPU_EXT_1_EDX] & AMD_REPEATED_FEATURES;
-    return 0;
 }
 
 // Copies the leaves that describe the host's processor, and promise no feature.
@@ -477,11 +484,10 @@ int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *mod
 {
     struct cpu_feature_set offered = cpuid_offered_features(supported, tsc_deadline),
                            features = {0};
-    int r = cpuid_check_model(supported, model, err);
-    if (!r)
-        r = cpuid_choose_features(&offered, model, &features, err);
+    int r = cpuid_check_model(supported, &offered, model, err);
     if (r)
         return r;
+    cpuid_choose_features(&offered, model, &features);
     table->count = 0;
     table->knows_arch_capabilities = supported->knows_arch_capabilities;
     if (model->level == CPU_MODEL_HOST_LEVEL)
@@ -518,25 +524,43 @@ void cpuid_set_apic_id(struct cpuid_table *table, uint32_t apic_id)
 
 // ---- a machine from another host ----
 
-// The features that the machine has and the host lacks, and the host's weaknesses of which the
-// guest doesn't know. A machine that ferry 0.2.0 has started can have features without a name.
-static struct cpu_feature_set cpuid_conflicts(const struct cpuid_table *wanted,
-                                              const struct cpuid_table *supported,
-                                              bool tsc_deadline)
+// Makes the profiles of a running guest and of this host. A machine that ferry 0.2.0 has started
+// can have features without a name. The bits of weaknesses are inverted: a guest that doesn't know
+// of a weakness needs a host that is free of it.
+static void cpuid_make_profiles(const struct cpuid_table *wanted,
+                                const struct cpuid_table *supported, bool tsc_deadline,
+                                struct cpu_profile *guest, struct cpu_profile *host)
 {
-    struct cpu_feature_set want = cpuid_features(wanted), conflicts;
-    struct cpu_feature_set have = cpuid_offered_features(supported, tsc_deadline);
-    for (size_t i = 0; i < CPU_WORDS; i++)
-        conflicts.words[i] = want.words[i] & ~have.words[i];
+    *guest = (struct cpu_profile){.address_bits = cpuid_address_bits(wanted),
+                                  .tsc_khz = wanted->tsc_khz,
+                                  .features = cpuid_features(wanted)};
+    *host = (struct cpu_profile){.address_bits = cpuid_address_bits(supported),
+                                 .tsc_khz = supported->tsc_khz,
+                                 .features = cpuid_offered_features(supported, tsc_deadline)};
+    cpuid_vendor(wanted, guest->vendor);
+    cpuid_vendor(supported, host->vendor);
+    for (size_t i = 0; i < CPU_VENDOR_SIZE - 1; i++) { // the table may be hostile
+        if (!isalnum((unsigned char)guest->vendor[i]))
+            guest->vendor[i] = ' ';
+    }
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
         if (f->kind == CPU_HINT)
-            cpu_feature_put(f, &conflicts, false);
-        if (f->kind == CPU_WEAKNESS)
-            cpu_feature_put(f, &conflicts,
-                            cpu_feature_is_in(f, &have) && !cpu_feature_is_in(f, &want));
+            cpu_feature_put(f, &guest->features, false);
+        if (f->kind == CPU_WEAKNESS) {
+            cpu_feature_put(f, &guest->features, !cpu_feature_is_in(f, &guest->features));
+            cpu_feature_put(f, &host->features, !cpu_feature_is_in(f, &host->features));
+        }
     }
-    if (!wanted->knows_arch_capabilities || !cpuid_has(&want, "arch_capabilities"))
-        conflicts.words[CPU_ARCH_CAPABILITIES] = 0;
+    if (!wanted->knows_arch_capabilities || !cpuid_has(&guest->features, "arch_capabilities"))
+        guest->features.words[CPU_ARCH_CAPABILITIES] = 0;
+}
+
+static struct cpu_feature_set cpuid_conflicts(const struct cpu_profile *guest,
+                                              const struct cpu_profile *host)
+{
+    struct cpu_feature_set conflicts;
+    for (size_t i = 0; i < CPU_WORDS; i++)
+        conflicts.words[i] = guest->features.words[i] & ~host->features.words[i];
     return conflicts;
 }
 
@@ -589,47 +613,50 @@ static int cpuid_check_xsave(const struct cpuid_table *wanted, const struct cpui
     return 0;
 }
 
-static int cpuid_check_vendor(const struct cpuid_table *wanted, const struct cpuid_table *supported,
-                              struct error *err)
-{
-    char theirs[CPU_VENDOR_SIZE], ours[CPU_VENDOR_SIZE];
-    if (strcmp(cpuid_vendor(wanted, theirs), cpuid_vendor(supported, ours)) == 0)
-        return 0;
-    for (char *c = theirs; *c; c++) // the table may be hostile
-        *c = (char)(isalnum((unsigned char)*c) ? *c : ' ');
-    return error_set(err, ENOTSUP,
-                     "the machine's CPU is of another vendor (%s) than this host's (%s)", theirs,
-                     ours);
-}
-
 int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supported,
                 bool tsc_deadline, struct error *err)
 {
-    struct cpu_feature_set conflicts = cpuid_conflicts(wanted, supported, tsc_deadline);
-    int r = cpuid_check_vendor(wanted, supported, err);
-    if (!r)
-        r = cpuid_report_conflict(&conflicts, err);
-    if (!r)
-        r = cpuid_check_xsave(wanted, supported, err);
-    if (!r && cpuid_address_bits(wanted) > cpuid_address_bits(supported))
-        r = error_set(
+    struct cpu_profile guest, host;
+    cpuid_make_profiles(wanted, supported, tsc_deadline, &guest, &host);
+    const struct cpu_feature_set conflicts = cpuid_conflicts(&guest, &host);
+    switch (cpu_profile_compare(&guest, &host)) {
+    case CPU_OTHER_VENDOR:
+        return error_set(err, ENOTSUP,
+                         "the machine's CPU is of another vendor (%s) than this host's (%s)",
+                         guest.vendor, host.vendor);
+    case CPU_LACKS_FEATURE:
+        return cpuid_report_conflict(&conflicts, err);
+    case CPU_NARROW_ADDRESSES:
+        return error_set(
             err, ENOTSUP,
             "the machine's CPU has physical addresses of %u bits, and this host's only of %u",
-            cpuid_address_bits(wanted), cpuid_address_bits(supported));
-    return r;
+            guest.address_bits, host.address_bits);
+    case CPU_OTHER_FREQUENCY:
+        return error_set(
+            err, ENOTSUP,
+            "the guest's TSC runs at %u kHz, this host's at %u kHz, and this processor can't "
+            "scale it, so the other host's has to",
+            guest.tsc_khz, host.tsc_khz);
+    default:
+        return cpuid_check_xsave(wanted, supported, err);
+    }
 }
 
 bool cpuid_reduce_model(const struct cpuid_table *wanted, const struct cpuid_table *supported,
                         bool tsc_deadline, struct cpu_model *model)
 {
-    struct cpu_feature_set conflicts = cpuid_conflicts(wanted, supported, tsc_deadline);
+    struct cpu_profile guest, host;
+    cpuid_make_profiles(wanted, supported, tsc_deadline, &guest, &host);
+    const struct cpu_feature_set conflicts = cpuid_conflicts(&guest, &host);
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
         if (!cpu_feature_is_in(f, &conflicts))
             continue;
         cpu_feature_put(f, &model->added, f->kind == CPU_WEAKNESS);
         cpu_feature_put(f, &model->removed, f->kind != CPU_WEAKNESS);
     }
-    if (cpuid_address_bits(wanted) > cpuid_address_bits(supported))
+    if (guest.address_bits > host.address_bits)
         model->address_bits = cpuid_mappable_bits(supported);
-    return cpuid_check_vendor(wanted, supported, NULL) == 0;
+    if (guest.tsc_khz && host.tsc_khz && !tsc_frequencies_match(guest.tsc_khz, host.tsc_khz))
+        model->tsc_khz = host.tsc_khz;
+    return cpu_profile_compare(&guest, &host) != CPU_OTHER_VENDOR;
 }

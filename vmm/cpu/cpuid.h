@@ -51,8 +51,8 @@ int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *mod
 void cpuid_set_apic_id(struct cpuid_table *table, uint32_t apic_id);
 
 // Checks whether this host can run a machine whose CPUID table `wanted` comes from another host.
-// Compares vendor, features, immunities, XSAVE layout and address width. Returns 0, or -ENOTSUP
-// with a message that names what is missing.
+// Compares vendor, features, immunities, XSAVE layout, address width, and the TSC's frequency if
+// both tables have one. Returns 0, or -ENOTSUP with a message that names what is missing.
 int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supported,
                 bool tsc_deadline, struct error *err);
 // Changes the model from which `wanted` was built, so that cpuid_check() would accept a machine

@@ -1,4 +1,4 @@
-#include "vmm/cpu/cpu_features.h"
+#include "vmm/cpu/features/cpu_features.h"
 
 #include <string.h>
 
