@@ -408,6 +408,33 @@ static int migrate_finish(struct control_client *client, const char *name, int p
     return status == STATUS_OK ? 0 : -ECANCELED;
 }
 
+// Returns when the migration has ended, so that the next one can begin.
+static int migrate_cancel(struct control_client *client, struct error *err)
+{
+    enum { POLL_MS = 10 };
+    const uint64_t end = clock_monotonic_ns() + ACCESS_TIMEOUT_MS * NSEC_PER_MSEC;
+    int r =
+        control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
+    while (!r) {
+        json_auto_t *status = NULL;
+        r = control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
+                                err);
+        if (r == -ECONNRESET ||
+            r == -EPIPE) { // the process of a stopped machine ends with its migration
+            *err = (struct error){0};
+            return 0;
+        }
+        if (r || json_object_get(status, "error"))
+            break;
+        if (clock_monotonic_ns() > end)
+            return error_set(
+                err, ETIMEDOUT,
+                "the migration is cancelled, but hasn't ended yet: --status shows its phase");
+        clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
+    }
+    return r;
+}
+
 // The target ends if ssh does so before the machine has connected to it. Returns 0, or -errno with
 // a message, also if the migration has failed already.
 static int migrate_await_connection(struct control_client *client, struct error *err)
@@ -556,8 +583,7 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
     if (r)
         return r;
     if (o->vm.cancel)
-        r = control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
-                                err);
+        r = migrate_cancel(client, err);
     else if (host_is_cluster(o->to) && ssh_target_is_meant(o->to))
         r = error_set(err, EINVAL,
                       "'%s' means another cluster, but '%s' is a machine of this host: name a host "
@@ -568,7 +594,7 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
     else
         r = migrate_start(dir, name, o, &client, err);
     if (!r && (o->vm.cancel || o->detach) && o->vm.common.format == OUTPUT_JSON)
-        output_name(name, o->detach ? "migrating" : "cancelling", OUTPUT_JSON);
+        output_name(name, o->detach ? "migrating" : "cancelled", OUTPUT_JSON);
     control_client_close(client);
     return r;
 }

@@ -44,6 +44,8 @@ int machine_creation_claim(struct process *p, struct error *err)
     r = runtime_machine_claim(&p->dir, p->config->name, &p->runtime, err);
     if (r)
         return r;
+    if (p->request->incoming)
+        runtime_machine_set_arriving(&p->runtime, true);
     snprintf(p->config->name, sizeof(p->config->name), "%s", p->runtime.name);
     p->log_fd = runtime_machine_open(&p->runtime, "log", O_WRONLY | O_CREAT | O_APPEND, err);
     if (p->log_fd < 0)

@@ -242,6 +242,18 @@ static int machine_launch_check_options(const struct machine_config *options,
                : 0;
 }
 
+static int machine_launch_await_name(const struct start_request *request, const char *name,
+                                     struct error *err)
+{
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, request->runtime_dir, err);
+    if (r)
+        return r;
+    r = runtime_dir_await_receiver(&dir, name, err);
+    runtime_dir_close(&dir);
+    return r;
+}
+
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err)
 {
@@ -261,6 +273,8 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     snprintf(config->name, sizeof(config->name), "%s", offer->name.unchecked);
     if (request->name)
         machine_config_rename(config, request->name);
+    if (request->incoming && machine_launch_await_name(request, config->name, err))
+        return -err->code;
     bool is_known = is_requested || (!request->lease &&
                                      saved_machine_read_same(request->runtime_dir, config, &known));
     // A machine that was temporary here may have become permanent on another host.

@@ -184,6 +184,7 @@ static void on_incoming_started(void *opaque)
 {
     struct process *p = opaque;
     p->started = time(NULL);
+    runtime_machine_set_arriving(&p->runtime, false);
     log_info("the machine was migrated to this host");
     machine_saving_try_record(&p->saving, SAVED_AT_HOME);
     supervisor_notify(p->supervisor, SUPERVISOR_STARTED);

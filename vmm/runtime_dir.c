@@ -171,6 +171,15 @@ static bool lock_is_held(int fd)
     return fcntl(fd, F_OFD_GETLK, &lock) != 0 || lock.l_type != F_UNLCK;
 }
 
+// A machine locks its whole file, and leaves out this byte while it is arriving.
+enum { ARRIVED_BYTE = 1 };
+
+static bool lock_is_of_receiver(int fd)
+{
+    struct flock lock = {.l_type = F_WRLCK, .l_start = ARRIVED_BYTE, .l_len = 1};
+    return lock_is_held(fd) && fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type == F_UNLCK;
+}
+
 // Locks the list of machines. Returns a descriptor, and closing it unlocks the list. Returns -errno
 // on failure. Waits for a while, because processes hold the lock only for moments, unless they were
 // stopped.
@@ -359,6 +368,14 @@ int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
     return r;
 }
 
+void runtime_machine_set_arriving(const struct runtime_machine *machine, bool is_arriving)
+{
+    struct flock lock = {
+        .l_type = is_arriving ? F_UNLCK : F_WRLCK, .l_start = ARRIVED_BYTE, .l_len = 1};
+    // A wrong mark only changes how soon another migration to this name is refused.
+    (void)fcntl(machine->lock_fd, F_OFD_SETLK, &lock);
+}
+
 int runtime_machine_open(const struct runtime_machine *machine, const char *file, int flags,
                          struct error *err)
 {
@@ -456,6 +473,23 @@ static int open_lock(const struct runtime_dir *dir, const char *name)
     int r = lock_fd < 0 ? -errno : lock_fd;
     close(fd);
     return r;
+}
+
+int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, struct error *err)
+{
+    enum { LIMIT_SECONDS = 10, POLL_MS = 10 };
+    const uint64_t end = clock_monotonic_ns() + LIMIT_SECONDS * NSEC_PER_SEC;
+    auto_close int lock_fd = open_lock(dir, name);
+    while (lock_fd >= 0 && lock_is_of_receiver(lock_fd)) {
+        if (clock_monotonic_ns() > end)
+            return error_set(err, EBUSY,
+                             "another migration is still bringing a machine named '%s' to this "
+                             "host: wait for its "
+                             "end, or choose another name",
+                             name);
+        clock_sleep_ns(POLL_MS * NSEC_PER_MSEC);
+    }
+    return 0;
 }
 
 // Removes an empty directory. A start that failed in its sandbox, or was killed before it created

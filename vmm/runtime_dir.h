@@ -60,6 +60,8 @@ struct runtime_machine {
 // -EEXIST if a machine with this name is running, or another -errno; with a message.
 int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
                           struct runtime_machine *machine, struct error *err);
+// Marks the machine as one that a migration is still bringing, or takes the mark away.
+void runtime_machine_set_arriving(const struct runtime_machine *machine, bool is_arriving);
 // Opens a file of the machine. New files have mode 0600. Returns the descriptor, or -errno with a
 // message.
 int runtime_machine_open(const struct runtime_machine *machine, const char *file, int flags,
@@ -85,6 +87,10 @@ void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machi
 // Whether the machine's process is alive: 1 or 0. Returns -ENOENT if there is no such machine, or
 // another -errno if the answer is unknown (no free descriptors, for example).
 int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name);
+// The receiver of a cancelled or failed migration needs a moment to end, and holds the name until
+// then. Waits some seconds while a machine of this name is arriving. Returns 0, or -EBUSY with a
+// message if it still is.
+int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, struct error *err);
 // Calls visit() for each machine in the order of their names, including dead ones, until it returns
 // non-zero. Returns 0, the result of visit(), or -errno with a message.
 int runtime_dir_list(const struct runtime_dir *dir,

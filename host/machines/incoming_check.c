@@ -258,8 +258,11 @@ static int preview_check_name(struct preview *p, struct error *err)
     int r = runtime_dir_open(&dir, runtime_dir, err);
     if (r)
         return r;
+    r = runtime_dir_await_receiver(&dir, name, err);
     const bool runs = runtime_dir_is_alive(&dir, name) == 1;
     runtime_dir_close(&dir);
+    if (r)
+        return r;
     // If the same machine was here before, ignore `runs`: its old process may still be exiting.
     if (saved_machine_read_same(runtime_dir, &p->description.config, &old)) {
         machine_config_free(&old);

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick kvm
+# test: quick kvm processor
 # Weights and caps of a machine that migrates: its settings go along, and can't be changed meanwhile, as the
 # target has its description since the beginning.
 . tests/lib/migration.sh
@@ -15,7 +15,7 @@ says "can't be changed while it migrates" 1 "ferry: cpu: 'm': CPU time can't be 
     at a ferry cpu m --cpu-weight 50
 check "but looked at" setting a '.weight == 300'
 check "cancel" at a ferry migrate m --cancel
-await phase_is a m failed
+check "which has ended it" phase_is a m failed
 says "then it can" 0 "*weight*200*" at a ferry cpu m --cpu-weight 200
 use_fake_ssh
 check "it migrates" at a ferry migrate m b --downtime 10s --timeout 2m
