@@ -11,6 +11,7 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 sys.path.insert(0, os.path.join(os.path.dirname(__file__), "lib"))
+import stand_in  # pylint: disable=wrong-import-position
 from runner import jobs, process, schedule, summary  # pylint: disable=wrong-import-position
 
 QUARANTINE_LIMIT = 10
@@ -148,6 +149,9 @@ def pytest_configure(config):
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     quarantine()
+    hosts = [stand_in.GENERIC, *stand_in.recorded_hosts()]
+    if stand_in.host() not in (None, *hosts):
+        raise pytest.UsageError(f"STAND_IN={stand_in.host()} is no recorded host. They are: {', '.join(hosts)}")
     # With xdist, pytest would end without a message.
     for path in (word.partition("::")[0] for word in config.args):
         if not os.path.exists(path):

@@ -76,7 +76,6 @@ cli-tests: $(CLI_TEST_PROGRAMS) $(LIBRARY_TEST_PROGRAMS)
 test-programs: all unit boot-tests cluster-tests sim defects cli-tests
 check-programs: test-programs linux lab-tests mutants page-if-possible
 	@$(MAKE) --no-print-directory FLAVOUR=asan all unit fuzz
-	@scripts/bochs >/dev/null
 	@env -u MAKEFLAGS scripts/previous-release >/dev/null || echo "no previous release: the tests of upgrades are skipped"
 
 # Debian's Python has Debian's pytest. T holds more options for pytest, as in: make test T='-x -k migrate'
@@ -93,6 +92,7 @@ check: setup-check
 
 soak: setup-soak
 	@$(MAKE) $(PARALLEL) check-programs
+	@scripts/bochs >/dev/null
 	@scripts/deb
 	@$(PYTEST) -m soak $(T)
 

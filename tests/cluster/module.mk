@@ -21,9 +21,10 @@ cluster-tests: $(CLUSTER_TEST_PROGRAMS) $(B)/ferry $(B)/ferryd
 .PHONY: cluster-tests
 
 # Three hosts in namespaces, a machine that migrates, a host that is lost; ends by itself. In the lab where KVM is missing.
+# STAND_IN=HOST runs it with the stand-in for KVM, as that recorded host.
 demo: setup-demo
 	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd $(B)/guest/testguest.elf cluster-tests
-	@if [ -r /dev/kvm ] && [ -w /dev/kvm ]; then exec tests/cluster/demo.sh; fi; \
+	@if [ -n "$(STAND_IN)" ] || { [ -r /dev/kvm ] && [ -w /dev/kvm ]; }; then exec tests/cluster/demo.sh; fi; \
 	if [ -t 0 ] && [ -t 1 ]; then terminal=--shell; fi; \
 	echo "no usable /dev/kvm here: in the lab, a KVM host in emulation"; \
 	scripts/setup lab && exec scripts/lab $$terminal --memory 4G -- tests/cluster/demo.sh

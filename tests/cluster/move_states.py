@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-# test: check namespaces leases cpu
-# test[all]: soak namespaces leases cpu limit=2400 -- --all
+# test: check kvm namespaces leases cpu
+# test[all]: soak kvm namespaces leases cpu limit=2400 -- --all
 """move_states: migrations by the cluster that fail at each state of their record.
 
     tests/cluster/move_states.py [--all] [--only WORDS] [--clusters N]

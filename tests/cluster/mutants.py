@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-# test: soak namespaces leases cpu limit=1800
-# test[sound]: soak namespaces leases cpu limit=1800 -- --sound
+# test: soak kvm namespaces leases cpu limit=1800
+# test[sound]: soak kvm namespaces leases cpu limit=1800 -- --sound
 """mutants: hosts with real processes notice when one rule after another is broken.
 
     tests/cluster/mutants.py [--runs N] [--only NAME]... [--sound] [--random N]

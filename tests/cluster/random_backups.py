@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# test: soak namespaces leases limit=3600 -- --seed 200 --runs 4 --steps 50 --without restore_cluster,leave
+# test: soak kvm namespaces leases limit=3600 -- --seed 200 --runs 4 --steps 50 --without restore_cluster,leave
 """The model of a cluster's disks (random_disks.py), with backups. restic restores each one with the model's contents, and stops,
 starts, snapshots and migrations leave the next one incremental."""
 

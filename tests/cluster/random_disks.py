@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-# test: check namespaces leases -- --steps 20 --shrink 0 --without restore_cluster,leave,reboot,fail_return
-# test[long]: soak namespaces leases limit=3600 -- --seed 100 --runs 8 --steps 60
+# test: check kvm namespaces leases -- --steps 20 --shrink 0 --without restore_cluster,leave,reboot,fail_return
+# test[long]: soak kvm namespaces leases limit=3600 -- --seed 100 --runs 8 --steps 60
 """The model of a cluster's disks: the commands that touch a disk, in random order, on two hosts. The rules:
 
 - Each disk and each snapshot has the model's contents, until the user deletes it. That includes detached disks.

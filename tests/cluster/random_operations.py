@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# test: soak namespaces leases cpu limit=1200 -- --seconds 600
+# test: soak kvm namespaces leases cpu limit=1200 -- --seconds 600
 """random_operations: hours of what people do with a cluster, while what can break breaks.
 
     tests/cluster/random_operations.py [--seconds N] [--seed S]

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak namespaces leases limit=900
+# test: soak kvm namespaces leases limit=900
 # Machines of a cluster whose disk is an image of a real Ceph cluster: migrated, and started elsewhere after their host is
 # lost.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Backups of a cluster's machines: passwords, schedules, restores, and the loss of a host with local disks.
 security=
 . tests/lib/hosts.sh

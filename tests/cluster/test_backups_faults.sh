@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak namespaces
+# test: soak kvm namespaces
 # Backups in a cluster with a client host: tenants, backups from elsewhere, and jobs that fail.
 security=
 . tests/lib/hosts.sh

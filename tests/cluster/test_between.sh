@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # Machines migrate between two clusters, with their disks: berlin is host 1, and paris is host 2. Only the ports for
 # clients are open between them.
 security=

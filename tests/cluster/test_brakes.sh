@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak namespaces leases
+# test: soak kvm namespaces leases
 # The leader changes three times, and most hosts can't renew their leases meanwhile, as in a cluster whose leader can't keep up
 # with its handshakes. None is fenced, unless an operator says so.
 security=

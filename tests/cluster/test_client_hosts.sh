@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Client hosts: no log, no store, machines like on others. They migrate between two of them, survive the member
 # that their host talks to, stop when their host is cut off, and what such a host may not do is refused.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # Clones of a cluster's machines. The first guest compares its disk with what it has written, so it fails if a clone's
 # memory and disk aren't of the same moment, or if two machines share a disk.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak namespaces
+# test: soak kvm namespaces
 # A tenant's quota holds when two hosts are asked for 100 clones each, at the same time.
 security=
 . tests/lib/hosts.sh

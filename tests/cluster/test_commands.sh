@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # ferry exec, cp and freezing with ferry-guest in a cluster: a command follows its machine.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm processor namespaces leases
 # The demonstration does what it says.
 . tests/lib/test.sh
 # On a terminal, so that the table is drawn too.

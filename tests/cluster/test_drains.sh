@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # The target of a migration leaves, is drained, can't start the machine, or can't be reached.
 failure_points=yes
 . tests/lib/hosts.sh

@@ -1,6 +1,6 @@
 #!/bin/sh
-# test: check namespaces leases
-# test[3.5]: soak namespaces leases FERRY_TEST_ETCD=trixie
+# test: check kvm namespaces leases
+# test[3.5]: soak kvm namespaces leases FERRY_TEST_ETCD=trixie
 # A cluster whose data is in etcd: login, lost members, compaction, a full store, a state from the past, and the
 # way from one store to the other and back.
 security=

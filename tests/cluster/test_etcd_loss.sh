@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # etcd answers slowly, and later loses its last changes. A lost host's machines return all the same, and no
 # machine runs twice.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # The failsafe mode: etcd is down, and machines continue while all hosts confirm each other. When one host is
 # silent, they stop in time.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A host that has booted never takes the silence of the others for a power failure. After a real one, most hosts start by
 # themselves, and a single one waits for a person.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A host reaches the other heartbeat, but no store, and runs on confirmations. Its machine starts nowhere else when a copy of
 # the host starts, nor when etcd loses the machine's start.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # A client host gets only its own part of the records, and never takes that for all of them.
 security=
 . tests/lib/hosts.sh

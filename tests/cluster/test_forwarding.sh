@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # Connections through `--net user` survive migrations in a cluster, and a drain ends the forwarding after its time.
 security=
 . tests/lib/hosts.sh

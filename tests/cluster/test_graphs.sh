@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Each host has the graphs of the others while those answer, and says so when one is lost.
 security=
 . tests/lib/hosts.sh

@@ -1,6 +1,6 @@
 #!/bin/sh
-# test: check namespaces leases
-# test[etcd]: soak namespaces leases alone FERRY_TEST_STORE=etcd
+# test: check kvm namespaces leases
+# test[etcd]: soak kvm namespaces leases alone FERRY_TEST_STORE=etcd
 # Machines run on while ferryd is dead or hangs, while the heartbeat is replaced, and while the store is down. An operator
 # revokes a lease, and changes the lease's times.
 security=

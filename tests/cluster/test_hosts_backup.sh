@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A cluster is saved, loses its majority, and comes back out of the backup as another generation.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # The cluster from another machine: `ferry vm` and `ferry cluster` by TLS with a client's certificate, what
 # that is good for and what not, and who is turned away.
 security=

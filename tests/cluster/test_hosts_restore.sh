@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A cluster is restored while machines without a deadline run on. Since the backup, host 3 has joined, and a machine has left for
 # paris, which is host 4. Host 5 is a new computer that takes the name of host 2.
 security=

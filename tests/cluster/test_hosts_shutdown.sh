@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A host shuts down: its machines migrate first, if --drain-at-shutdown is set, or are stopped and start on other hosts.
 # After its next boot it takes machines again.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Two hosts and a witness: the witness votes and runs no machines, and either host may fail.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # Hosts get images from each other: one download, lost holders, a holder that lies, a full disk.
 security=
 . tests/lib/hosts.sh

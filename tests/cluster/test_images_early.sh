@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # A machine starts before its image has arrived. Its guest reads only the image, and keeps what it writes.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces alone
+# test: soak namespaces alone
 # An image reaches 16 hosts, though one holder lies, packets are lost, and hosts fail meanwhile: the first holder, the
 # store's leader, and receivers. SEED chooses these.
 security=

@@ -1,6 +1,6 @@
 #!/bin/sh
-# test: quick namespaces leases
-# test[etcd]: soak namespaces leases FERRY_TEST_STORE=etcd
+# test: quick kvm namespaces leases
+# test[etcd]: soak kvm namespaces leases FERRY_TEST_STORE=etcd
 # Machines of a cluster of three hosts: made, found again, restarted, and started elsewhere when their
 # host is lost. Execution traces show whether any ran twice.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # `ferry vm stats`, pause, snapshot, cpu and similar commands: from any host and from a client, while machines migrate and
 # hosts are lost.
 security=

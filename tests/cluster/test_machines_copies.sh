@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Only one copy of a disk in a local pool ever counts, wherever a migration is cut, and whichever host an operator names.
 failure_points=yes
 . tests/lib/hosts.sh

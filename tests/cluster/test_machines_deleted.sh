@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Machines that are deleted while a host with their memory is lost: the name is free at once, and the
 # tombstone stays until that host has ended what it had, or was removed from the cluster.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # A cluster knows each disk by its identity and state. It starts no machine from another file, and deletes no file in doubt.
 security=
 failure_points=yes

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # What people follow: events by revision, from any host and also afterwards; logs and consoles.
 . tests/lib/hosts.sh
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # The console and the logs of a machine on another host, from a host and from a machine that is none.
 security=
 . tests/lib/hosts.sh

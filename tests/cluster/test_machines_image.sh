@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Machines from an image: the host that starts one downloads the image, and later ones need only the machine's disk.
 security=
 . tests/lib/hosts.sh

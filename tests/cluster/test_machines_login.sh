@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # `ferry vm ssh` and `ferry vm cp`: to a machine on any host, from a host and from a client that is none. An SSH server on
 # the machine's host stands in for the guest's.
 security=

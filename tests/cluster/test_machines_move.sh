@@ -1,6 +1,6 @@
 #!/bin/sh
-# test: check namespaces leases
-# test[etcd]: soak namespaces leases FERRY_TEST_STORE=etcd
+# test: check kvm namespaces leases
+# test[etcd]: soak kvm namespaces leases FERRY_TEST_STORE=etcd
 # Machines that the cluster migrates while they run: there and back, with a disk, and with a side that dies.
 . tests/lib/hosts.sh
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # A named network of two hosts: the cluster's machines run only where it is, and reach each other by name wherever they are.
 . tests/lib/hosts.sh
 skip_all_without_taps

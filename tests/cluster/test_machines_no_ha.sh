@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Machines without a deadline (--no-ha): they run on when their host doesn't answer, are taken up
 # again when it does, and start elsewhere only after a person has declared them or it dead.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm processor namespaces
 # What machines ask of their hosts: labels, pools, nets, CPU models, rules; and what explain says.
 . tests/lib/hosts.sh
 
@@ -35,8 +35,8 @@ on 1 vm create nowhere --kernel "$guest" --memory 64M --host-label moon >/dev/nu
 check "one that no host suits waits, and says why" await pending_for nowhere label
 on 1 vm explain nowhere >"$work/output"
 check "explain says it of each host" test "$(grep -c "^h[123] .*label.*moon" "$work/output")" = 3
-# Only processors of AMD from before 2017 have it.
-on 1 vm create model --kernel "$guest" --memory 64M --append test=idle --cpu x86-64-v2,+tbm >/dev/null
+# Only processors of AMD from before 2017 have TBM, and none of those has AVX-512.
+on 1 vm create model --kernel "$guest" --memory 64M --append test=idle --cpu common,+tbm,+avx512f >/dev/null
 check "one whose CPU feature no host has waits too" await pending_for model CPU
 common=$(LD_PRELOAD=$stand_in "$ferry" cpu-model)
 check "the default is the hosts' common model" test "$(machine_field fast description.cpu)" = "$common"

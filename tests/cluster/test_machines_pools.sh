@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Machines get new disks in the hosts' storage pools, and their deletion removes them: in a directory, and in a volume group
 # of LVM that only one host has. The group is one of tests/machine/cli/lvm_stand_in.sh.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # Migrations beyond the limit wait, say why, and can be called off; a drain that
 # can't empty its host says why and ends.
 . tests/lib/hosts.sh

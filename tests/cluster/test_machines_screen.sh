@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # The screen of a cluster's machine, from other hosts and from clients: rights, the audit, and a migration. The test guest
 # draws nothing and takes no keys. tests/machine/devices/screen.sh has a guest that does.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # Hosts without shared storage: one serves its disks to the others, and machines migrate with them.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # Named snapshots of a cluster's machines. The guest writes to its disk all the time, and compares what it has written.
 # So it fails if its memory and its disk aren't of the same moment.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # What the cluster counts for its machines: all the time in which one ran, once, over a migration, a
 # lost host and a deletion; exact hours of past months; and nothing after the deletion.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces alone
+# test: soak namespaces alone
 # So many client hosts that they need more than 1,024 connections. One of them can't take those of the others.
 # They all start at once, and don't flood a leader that is slow. Their threads would starve other tests.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # The port for monitors: its text is Prometheus' (promtool has a word, too), says
 # what is true, and does so without a majority; what it isn't for is refused.
 security=

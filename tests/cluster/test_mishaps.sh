@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # What guests notice of lost links and lost hosts (docs/guide/mishaps.md). The argument is the length of the outage, in
 # seconds.
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # A cluster's networks: addresses and names in the records, a host that joins later, hostile guests, ports, tenants, uplinks.
 security=
 . tests/lib/cluster_networks.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A cluster's network has no special host: each one is drained, and one loses its power. `ferry net check` finds broken links.
 security=
 . tests/lib/cluster_networks.sh

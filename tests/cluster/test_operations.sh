@@ -1,5 +1,5 @@
 #!/bin/bash
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # Operations: every host knows what has become of a change, also after the loss of the one that began it, and a
 # repeated request has no further effect.
 . tests/lib/hosts.sh

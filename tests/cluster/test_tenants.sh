@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # Tenants: names of their own, limits that simultaneous requests can't exceed, tokens, certificates, and the audit.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: soak namespaces
+# test: soak kvm namespaces
 # A tenant can't fill the members' memory by changing one large machine again and again.
 security=
 . tests/lib/hosts.sh

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # A tenant lies in each member of each method. No file, port or limit of the host changes, and nothing of other
 # tenants. The rules about records hold for each method that writes one.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # A cluster of the previous release is upgraded host by host, while machines run, migrate, start and end. Hosts and
 # machines of both versions work together, in both directions.
 security=

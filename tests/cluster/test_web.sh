@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases
+# test: check kvm namespaces leases
 # The API over HTTPS: who gets in, what requests and answers look like, the files of the page, a new
 # certificate, and clients that are slow or too many.
 security=

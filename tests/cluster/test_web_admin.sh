@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # What the web page does for administrators, over HTTPS: devices, the numbers of the last week, tokens for new
 # hosts, and backups.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick namespaces
+# test: quick kvm namespaces
 # Whoever takes over the web server's front process reaches no key, no file, and no method beyond the tokens that
 # clients send. The process starts again when it dies, and ends with ferryd.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # What lasts or changes all the time, over HTTPS: events from any host without gaps, and live
 # numbers of machines on other hosts.
 security=

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces
+# test: check kvm namespaces
 # The page and the API behind nginx, HAProxy and Apache, with the configurations of docs/guide/web.md.
 security=
 . tests/lib/hosts.sh

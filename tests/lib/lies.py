@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 
+import stand_in
 from model import Wrong
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -59,8 +60,7 @@ class Hosts:
         self.work, self.secret, self.given = work, work / "private/secret", set()
         os.environ.update(PATH=f"{work}:{ROOT}/build:{os.environ['PATH']}", FERRY_CLUSTER="none", FERRY_IMAGE_DIR=f"{work}/images")
         os.environ.pop("FERRY_DATA_DIR", None)
-        if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-            os.environ["LD_PRELOAD"] = str(ROOT / "build/tests/kvm/stand_in.so")
+        os.environ.update(stand_in.environment())
         (work / "ssh").write_text(SSH)
         (work / "ssh").chmod(0o755)
         (work / "files").mkdir()

@@ -11,6 +11,7 @@ import struct
 import subprocess
 import time
 
+import stand_in
 from model import Wrong
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -74,8 +75,7 @@ class Host:
         self.environment = {"HOST_PID": str(self.init.pid), "HOME": str(self.home), "FERRY_DATA_DIR": str(path),
                             "FERRY_RUNTIME_DIR": str(self.runtime), "FERRY_CLUSTER": "none",
                             "PATH": f"{self.work}:{self.programs}:/usr/bin:/bin"}
-        if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-            self.environment["LD_PRELOAD"] = str(ROOT / "build/tests/kvm/stand_in.so")
+        self.environment.update(stand_in.environment())
         exports = (f"export {name}={shlex.quote(value)}\n" for name, value in self.environment.items())
         (self.work / f"{self.name}.login").write_text("".join(exports))
 

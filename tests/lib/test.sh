@@ -8,7 +8,7 @@
 #   invariant NAME COMMAND...              the same as check, for what no slow computer can excuse
 #   says NAME STATUS PATTERN COMMAND...    the command ends with this status, and its output matches the shell pattern
 #   subtests COMMAND...                    the command, which prints TAP itself, succeeds
-#   await COMMAND...                       repeats the command until it succeeds. A timeout fails the script
+#   await COMMAND...                       repeats the command until it succeeds. A timeout ends the script
 #   ok NAME, not_ok NAME [DETAIL]..., skip NAME REASON, skip_all NAME REASON
 #   not COMMAND...                         the command fails
 #   passing                                whether nothing has failed so far
@@ -40,14 +40,17 @@ PATH=$build:$root/tests/lib/bin:$PATH:/usr/sbin:/sbin
 work=$(mktemp -d "${TMPDIR:-/tmp}/ferry-test.XXXXXX") || exit 1
 export FERRY_IMAGE_DIR="$work/images" XDG_CONFIG_HOME="$work/config" XDG_DATA_HOME="$work/data"
 export FERRY_LOGOUT_CHECK=off # on a desktop, each start would print a warning
-# The library of the stand-in for KVM, if this computer needs it.
-stand_in=
-{ [ -r /dev/kvm ] && [ -w /dev/kvm ]; } || stand_in=$root/build/tests/kvm/stand_in.so
+# The library of the stand-in for KVM, if this computer needs it, or if STAND_IN names a recorded host.
+stand_in=$root/build/tests/kvm/${STAND_IN:-generic}/stand_in.so
+if [ -z "${STAND_IN:-}" ] && [ -r /dev/kvm ] && [ -w /dev/kvm ]; then
+    stand_in=
+fi
 
 # Failures are kept in files, so that those in subshells count, too.
 test_state=$(mktemp -d "$work-state.XXXXXX") || exit 1
 test_count=0
 test_finished=
+test_is_ending=
 test_cleanup=
 
 # ---- results ----
@@ -77,8 +80,16 @@ test_take_timeouts() {
     rm "$test_state/timeouts"
 }
 
+test_has_timed_out() { [ -e "$test_state/has_timed_out" ]; }
+
 test_report_timeouts() {
     [ ! -e "$test_state/timeouts" ] || not_ok "a wait has timed out" "$(test_take_timeouts)"
+}
+
+# What follows a wait builds on it. So a script ends at the first check after a timeout.
+test_begin_check() {
+    test_report_timeouts
+    ! test_has_timed_out || [ -n "$test_is_ending" ] || exit 1
 }
 
 # ---- checks ----
@@ -87,7 +98,7 @@ test_report_timeouts() {
 check() {
     local check_name="$1" check_status=0 check_output
     shift
-    test_report_timeouts
+    test_begin_check
     test_count=$((test_count + 1))
     check_output=$test_state/output$test_count
     "$@" >"$check_output" 2>&1 || check_status=$?
@@ -120,7 +131,7 @@ subtests() { "$@" || not_ok "$1 succeeds" "$* ended with status $?"; }
 says() {
     local says_name="$1" says_wanted="$2" says_pattern="$3" says_status=0
     shift 3
-    test_report_timeouts
+    test_begin_check
     says_output=$("$@" 2>&1 </dev/null) || says_status=$?
     # shellcheck disable=SC2254 # the pattern is meant as one
     case $says_output in
@@ -147,16 +158,18 @@ test_read_clock() { IFS=. read -r test_now _ </proc/uptime; }
 
 await() {
     local await_limit="$await_seconds" await_start await_output await_pause=0.03
-    # After a failure, more waits usually fail. They shouldn't take long.
-    passing || await_limit=$((await_limit / 10))
     test_count=$((test_count + 1))
     await_output=$test_state/output$test_count
     test_read_clock
     await_start=$test_now
     until "$@" >"$await_output" 2>&1; do
+        ! test_has_timed_out || [ -n "$test_is_ending" ] || return 1
+        # After a failure of this script, or of several tests of the run, waits usually fail. They shouldn't take long.
+        { passing && [ ! -e "${FERRY_TEST_MANY_FAILED:-}" ]; } || await_limit=$((await_seconds / 10))
         test_read_clock
         if [ $((test_now - await_start)) -ge "$await_limit" ]; then
             { echo "not so within $await_limit s: $*" && tail -n 10 "$await_output"; } >>"$test_state/timeouts"
+            : >"$test_state/has_timed_out"
             return 1
         fi
         sleep $await_pause
@@ -192,8 +205,9 @@ skip_all_without_taps() { [ -w /dev/net/tun ] || skip_all "machines with taps" "
 test_end() {
     local end_status=$?
     trap '' INT TERM HUP
+    test_is_ending=yes
     test_report_timeouts
-    [ -n "$test_finished" ] || not_ok "the script reaches its end" "it ended with status $end_status"
+    [ -n "$test_finished" ] || test_has_timed_out || not_ok "the script reaches its end" "it ended with status $end_status"
     end_status=0
     passing || end_status=1
     eval "$test_cleanup" 2>/dev/null

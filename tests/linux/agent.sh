@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux boot=devices
+# test: check linux slow-in-lab boot=devices
 # Debian's QEMU guest agent in stock Linux: commands, addresses, file systems that are frozen and thawed.
 . tests/lib/linux.sh
 

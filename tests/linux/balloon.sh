@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux boot=devices
+# test: check linux slow-in-lab boot=devices
 # Stock Linux and the balloon: memory goes to the host when it is asked for and when it is free, and comes back.
 . tests/lib/linux.sh
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux smp boot=smp
+# test: check linux slow-in-lab smp boot=smp
 # Stock Linux ends as it should: `ferry stop` presses the power button, which the guest hears and obeys; a reboot
 # starts it again, or ends the machine where that was asked for.
 . tests/lib/linux.sh

@@ -2,6 +2,7 @@
 # test: none
 # Machines that boot from a disk, by UEFI and by BIOS, with unmodified firmware. They reboot, and they are saved, restored
 # and migrated while firmware or boot loader runs. tests/linux/firmware_lab.sh starts this in the lab.
+# With the argument "image", only the first part runs.
 . tests/lib/migration.sh
 . tests/lib/boot_phases.sh
 
@@ -11,6 +12,25 @@ presses_enter() { # HOST NAME
     printf '\n' | socat -u - "UNIX-CONNECT:$work/$1/$2/console.sock"
     shows "$1" "$2" 'ferry-loader: starting'
 }
+
+# ---- an image ----
+# Its kernel starts directly. Its boot loader chooses the next one.
+FERRY_IMAGE_DIR=$work/images
+export FERRY_IMAGE_DIR
+uuids() { console a image | sed -n 's/.*ferry-guest: uuid=//p' | sort -u | wc -l; }
+ferry image import -q build/disks/uefi.img --name disk >/dev/null
+cp build/disks/uefi.img.boot-files "$(dirname "$(ferry image ls --format json | jq -r '.[0].path')")/boot-files"
+at a ferry run disk --name image --memory 256M --net none --no-wait >/dev/null
+check "the kernel of an image starts" await shows a image 'ferry-guest: started directly'
+check "without firmware" [ "$(console a image | grep -c ferry-loader)" = 0 ]
+check "after its reboot the boot loader starts" await shows a image 'ferry-loader: waiting'
+check "a disk is added while the boot loader uses the first one" at a ferry device add image --disk "$work/added,size=1M"
+check "the boot loader continues" await presses_enter a image
+check "by UEFI" await shows a image 'ferry-guest: booted by UEFI'
+check "the machine has the same UUID in both" [ "$(uuids)" = 1 ]
+explain a image
+at a ferry kill image >/dev/null
+[ "${1:-}" != image ] || finish
 
 cp build/disks/installed.img "$work/uefi.img"
 cp build/disks/bios.img "$work/bios.img"
@@ -58,22 +78,4 @@ check "which continues" await presses_enter b bios
 check "it starts Linux" await shows b bios 'ferry-guest: booted by BIOS'
 check "which switches the machine off" await ended b bios
 explain b bios
-
-# ---- an image ----
-# Its kernel starts directly. Its boot loader chooses the next one.
-FERRY_IMAGE_DIR=$work/images
-export FERRY_IMAGE_DIR
-uuids() { console a image | sed -n 's/.*ferry-guest: uuid=//p' | sort -u | wc -l; }
-ferry image import -q build/disks/uefi.img --name disk >/dev/null
-cp build/disks/uefi.img.boot-files "$(dirname "$(ferry image ls --format json | jq -r '.[0].path')")/boot-files"
-at a ferry run disk --name image --memory 256M --net none --no-wait >/dev/null
-check "the kernel of an image starts" await shows a image 'ferry-guest: started directly'
-check "without firmware" [ "$(console a image | grep -c ferry-loader)" = 0 ]
-check "after its reboot the boot loader starts" await shows a image 'ferry-loader: waiting'
-check "a disk is added while the boot loader uses the first one" at a ferry device add image --disk "$work/added,size=1M"
-check "the boot loader continues" await presses_enter a image
-check "by UEFI" await shows a image 'ferry-guest: booted by UEFI'
-check "the machine has the same UUID in both" [ "$(uuids)" = 1 ]
-explain a image
-at a ferry kill image >/dev/null
 finish

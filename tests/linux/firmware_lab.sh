@@ -1,5 +1,6 @@
 #!/bin/sh
-# test: check lab limit=1200
+# test: soak lab limit=1200
+# test[image]: check lab -- image
 # Makes the disks of tests/linux/firmware.sh, and runs it in the lab with the system's firmware.
 mkdir -p build/disks
 export MTOOLS_SKIP_CHECK=1
@@ -11,4 +12,4 @@ cp build/disks/uefi.img build/disks/installed.img &&
 # The lab has two CPUs, because a machine has two vCPUs. With one, the whole lab has hung in a guest's loop of PAUSE.
 exec scripts/lab --timeout 1500 --memory 4G --file /usr/share/OVMF --file /usr/share/seabios/bios-256k.bin \
     --file build/disks/uefi.img --file build/disks/uefi.img.boot-files --file build/disks/installed.img --file build/disks/bios.img \
-    --file "$(command -v ssh-keygen)" --file /etc/passwd -- tests/linux/firmware.sh
+    --file "$(command -v ssh-keygen)" --file /etc/passwd -- tests/linux/firmware.sh "$@"

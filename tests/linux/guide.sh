@@ -19,7 +19,7 @@ PATH=$build:${PATH#*/tests/lib/bin:}
 unset XDG_CONFIG_HOME XDG_DATA_HOME
 
 # The commands of a page run in shells of their own, which read this file first.
-{ echo "test_state=$test_state test_count=0 await_seconds=180" && declare -f await passing test_read_clock; } >"$work/functions"
+{ echo "test_state=$test_state test_count=0 await_seconds=180" && declare -f await passing test_has_timed_out test_read_clock; } >"$work/functions"
 cat >>"$work/functions" <<'END'
 guest_is_ready() { ferry logs "$1" | grep -q "'exit' or Ctrl-D"; }
 word() {

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check linux smp network boot=smp
+# test: check linux slow-in-lab smp network boot=smp
 # Stock Linux uses every virtio device: its own drivers read, write, verify, discard and transfer, by two vCPUs.
 . tests/lib/machine.sh
 tap=ferry$$

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check namespaces leases cpu
+# test: check kvm namespaces leases cpu
 # The web page in Chromium with a real cluster: a machine is created, used, migrated, and survives the loss of its host.
 security= # with certificates
 . tests/lib/hosts.sh

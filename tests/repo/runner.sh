@@ -48,6 +48,27 @@ check "nothing else is, and the last line counts the checks" test "$(tail -n 1 o
 check "a failure in quarantine is named" printed "^QUARANTINED tests/rare.sh"
 check "a process that a test leaves is ended" not kill -0 "$(cat daemon)"
 says "a script that fails has the status 1" 1 "not ok - one*" tests/check.sh
+check "a broken product shortens the waits of the other tests" printed "^4 tests have failed"
+script set_up quick 'await_seconds=0; await false; await_seconds=600; await false; check one touch went_on; finish'
+says "a script ends after a wait has timed out" 1 "not ok - a wait has timed out*within 0 s: false" tests/set_up.sh
+check "before its next check" test ! -e went_on
+script impatient quick 'await_seconds=9; await false; finish'
+says "when many tests have failed, it waits less" 1 "*within 0 s*" env FERRY_TEST_MANY_FAILED="$work/output" tests/impatient.sh
+rm tests/*.sh
+
+# ---- what runs the guests ----
+
+script guests "quick kvm processor" 'check one test "$stand_in" = "$PWD/build/tests/kvm/${STAND_IN:-generic}/stand_in.so"; finish'
+script no_guests quick 'check one test -z "$STAND_IN"; finish'
+STAND_IN=generic
+export STAND_IN
+check "a test that depends on the processor runs as each recorded host" run_tests -n 0
+check "the summary names a recorded host" printed "^Guests ran on the stand-in as the host 'partial-epyc' in 1 test\.$"
+check "and the one that the user has chosen" printed "^Guests ran on the stand-in as the host 'generic' in 1 test\.$"
+STAND_IN=mistyped
+check "an unknown host fails the run" not run_tests -n 0
+check "and the known ones are named" printed "They are: generic, .*partial-epyc"
+unset STAND_IN
 rm tests/*.sh
 
 # ---- repeats ----
@@ -83,6 +104,7 @@ check "a test is repeated when the lab has died" printed "^REPEATED tests/lab_di
 check "but not if it had failed before" fails lab_too_late
 check "the summary counts the repeats" printed " 2 repeats"
 check "the others have passed" test "$(grep -c '^\[.*\] ok ' output)" = 4
+check "the summary counts the tests in the lab" printed "^Guests ran in the lab in 4 tests"
 check "tests share a boot of the lab" test "$(wc -l <boots)" = 3
 
 echo 'tests/cluster/random_runs.py::random_runs unknown' >tests/quarantine

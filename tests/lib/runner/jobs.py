@@ -14,6 +14,8 @@ import re
 import shlex
 import subprocess
 
+import stand_in
+
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 TIMES = ROOT / "tests/times.tsv"
 HEAD = re.compile(r"(?:#|//) test(?:\[([\w.-]+)\])?:(.*)")
@@ -27,8 +29,10 @@ TIERS = {
 }
 NEEDS = {
     "kvm": "runs the test guest, with KVM or with the stand-in for it",
+    "processor": "depends on the host's processor, so `make check` repeats it with the stand-in as each recorded host",
     "real-kvm": "runs the test guest with KVM, or else in the lab",
     "linux": "runs stock Linux with a KVM that can do that, or else in the lab",
+    "slow-in-lab": "takes minutes in the lab, so it is part of `make soak` where it needs the lab",
     "in-lab": "always runs in the lab",
     "smp": "needs two CPUs in the lab",
     "lab": "starts the lab or QEMU itself",
@@ -52,17 +56,17 @@ class HeadError(Exception):
     """A file's line "# test:" is wrong or missing."""
 
 
-def kvm_is_usable():
-    return os.access("/dev/kvm", os.R_OK | os.W_OK)
-
-
 @functools.cache
-def kvm_runs_linux():
-    """Some hosts that are guests themselves only emulate ring 0, and can't run stock kernels."""
-    if not kvm_is_usable() or not (ROOT / "build/ferry").exists() or not (ROOT / "build/linux/vmlinuz").exists():
+def kvm_is_full():
+    """Some hosts that are guests themselves have a partial KVM. It emulates ring 0, and can't run stock kernels."""
+    if not stand_in.kvm_is_usable() or not (ROOT / "build/ferry").exists():
         return False
     doctor = subprocess.run([ROOT / "build/ferry", "doctor", "--format", "json"], capture_output=True, check=False)
     return json.loads(doctor.stdout or "{}").get("ring0_native") is True
+
+
+def kvm_runs_linux():
+    return (ROOT / "build/linux/vmlinuz").exists() and kvm_is_full()
 
 
 @functools.cache
@@ -91,8 +95,19 @@ class Job:
 
     @property
     def in_lab(self):
-        return ("in-lab" in self.needs or ("real-kvm" in self.needs and not kvm_is_usable())
+        return ("in-lab" in self.needs or ("real-kvm" in self.needs and not stand_in.kvm_is_usable())
                 or ("linux" in self.needs and not kvm_runs_linux()))
+
+    @property
+    def where_guests_run(self):
+        """Where this test's guests run, in words for the summary. None if it has no guests."""
+        if self.in_lab or "lab" in self.needs:
+            return "in the lab"
+        if not self.needs & {"kvm", "real-kvm", "linux"}:
+            return None
+        if "kvm" in self.needs and (host := stand_in.host({**os.environ, **self.environment})):
+            return f"on the stand-in as the host '{host}'"
+        return "on this computer's full KVM" if kvm_is_full() else "on this computer's partial KVM"
 
     @property
     def shared_boot(self):
@@ -112,6 +127,8 @@ class Job:
     def command(self):
         build = "build/asan" if "sanitizers" in self.needs else "build"
         variables = dict(self.environment)
+        if "kvm" in self.needs and not self.in_lab and os.environ.get("STAND_IN"):
+            variables.setdefault("STAND_IN", os.environ["STAND_IN"])
         if not self.path.endswith(".c"):
             words = [self.path]
             if "sanitizers" in self.needs:
@@ -146,6 +163,8 @@ def parse_head(path, variant, text):
         job.limit *= BACKGROUND_PATIENCE
     if job.tier == "quick" and job.in_lab:
         job.tier = "check"
+    if "slow-in-lab" in job.needs and job.in_lab:
+        job.tier = "soak"
     return None if tier == "none" else job
 
 
@@ -163,6 +182,8 @@ def jobs_of(path):
     jobs = [job for head in heads if (job := parse_head(path, *head))]
     if file.match("tests/unit/test_*.c"):
         jobs += [dataclasses.replace(job, name="asan", tier="check", needs=job.needs | {"sanitizers"}) for job in jobs[:1]]
+    jobs += [dataclasses.replace(job, name=f"as-{host}", tier="check", environment={**job.environment, "STAND_IN": host})
+             for job in jobs if "processor" in job.needs for host in stand_in.recorded_hosts()]
     if len({job.name for job in jobs}) != len(jobs):
         raise HeadError(f"{path}: two lines '# test' have the same variant")
     return jobs

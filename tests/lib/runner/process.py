@@ -28,7 +28,8 @@ LAB_DIED = re.compile(r"\s*(?:#\s*)?lab: lab\d+ (?:died|did not)")
 LAB_END = re.compile(r"^@end (\d+)\n", re.M)
 
 # No test depends on other variables of its caller.
-PASSED_ON = re.compile(r"HOME|USER|LOGNAME|XDG_CACHE_HOME|KEEP|VERBOSE|LAB_HOST_KERNEL|LAB_VERBOSE|KVM_UNIT_TESTS|(?i:\w+_proxy)")
+PASSED_ON = re.compile(r"HOME|USER|LOGNAME|XDG_CACHE_HOME|KEEP|VERBOSE|LAB_HOST_KERNEL|LAB_VERBOSE|KVM_UNIT_TESTS|"
+                       r"FERRY_TEST_MANY_FAILED|(?i:\w+_proxy)")
 BACKGROUND_NICENESS = 15
 PR_SET_CHILD_SUBREAPER = 36
 POLL_SECONDS = 0.2

@@ -1,6 +1,8 @@
 """Prints a line for each test that ends, and the summary. A test has many checks; the last line counts those."""
 
+import collections
 import contextlib
+import os
 import time
 
 import pytest
@@ -8,6 +10,7 @@ import pytest
 from .jobs import ROOT, TIMES, HeadError, job_of, jobs_of, recorded_times
 
 COMMANDS = {"quick": "make test", "check": "make check", "soak": "make soak"}
+MANY_FAILURES = 4
 
 
 def all_jobs():
@@ -30,6 +33,10 @@ class Summary:
         self.total = None
         self.results = {}  # by the test's ID
         self.uncollected = set()  # files with a wrong head
+        # While this file exists, the scripts' waits are short (tests/lib/test.sh).
+        self.many_failed = ROOT / f"build/test-logs/.many-failed-{os.getpid()}"
+        self.many_failed.unlink(missing_ok=True)
+        os.environ["FERRY_TEST_MANY_FAILED"] = str(self.many_failed)
 
     def print(self, line):
         self.config.get_terminal_writer().line(line)
@@ -60,6 +67,10 @@ class Summary:
         self.print(f"[{len(self.results):3}/{self.total}] {'FAIL' if report.failed else 'ok':4} {report.nodeid}: "
                    f"{result['passed']} passed, {len(result['failed'])} failed, {len(result['skipped'])} skipped "
                    f"({report.duration:.1f} s)")
+        if report.failed and sum(bool(each["failed"]) for each in self.results.values()) == MANY_FAILURES:
+            self.print(f"{MANY_FAILURES} tests have failed. From now on, scripts wait only a tenth of their usual time.")
+            self.many_failed.parent.mkdir(parents=True, exist_ok=True)
+            self.many_failed.touch()
 
     def listed(self, key):
         return [f"{name}: {entry}" for name, result in self.results.items() for entry in result[key]]
@@ -73,6 +84,15 @@ class Summary:
                 self.print(f"Not in this run: {len(left)} of the {len(jobs)} tests of the tier '{tier}' ({folders}). "
                            f"`{command}` runs them.")
 
+    def print_guests(self):
+        counts = collections.Counter(job_of(name).where_guests_run for name, result in self.results.items()
+                                     if result["passed"] or result["failed"])
+        counts.pop(None, None)
+        for where, count in counts.most_common():
+            self.print(f"Guests ran {where} in {count} test{'s' * (count != 1)}.")
+        if counts and not any("KVM" in where for where in counts):
+            self.print("No guest ran on this computer's own KVM: docs/internals/testing.md#the-stand-in-for-kvm")
+
     def record_times(self):
         measured = {job_of(name).id: (result["wall"], result["cpu"]) for name, result in self.results.items()
                     if result["passed"] and not result["failed"]}
@@ -82,6 +102,7 @@ class Summary:
             write_times(TIMES, {name: times for name, times in {**recorded_times(), **measured}.items() if name in known})
 
     def pytest_unconfigure(self):
+        self.many_failed.unlink(missing_ok=True)
         if not self.results:
             return
         self.record_times()
@@ -91,6 +112,7 @@ class Summary:
         for path in sorted(self.uncollected):
             self.print(f"FAILED {path}: its tests can't be collected")
         self.print_left_out()
+        self.print_guests()
         cpu = sum(result["cpu"] for result in self.results.values())
         self.print(f"{len(self.results)} of {self.total} tests ran in {(time.monotonic() - self.start) / 60:.1f} minutes, "
                    f"with {cpu / 60:.1f} minutes of CPU time and {len(self.listed('repeated'))} repeats. "

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check lab limit=1200 -- tigerlake
+# test: soak lab limit=1200 -- tigerlake
 # test[haswell-debian12]: soak lab limit=1200 -- haswell bookworm,bookworm-security
 # test[haswell-debian13]: soak lab limit=1200 -- haswell trixie
 # test[skylake-debian12]: soak lab limit=1200 -- skylake bookworm,bookworm-security

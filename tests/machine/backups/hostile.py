@@ -20,6 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tests/lib"))
 # pylint: disable=wrong-import-position
 import restic_repository as restic
+import stand_in
 from single_hosts import wait_until
 
 FERRY = Path(os.environ.get("FERRY_BUILD", ROOT / "build"), "ferry")
@@ -233,8 +234,7 @@ with tempfile.TemporaryDirectory(prefix="ferry-hostile.") as work:
     os.chdir(work)
     os.environ.pop("FERRY_DATA_DIR", None)
     os.environ.update(FERRY_RUNTIME_DIR=f"{work}/run", FERRY_CLUSTER="none", RESTIC_PASSWORD="password")
-    if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        os.environ["LD_PRELOAD"] = str(ROOT / "build/tests/kvm/stand_in.so")
+    os.environ.update(stand_in.environment())
     Path("disk").write_bytes(os.urandom(3 << 19))
     try:
         says("a machine runs", 0, "web", f"run {ROOT}/build/guest/testguest.elf --name web -d --append test=idle --memory 32M --disk disk")

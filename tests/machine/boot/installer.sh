@@ -3,7 +3,7 @@
 # A BIOS tries only one disk. It starts an installer while the other disks are empty, and what it has installed afterwards.
 # SeaBIOS is small enough for hosts whose KVM emulates ring 0.
 . tests/lib/machine.sh
-if [ ! -e /usr/share/seabios/bios-256k.bin ] || [ ! -w /dev/kvm ]; then
+if [ ! -e /usr/share/seabios/bios-256k.bin ] || [ -n "$stand_in" ]; then
     skip_all "an installer" "needs KVM and SeaBIOS"
 fi
 installer=$work/installer.img

@@ -53,8 +53,8 @@ state_of_other() {
 all_attacks() {
     user=$1 place=$work/$1
     # Some hosts let only root use KVM.
-    machines_preload=
-    $as sh -c '[ -r /dev/kvm ] && [ -w /dev/kvm ]' || machines_preload=$PWD/build/tests/kvm/stand_in.so
+    machines_preload=$stand_in
+    $as sh -c '[ -r /dev/kvm ] && [ -w /dev/kvm ]' || machines_preload=${stand_in:-$PWD/build/tests/kvm/stand_in.so}
     mkdir -m 700 "$place" "$place/host" "$place/run"
     echo secret >"$place/host/secret"
     chmod 600 "$place/host/secret"

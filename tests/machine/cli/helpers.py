@@ -21,6 +21,10 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+sys.path.insert(0, str(ROOT / "tests/lib"))
+
+import stand_in  # pylint: disable=wrong-import-position
+
 GUEST = ROOT / "build/guest/testguest.elf"
 WAIT_SECONDS = 120
 
@@ -144,8 +148,7 @@ def start(command, host="a", **variables):
     environment = {"PATH": f"{work}/bin:{os.environ['PATH']}", "HOME": work, "FERRY_STOP_HELPERS": "1",
                    "FERRY_RUNTIME_DIR": f"{work}/{host}", "FERRY_DATA_DIR": f"{work}/{host}.data",
                    "PASSWORD": SECRETS["its parent's environment"].decode(), **variables}
-    if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        environment["LD_PRELOAD"] = str(ROOT / "build/tests/kvm/stand_in.so")
+    environment.update(stand_in.environment())
     with open("log", "a") as log, open("secret", "w") as secret:
         return subprocess.Popen(command.split(), env=environment, stdin=secret, stdout=log, stderr=log,
                                 pass_fds=[secret.fileno()])

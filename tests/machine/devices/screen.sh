@@ -5,7 +5,7 @@
 # ring 0.
 . tests/lib/migration.sh
 . tests/lib/boot_phases.sh
-if [ ! -e /usr/share/seabios/vgabios-ramfb.bin ] || [ ! -w /dev/kvm ] || ! command -v python3 >/dev/null; then
+if [ ! -e /usr/share/seabios/vgabios-ramfb.bin ] || [ -n "$stand_in" ] || ! command -v python3 >/dev/null; then
     skip_all "a screen" "needs KVM, SeaBIOS and Python"
 fi
 FERRY_RUNTIME_DIR=$work/a

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick kvm network
+# test: quick kvm processor network
 # `ferry migrate NAME HOST` checks everything first, and takes all that belongs to a machine along. Host b has a network
 # namespace of its own, which only the login reaches, and its own files below $work/local.
 . tests/lib/migration.sh
@@ -36,7 +36,7 @@ query() { on "$1" ferry inspect "$2" 2>/dev/null | jq -r "$3"; } # HOST NAME FIL
 
 # ---- all settings arrive ----
 scribble "$work/local/iso" 1 1
-require "a machine uses each option" run all "blk mode=loop size=64K seconds=0" --cpus 2 --cpu x86-64-v2 \
+require "a machine uses each option" run all "blk mode=loop size=64K seconds=0" --cpus 2 --cpu "$(ferry cpu-model)" \
     --disk "$work/local/disk,size=1M,cache=unsafe,iops=900" --disk "$work/local/iso,ro,format=raw" \
     --net tap=t0,mac=52:54:00:00:00:07 --net lan,queues=2,iops=70 --net user,tcp=8080:80,udp=5353:53,allow=host \
     --net "socket=$work/local/net,listen" --vsock "cid=7,socket=$work/local/vsock" --agent on --screen --balloon \

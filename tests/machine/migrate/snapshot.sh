@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# test[full-kvm]: check linux boot=devices
+# test[full-kvm]: check linux slow-in-lab boot=devices
 # Snapshots: a file that holds all of a machine, and what becomes of one that doesn't.
 . tests/lib/migration.sh
 disk=$work/disk.img

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: quick kvm
+# test: quick kvm processor
 # Sources whose CPU or version the target doesn't have: refused by name before the first page, or taken all the same.
 . tests/lib/migration.sh
 
