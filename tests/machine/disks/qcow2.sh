@@ -110,8 +110,8 @@ create bios.qcow2 1M
 create other.qcow2 1M
 qemu-io -c 'write -P 0xeb 0 400' -c 'write -P 1 450 9' -c 'write -P 0x55 510 1' -c 'write -P 0xaa 511 1' bios.qcow2 >/dev/null
 if [ -n "$stand_in" ] && [ -e /usr/share/seabios/bios-256k.bin ]; then
-    says "an empty disk gets UEFI" 1 "*firmware*" ferry run --detach --memory 32M --disk other.qcow2
-    check "a disk with a boot sector gets a BIOS" ferry run --detach --memory 32M --disk bios.qcow2
+    says "an empty disk gets UEFI" 1 "*firmware*" ferry run --detach --memory 32M --disk other.qcow2 --force
+    check "a disk with a boot sector gets a BIOS" ferry run --detach --memory 32M --disk bios.qcow2 --force
 fi
 
 # ---- the conversion ----
