@@ -76,7 +76,8 @@ enum { OPTIONAL = true };
         "id", API_STRING, "the device's ID, such as `disk1`", .min = 1, .max = 10                  \
     }
 
-#define STATES "pending|starting|running|paused|lease-lost|failed|stopped|lost|deleting|deleted"
+#define STATES                                                                                     \
+    "pending|starting|running|paused|lease-lost|failed|stopped|unknown|lost|deleting|deleted"
 
 // Fields that deleted machines have, too.
 #define MACHINE_BASICS                                                                             \
@@ -124,7 +125,10 @@ static const struct api_field migration_fields[] = {
 
 static const struct api_field host_fields[] = {
     {"name", API_STRING, "its name"},
-    {"state", API_STRING, "", .values = "alive|drained|unmanaged|dead|unreported|unknown"},
+    {"state", API_STRING, "", .values = "alive|drained|unmanaged|silent|dead|unreported|unknown"},
+    {"health", API_STRING, "", OPTIONAL,
+     .values = "healthy|degraded|unmanaged|silent|dead|unknown"},
+    {"problem", API_STRING, "why the host is degraded, unmanaged or silent, or \"\"", OPTIONAL},
     {"role", API_STRING,
      "role in the store: leader, voter, learner, leaving, joining, client, witness or \"\"",
      OPTIONAL},

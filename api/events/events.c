@@ -1,6 +1,7 @@
 #include "api/events/events.h"
 
 #include "base/text/utc.h"
+#include "cluster/records/host_health.h"
 
 // A tombstone changes when the other records are deleted, and with each host that has cleaned up.
 static json_t *describe_tombstone(const struct tombstone_record *tombstone)
@@ -19,9 +20,13 @@ static json_t *events_describe_host(const struct record_change *change)
     const struct record *record = change->record;
     if (change->gone)
         return json_pack("{s:s, s:s}", "event", "host-removed", "host", record->key.name);
-    return json_pack("{s:s, s:s, s:b}", "event",
+    // A fence has its own event, so the host counts as registered here.
+    const struct host_entry host = {.host = record->value.host, .status.mod = 1};
+    char problem[HOST_PROBLEM_SIZE];
+    return json_pack("{s:s, s:s, s:b, s:s}", "event",
                      change->version == 1 ? "host-joined" : "host-changed", "host",
-                     record->key.name, "draining", record->value.host.draining);
+                     record->key.name, "draining", host.host.draining, "reason",
+                     host_health_describe(&host, problem));
 }
 
 static json_t *describe_host_status(const struct record_change *change)

@@ -14,6 +14,7 @@
 #include "cluster/agent/host_lease.h"
 #include "cluster/images/image_context.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/restored.h"
@@ -90,16 +91,14 @@ static json_t *settings_json(const struct settings_record *s)
     });
 }
 
+// The host's health together with what operators have decided. A degraded host is alive.
 static const char *host_state(const struct host_entry *host)
 {
-    if (!host->status.mod)
-        return "unknown";
+    const struct host_health health = host_health_of(host);
     if (host->status.unreported && !host->status.declared_dead)
         return "unreported";
-    if (host->status.fenced)
-        return "dead";
-    if (host->host.unattended)
-        return "unmanaged";
+    if (!health.takes_machines)
+        return host_condition_name(health.condition);
     return host->host.draining ? "drained" : "alive";
 }
 
@@ -185,9 +184,12 @@ static json_t *host_json(const struct host_entry *host, const struct host_sums *
                          const json_t *roles)
 {
     const struct host_record *about = &host->host;
+    char problem[HOST_PROBLEM_SIZE];
     json_t *object = json_from_fields((struct json_field[]){
         {"name", json_string(host->name)},
         {"state", json_string(host_state(host))},
+        {"health", json_string(host_condition_name(host_health_of(host).condition))},
+        {"problem", json_string(host_health_describe(host, problem))},
         {"role", json_string(json_field_text(roles, host->name))},
         {"incarnation", json_integer(host->status.incarnation)},
         {"cpus", json_integer(about->cpus)},
@@ -218,8 +220,9 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
         struct host_entry witness = {.name = ""};
         json_t *object = host_json(&witness, &(struct host_sums){0}, NULL);
         json_object_set_new(object, "name", json_string(name));
-        json_object_set_new(object, "state",
-                            json_string(api_member_is_alive(member) ? "alive" : "dead"));
+        const bool is_alive = api_member_is_alive(member);
+        json_object_set_new(object, "state", json_string(is_alive ? "alive" : "dead"));
+        json_object_set_new(object, "health", json_string(is_alive ? "healthy" : "dead"));
         json_object_set_new(object, "role", json_string("witness"));
         json_array_append_new(list, object);
     }
@@ -376,7 +379,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
     json_t *list = json_array();
     call->view.time_ms = record_client_time_ms(&call->records);
-    api_lease_add_warnings(call, json_object_get(members, "etcd") != NULL, list);
+    api_lease_add_warnings(call, members, list);
     if (lost)
         json_array_append_new(
             list,
@@ -415,7 +418,7 @@ int api_cluster_status(struct api_call *call)
     size_t i;
     const json_t *member;
     for (i = 0; i < view->host_count; i++)
-        alive += view->hosts[i].status.mod && !view->hosts[i].status.fenced;
+        alive += host_health_of(&view->hosts[i]).is_up;
     json_t *store = json_object_get(members, "etcd");
     if (!store)
         store = json_object_get(members, "members");
@@ -551,8 +554,10 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
     if (json_object_get(call->params, "forward_ns")) // in the record, 0 means the default
         forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
-    if (host->host.draining == draining && host->host.drain_forward_ns == forward_ns &&
-        host->host.stop_incarnation == stopping && (until_boot || lasts || !draining))
+    const bool is_forgiven = !draining && host->host.failed_start.uuid[0];
+    if (!is_forgiven && host->host.draining == draining &&
+        host->host.drain_forward_ns == forward_ns && host->host.stop_incarnation == stopping &&
+        (until_boot || lasts || !draining))
         return 1;
     change_compare(change, RECORD_HOST, name, host->host.mod);
     struct host_record *new = &change_put(change, RECORD_HOST, name)->host;
@@ -561,6 +566,8 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     new->drain_incarnation = until_boot && !lasts ? host->status.incarnation : 0;
     new->drain_forward_ns = forward_ns;
     new->stop_incarnation = stopping;
+    if (is_forgiven)
+        new->failed_start = (struct failed_start){0};
     json_decref(call->result);
     call->result =
         draining ? json_pack("{s:I}", "disk_bytes",

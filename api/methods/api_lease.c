@@ -5,6 +5,7 @@
 #include "base/text/text_list.h"
 #include "cluster/manager/declare.h"
 #include "cluster/manager/lease_upkeep.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
 
 enum { HOSTS_NAMED = 5 }; // most hosts listed in warnings of one kind
@@ -75,21 +76,40 @@ static void api_lease_warn_of_times(struct api_call *call, bool in_etcd, json_t 
                       proposed.deadline_ns / NSEC_PER_SEC, proposed.renew_ns / NSEC_PER_SEC));
 }
 
-static json_t *api_lease_describe_unattended(const struct record_view *view,
-                                             const struct host_entry *host)
+// Returns a warning about a host that is degraded, unmanaged or silent. Otherwise returns NULL.
+static json_t *api_lease_describe_health(const struct record_view *view,
+                                         const struct host_entry *host)
 {
+    const struct host_health health = host_health_of(host);
+    const char *name = host->name;
+    char problem[HOST_PROBLEM_SIZE];
+    if (!host_health_describe(host, problem)[0])
+        return NULL;
+    if (health.condition == HOST_DEGRADED && host->host.failed_start.is_confirmed)
+        return json_sprintf("host '%s' is degraded, so other hosts are preferred: %s. After the "
+                            "repair: `ferry cluster undrain %s`",
+                            name, problem, name);
+    if (health.condition == HOST_DEGRADED)
+        return json_sprintf("host '%s' is degraded, so other hosts are preferred: %s", name,
+                            problem);
     if (host->status.revoked)
         return json_sprintf("the lease of host '%s' is revoked: its machines stop, and start "
                             "elsewhere when the lease is over",
-                            host->name);
+                            name);
+    if (health.condition == HOST_SILENT)
+        return json_sprintf(
+            "host '%s' doesn't renew its lease. It gets no new machines, and the state of its "
+            "machines is unknown. Check that it reaches the other hosts by TCP, or let its "
+            "machines reboot elsewhere: `ferry cluster revoke-lease %s`",
+            name, name);
     return json_sprintf(
-        "ferryd on host '%s' is dead or hangs. Its machines keep running, but can't be managed, "
-        "and the host gets no new machines%s. Restart ferryd there, or let the machines reboot "
-        "elsewhere: `ferry cluster revoke-lease %s`",
-        host->name,
+        "host '%s' is unmanaged: %s. Its machines keep running, but can't be managed, and the host "
+        "gets no new machines%s. Restart ferryd there, or let the machines reboot elsewhere: "
+        "`ferry cluster revoke-lease %s`",
+        name, problem,
         view->settings.next_lease_ns ? "; the change of the lease times is waiting for this host"
                                      : "",
-        host->name);
+        name);
 }
 
 static json_t *api_lease_describe_boot(const struct record_view *view,
@@ -148,26 +168,41 @@ static json_t *api_lease_describe_wait(const struct record_view *view,
     return in_etcd ? api_lease_describe_delayed_starts(view, host) : NULL;
 }
 
-static void api_lease_warn_of_waits(const struct record_view *view, bool in_etcd, json_t *list)
+// Adds at most one warning for each host. `is_stuck`: the view is old or the store accepts no
+// writes, so all hosts look silent.
+static void api_lease_warn_of_hosts(const struct record_view *view, bool in_etcd, bool is_stuck,
+                                    json_t *list)
 {
-    for (size_t i = 0, named = 0; i < view->host_count && named < HOSTS_NAMED; i++) {
-        json_t *warning = api_lease_describe_wait(view, &view->hosts[i], in_etcd);
-        if (!warning)
+    size_t named = 0, more = 0;
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        const enum host_condition condition = host_health_of(host).condition;
+        if (named == HOSTS_NAMED) {
+            more += condition != HOST_HEALTHY && condition < HOST_DEAD;
             continue;
-        json_array_append_new(list, warning);
-        named++;
+        }
+        json_t *warning = is_stuck ? NULL : api_lease_describe_wait(view, host, in_etcd);
+        // A brake has its own warning, which names the silent hosts.
+        if (!warning && (condition != HOST_SILENT || view->manager.brake == BRAKE_NONE))
+            warning = api_lease_describe_health(view, host);
+        named += json_array_append_new(list, warning) == 0;
     }
+    if (more)
+        json_array_append_new(
+            list, json_sprintf("%zu more hosts aren't healthy (`ferry cluster hosts`)", more));
 }
 
-void api_lease_add_warnings(struct api_call *call, bool in_etcd, json_t *list)
+void api_lease_add_warnings(struct api_call *call, const json_t *store, json_t *list)
 {
+    const bool in_etcd = json_object_get(store, "etcd") != NULL;
     const struct record_view *view = &call->view;
     const bool failsafe = view->settings.failsafe == FAILSAFE_ON;
     struct error err = {0};
     unsigned named = 0;
     api_lease_warn_of_times(call, in_etcd, list);
-    if (!call->records.stale) // in an old view, all hosts look silent
-        api_lease_warn_of_waits(view, in_etcd, list);
+    api_lease_warn_of_hosts(
+        view, in_etcd,
+        call->records.stale || json_is_true(json_object_get(store, "refuses_writes")), list);
     if (failsafe && settings_check_failsafe(&view->settings, &err))
         json_array_append_new(list, json_string(err.message));
     for (size_t i = 0; i < view->host_count; i++) {
@@ -175,8 +210,6 @@ void api_lease_add_warnings(struct api_call *call, bool in_etcd, json_t *list)
         const struct host_entry *other = record_view_host(view, host->renewal.unreached);
         if (host->status.fenced)
             continue;
-        if (host->host.unattended)
-            json_array_append_new(list, api_lease_describe_unattended(view, host));
         if (failsafe && other && !other->status.fenced && named++ < HOSTS_NAMED)
             json_array_append_new(
                 list, json_sprintf("host '%s' doesn't reach the heartbeat of '%s' at %s (UDP), so "

@@ -3,6 +3,6 @@
 
 #include "api/methods.h"
 
-// Appends warnings to `list` about a slow store, dead ferryds and unreachable heartbeats.
-// call->view must have been read.
-void api_lease_add_warnings(struct api_call *call, bool in_etcd, json_t *list);
+// Appends warnings to `list` about a slow store, hosts that aren't healthy, and unreachable
+// heartbeats. call->view must have been read. `store` is the store's answer to REQUEST_MEMBERS.
+void api_lease_add_warnings(struct api_call *call, const json_t *store, json_t *list);

@@ -13,6 +13,7 @@
 #include "base/text/text_list.h"
 #include "base/utf8.h"
 #include "cluster/records/facts.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
@@ -82,6 +83,8 @@ const struct machine_entry *api_find_machine(struct api_call *call)
 
 static const char *machine_reason(const struct machine_entry *entry, const char *state)
 {
+    if (strcmp(state, "unknown") == 0)
+        return "its host doesn't renew its lease (`ferry cluster status`)";
     // Once a machine is stopped, the reason why it was pending or lost is outdated.
     bool stale = strcmp(state, "stopped") == 0 && (strcmp(entry->state.state, "pending") == 0 ||
                                                    strcmp(entry->state.state, "lost") == 0);
@@ -522,8 +525,10 @@ static int refuse_migration(struct api_call *call, const struct machine_entry *e
     if (target->status.fenced || target->host.draining)
         return error_set(&call->err, EBUSY, "host '%s' is %s", to,
                          target->status.fenced ? "dead" : "drained");
-    if (target->host.unattended)
-        return error_set(&call->err, EBUSY, "host '%s' is unmanaged: restart its ferryd", to);
+    const struct host_health health = host_health_of(target);
+    if (!health.takes_machines)
+        return error_set(&call->err, EBUSY, "host '%s' is %s (`ferry cluster status` says why)", to,
+                         host_condition_name(health.condition));
     if (machine->host[0] && strcmp(machine->host, to) != 0)
         return error_set(&call->err, EINVAL,
                          "'%s' may run on '%s' only (`ferry vm set %s --any-host` changes that)",

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/metrics/metrics.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 
 static void head(FILE *out, const char *name, const char *type, const char *help)
@@ -47,10 +48,13 @@ static uint64_t host_number(const struct host_entry *host, const struct host_sum
                             unsigned which)
 {
     const struct host_record *about = &host->host;
+    const struct host_health health = host_health_of(host);
     const uint64_t numbers[] = {
-        host->status.mod && !host->status.fenced,
+        health.is_up,
         about->draining,
-        about->unattended,
+        health.condition == HOST_DEGRADED,
+        health.condition == HOST_UNMANAGED,
+        health.condition == HOST_SILENT,
         host->status.incarnation,
         about->cpus,
         about->memory,
@@ -66,9 +70,12 @@ static void put_hosts(FILE *out, const struct record_view *view)
     static const struct {
         const char *name, *help;
     } series[] = {
-        {"ferry_host_up", "Whether the host counts as alive."},
+        {"ferry_host_up", "Whether the host renews its lease."},
         {"ferry_host_draining", "Whether the host is drained."},
+        {"ferry_host_degraded",
+         "Whether the host has a failed pool, a full disk or failed starts."},
         {"ferry_host_unmanaged", "Whether the host is alive, but its ferryd is dead or hangs."},
+        {"ferry_host_silent", "Whether the host doesn't renew its lease, but isn't fenced."},
         {"ferry_host_incarnation", "How many times the host has registered."},
         {"ferry_host_cpus", "CPUs that the host has for machines."},
         {"ferry_host_memory_bytes", "Memory that the host has for machines."},
@@ -90,8 +97,8 @@ static void put_hosts(FILE *out, const struct record_view *view)
 
 static void put_states(FILE *out, const struct record_view *view)
 {
-    static const char *const states[] = {"pending", "starting", "running", "paused",  "lease-lost",
-                                         "failed",  "stopped",  "lost",    "deleting"};
+    static const char *const states[] = {"pending", "starting", "running", "paused", "lease-lost",
+                                         "failed",  "stopped",  "unknown", "lost",   "deleting"};
     enum { STATES = sizeof(states) / sizeof(states[0]) };
     uint64_t counts[STATES + 1] = {0};
     for (size_t i = 0; i < view->machine_count; i++) {

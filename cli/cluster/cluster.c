@@ -171,9 +171,10 @@ static const struct subcommand cluster_status = {
     .name = "cluster status",
     .arguments = "",
     .summary = "shows the state of the cluster",
-    .details = "Exit status: 3 if a host or voter is down, the cluster is held after a restore, "
-               "machines run on\nconfirmations, because the store doesn't answer, or there is a "
-               "warning.",
+    .details =
+        "Exit status: 3 if a host or voter isn't healthy, the cluster is held after a restore, "
+        "machines run on\nconfirmations, because the store doesn't answer, or there is a "
+        "warning.",
     .options = options_common,
     .act = status_command,
 };
@@ -223,6 +224,7 @@ static const struct table_column host_columns[] = {
     {.title = "VERSION", .wide = true},
     {.title = "ADDRESS", .wide = true},
     {.title = "HAS", .wide = true},
+    {.title = "PROBLEM", .optional = true},
     {0},
 };
 
@@ -251,6 +253,7 @@ static void cluster_add_host(struct table *table, const json_t *host)
     table_add(table, "%s", output_text_of(host, "version"));
     table_add(table, "%s", output_text_of(host, "address"));
     table_add(table, "%s", format_has(host, has, sizeof(has)));
+    table_add(table, "%s", output_text_of(host, "problem"));
 }
 
 static const struct subcommand cluster_hosts = {

@@ -49,7 +49,10 @@ static bool write_host(const json_t *event, char *out)
     if (strcmp(kind, "host-changed") == 0)
         text = json_is_true(json_object_get(event, "draining")) ? "is drained: machines leave it"
                                                                 : "accepts machines";
-    if (strcmp(kind, "host-copied") == 0)
+    if (output_text_of(event, "reason")[0])
+        snprintf(out, EVENT_TEXT_SIZE, "host %s isn't healthy: %s", output_text_of(event, "host"),
+                 output_text_of(event, "reason"));
+    else if (strcmp(kind, "host-copied") == 0)
         snprintf(out, EVENT_TEXT_SIZE,
                  "host %s exists twice: %s has a copy of its disk and was refused",
                  output_text_of(event, "host"), output_text_of(event, "address"));

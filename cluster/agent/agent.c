@@ -5,6 +5,8 @@
 
 #include "base/clock.h"
 #include "cluster/agent/deadline.h"
+#include "cluster/agent/failed_starts.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
@@ -216,6 +218,7 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
 
 static enum agent_action commit_release(struct step *s, bool stop_desired)
 {
+    s->machine->committing_release = true;
     struct owner_record *owner = agent_change_owner(s);
     forget_migration(s, owner);
     // The process has ended, so nothing is left on this host, except stale disks: a copy, or the
@@ -243,6 +246,20 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
     }
     change_machine(s, owner, stop_desired);
     return agent_commit(s);
+}
+
+static bool agent_starts_keep_failing(const struct step *s)
+{
+    return failed_starts_are_enough(s->self, s->view, s->entry, s->local, s->machine);
+}
+
+// Releases a machine that doesn't start here, so that the manager tries another host.
+static enum agent_action commit_failed_starts(struct step *s)
+{
+    const enum agent_action action = commit_release(s, false);
+    failed_starts_record(s->self, s->view, s->entry, s->local, &s->change->puts[0].value.owner,
+                         s->change);
+    return action;
 }
 
 // The owner confirms that nothing is left here of a deleted machine.
@@ -338,6 +355,8 @@ static enum agent_action commit_ran(struct step *s)
     const struct machine_record *old = &s->entry->machine;
     owner->ran = true;
     owner->restored = false;
+    owner->failed_hosts[0] = 0;
+    owner->fails_everywhere = false;
     owner->new_disks = 0;
     owner->disks.epoch = owner->epoch;
     owner->disks.is_forced = false;
@@ -397,6 +416,8 @@ static enum agent_action step_assigned(struct step *s)
         return commit_implied_holder(s);
     if (!should_run(s->entry) || fails_on_drained_host(s))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
+    if (agent_starts_keep_failing(s))
+        return commit_failed_starts(s);
     if (memory_is_current(s))
         return commit_start(s, s->local->epoch);
     // The target has returned the machine, but the source still waits for the outcome. The wait
@@ -438,6 +459,9 @@ static void agent_count_failure(struct step *s)
         machine->failures = 0;
     agent_machine_failed(machine, s->now);
     machine->started_at = 0;
+    // Only a process that has started its guest leaves an exit record with its epoch.
+    if (machine->has_run || s->local->epoch == s->owner->epoch)
+        machine->failed_starts = 0;
 }
 
 // The record says "started", but there is no process: not yet, or no longer.
@@ -468,6 +492,8 @@ static enum agent_action step_without_process(struct step *s)
     if (policy == CLUSTER_RESTART_NEVER || (clean && policy == CLUSTER_RESTART_ON_FAILURE))
         return commit_release(s, true);
     agent_count_failure(s);
+    if (agent_starts_keep_failing(s))
+        return commit_failed_starts(s);
     // A machine that needs more resources than before may not fit here any more, so the manager
     // places it.
     bool is_placed = s->entry->machine.next || fails_on_drained_host(s);
@@ -499,8 +525,11 @@ static const char *reason_to_cancel(const struct step *s)
     if (target && target->host.draining)
         return "the target is drained";
     // Such a target starts no receiver. It isn't fenced either, so the source would wait forever.
-    if (target && target->host.unattended && migration->stage == MIGRATION_RESERVED)
+    const enum host_condition condition = target ? host_health_of(target).condition : HOST_UNKNOWN;
+    if (condition == HOST_UNMANAGED && migration->stage == MIGRATION_RESERVED)
         return "ferryd isn't running on the target";
+    if (condition == HOST_SILENT && migration->stage == MIGRATION_RESERVED)
+        return "the target doesn't answer";
     return NULL;
 }
 
@@ -570,8 +599,9 @@ static enum agent_action step_started(struct step *s)
         if (s->owner->migration.stage == MIGRATION_DONE)
             return commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
         // Record this before a migration, too. Otherwise another start would create new disks.
-        if (s->local->ran && (!s->owner->ran || s->owner->restored || s->owner->new_disks ||
-                              has_another_holder(s) || agent_disk_record_is_behind(s)))
+        if (s->local->ran &&
+            (!s->owner->ran || s->owner->restored || s->owner->new_disks ||
+             s->owner->failed_hosts[0] || has_another_holder(s) || agent_disk_record_is_behind(s)))
             return commit_ran(s);
         if (s->owner->migration.stage != MIGRATION_NONE &&
             s->owner->migration.stage != MIGRATION_ABORTED)
@@ -784,6 +814,10 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
     };
     if (local->process != LOCAL_NONE)
         machine->not_started = 0;
+    if (local->process == LOCAL_LIVE && local->ran) {
+        machine->has_run = true;
+        machine->failed_starts = 0;
+    }
     if (local->process != LOCAL_LOST)
         machine->never_switched = false;
     if (local->process != LOCAL_NONE || self->over)
@@ -802,7 +836,9 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
 void agent_machine_outcome(struct agent_machine *machine, enum change_outcome outcome)
 {
     machine->never_switched = machine->committing_check && outcome == CHANGE_COMMITTED;
-    machine->committing = machine->committing_check = false;
+    if (machine->committing_release && outcome != CHANGE_REFUSED)
+        machine->failed_starts = 0;
+    machine->committing = machine->committing_check = machine->committing_release = false;
     machine->to_start = machine->to_continue = 0;
     if (outcome == CHANGE_COMMITTED)
         machine->not_started = 0;
@@ -819,6 +855,7 @@ void agent_machine_started(struct agent_machine *machine, uint64_t now)
 {
     machine->to_start = machine->to_continue = 0;
     machine->started_at = now;
+    machine->has_run = false;
     machine->ended_at = 0;
 }
 
@@ -827,6 +864,7 @@ void agent_machine_failed(struct agent_machine *machine, uint64_t now)
     unsigned doublings =
         machine->failures < BACKOFF_DOUBLINGS ? machine->failures : BACKOFF_DOUBLINGS;
     machine->failures++;
+    machine->failed_starts++;
     machine->not_before = now + (BACKOFF_FIRST << doublings);
 }
 

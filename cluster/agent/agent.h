@@ -89,9 +89,11 @@ struct agent_machine {
     uint64_t not_before; // earliest time for the next start
     uint64_t unseen_at;  // when agent_machine_is_out_of_sight() first held, or 0
     uint32_t failures;   // consecutive failures
+    uint32_t failed_starts; // the last of `failures`, in which the guest didn't even run
+    bool has_run;           // the guest was seen running since the last start
     bool never_switched; // the store has confirmed that the LOCAL_LOST receiver never got the guest
     // The change that is being committed.
-    bool committing, committing_check;
+    bool committing, committing_check, committing_release;
     uint64_t committing_epoch, committing_continue;
 };
 

@@ -424,7 +424,7 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
     if (!preparation->done)
         memcpy(slot->report.reason, preparation->text, sizeof(slot->report.reason));
     else if (!was_done) // from now on, count failed starts
-        slot->machine.failures = 0;
+        slot->machine.failures = slot->machine.failed_starts = 0;
 }
 
 // Completes the report of a deleted machine. If its files can't be removed, the deletion goes on.
@@ -683,7 +683,14 @@ static void agent_limit_forwarding(struct agent_driver *driver)
     driver->forwards_without_limit = !drains;
 }
 
-static void agent_poll(struct agent_driver *driver)
+// Tells the lease thread that the agent has just made progress, and has more to do.
+static void agent_note_progress(struct agent_driver *driver)
+{
+    atomic_store(&driver->lease->agent_busy_since, clock_boottime_ns());
+}
+
+// Returns false if the store can't be read.
+static bool agent_poll(struct agent_driver *driver)
 {
     struct agent_self self;
     struct error err;
@@ -697,7 +704,7 @@ static void agent_poll(struct agent_driver *driver)
             log_warning("the agent can't read the store: %s", err.message);
         snprintf(driver->trouble, sizeof(driver->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
                  err.message);
-        return;
+        return false;
     }
     // A store that was restored from a backup knows nothing about the processes on this host.
     if (driver->view.settings.generation != driver->settings.generation) {
@@ -705,13 +712,13 @@ static void agent_poll(struct agent_driver *driver)
             log_error("the store was restored from a backup: this host must join it again "
                       "(docs/reference/cluster.md)");
         snprintf(driver->trouble, sizeof(driver->trouble), "the store was restored from a backup");
-        return;
+        return false;
     }
     driver->trouble[0] = 0;
     host_lease_learn(driver->lease, &driver->view, read_at);
     host_lease_self(driver->lease, &self, trouble);
     if (!self.incarnation)
-        return;
+        return true;
     learn(driver);
     lease_targets_publish_first(driver, &self);
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
@@ -728,6 +735,7 @@ static void agent_poll(struct agent_driver *driver)
             slot->report.settled = false;
         if (slot->seen && !slot->unread && !atomic_load(&driver->thread.stop))
             agent_driver_step_machine(driver, slot);
+        agent_note_progress(driver);
     }
     host_lease_self(driver->lease, &self, trouble);
     lease_targets_publish(driver, &self);
@@ -735,6 +743,7 @@ static void agent_poll(struct agent_driver *driver)
         restore_report_poll(driver);
     agent_limit_forwarding(driver);
     forget_unseen(driver);
+    return true;
 }
 
 // Sleeps until there may be something to do. New networks cause no event, so they are polled.
@@ -756,9 +765,12 @@ static void *agent_main(void *opaque)
     struct agent_driver *driver = opaque;
     auto_close int rules_watch = -1;
     while (!atomic_load(&driver->thread.stop)) {
+        if (!atomic_load(&driver->lease->agent_busy_since))
+            agent_note_progress(driver);
         take_options(driver);
         host_networks_guard_filters(&driver->thread.sleeper, &rules_watch);
-        agent_poll(driver);
+        if (agent_poll(driver))
+            atomic_store(&driver->lease->agent_busy_since, 0);
         await_work(driver);
     }
     return NULL;

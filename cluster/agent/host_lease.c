@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
@@ -16,6 +17,8 @@
 
 enum { PEM_LIMIT = 1 << 20 };
 #define GRACE_NS (750 * NSEC_PER_MSEC) // grace for a late heartbeat report; granted twice
+
+#define STALL_NS (10 * NSEC_PER_SEC) // the least time after which a busy agent counts as stuck
 
 // ---- registration ----
 
@@ -354,6 +357,22 @@ static int host_lease_open_heartbeat(struct host_lease *lease, struct error *err
     return 0;
 }
 
+// Tells the heartbeat whether the agent is stuck. No agent gets on while the store is down, so only
+// the time counts in which the store has accepted this host's renewals.
+static void host_lease_report_health(struct host_lease *lease)
+{
+    const uint64_t now = clock_boottime_ns(), busy_since = atomic_load(&lease->agent_busy_since);
+    const uint64_t patience = MAX(lease->settings.lease_ns, STALL_NS);
+    const bool is_stuck = busy_since && now > busy_since + patience;
+    const bool store_works = lease->renews_since && now > lease->renews_since + patience;
+    const bool is_stalled = is_stuck && (store_works || lease->registration.is_stalled);
+    if (is_stalled && !lease->registration.is_stalled)
+        log_warning("the agent hangs or can't read the store, so this host gets no new machines");
+    lease->registration.is_stalled = is_stalled;
+    atomic_store(&lease->link.page->stalled, is_stalled);
+    atomic_store(&lease->link.page->disk_full, atomic_load(&lease->disk_full));
+}
+
 static void host_lease_take_report(struct host_lease *lease)
 {
     const struct heartbeat_report *report = &lease->link.report;
@@ -378,6 +397,10 @@ static void host_lease_take_report(struct host_lease *lease)
         store_route_set(lease->route, report->member, new->times.deadline_ns);
     if (report->misses_socket) // tell the agent, whose idle poll could come after the deadline
         atomic_store(&lease->misses_socket, true);
+    if (!new->record_mod)
+        lease->renews_since = 0;
+    else if (!lease->renews_since)
+        lease->renews_since = clock_boottime_ns();
     lease->grant.renewal = *new;
     host_lease_publish(lease, report->trouble);
 }
@@ -408,6 +431,7 @@ static void host_lease_supervise(struct host_lease *lease)
     host_lease_send_certificates(lease);
     if (lease->records.clock_offset)
         atomic_store(&lease->link.page->clock_offset, atomic_load(lease->records.clock_offset));
+    host_lease_report_health(lease);
     const int reports = heartbeat_link_exchange(&lease->link);
     if (reports)
         host_lease_take_report(lease);

@@ -36,6 +36,9 @@ struct host_lease {
     // machine.
     atomic_bool misses_socket;
     atomic_bool is_abandoned; // don't start a heartbeat any more
+    // Signs of the host's health, which the renewals report.
+    atomic_ulong agent_busy_since; // the agent's last progress (CLOCK_BOOTTIME); 0: it has no work
+    atomic_bool disk_full;         // the disk of this host's member of the store is full
     struct heartbeat_link link;
     pthread_mutex_t lock;
     // Guarded by the lock.
@@ -58,6 +61,7 @@ struct host_lease {
     uint64_t try_at;    // the next attempt to start the heartbeat, to register or to leave
     uint64_t report_by; // the heartbeat counts as hung if it hasn't reported by then
     bool is_overdue;    // `report_by` was missed once
+    uint64_t renews_since; // since when all renewals have succeeded; 0: the last one failed
     int listen_error;   // the last errno that was logged
     struct timespec certificate_time;
 };

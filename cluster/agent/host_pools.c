@@ -11,9 +11,11 @@
 #include "base/files/bounded_read.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/text/text_list.h"
 
 enum { OUTPUT_LIMIT = 1 << 20 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
+#define RETRY_NS    (10 * NSEC_PER_SEC) // the interval while a pool fails
 // Longer than the one-minute timeout of the LVM commands (host/pools/pools.c), which gives a more
 // specific error.
 #define PATIENCE_NS (90 * NSEC_PER_SEC)
@@ -76,8 +78,11 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
             close_process(pools);
         return;
     }
+    char failed[RECORD_TEXT_SIZE];
+    host_pools_list_failed(pools, facts, failed);
+    const uint64_t interval = failed[0] ? RETRY_NS : INTERVAL_NS;
     if (!json_array_size(json_object_get(facts, "pools")) ||
-        (pools->started_at && !pools->is_stale && now - pools->started_at < INTERVAL_NS))
+        (pools->started_at && !pools->is_stale && now - pools->started_at < interval))
         return;
     json_auto_t *named =
         json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
@@ -98,6 +103,19 @@ json_t *host_pools_add(const struct host_pools *pools, const json_t *facts)
         json_object_update(pool, json_object_get(pools->space, json_field_text(pool, "name")));
     }
     return whole;
+}
+
+void host_pools_list_failed(const struct host_pools *pools, const json_t *facts,
+                            char names[RECORD_TEXT_SIZE])
+{
+    const json_t *pool;
+    size_t i;
+    names[0] = 0;
+    json_array_foreach (json_object_get(facts, "pools"), i, pool) {
+        const char *name = json_field_text(pool, "name");
+        if (json_object_get(json_object_get(pools->space, name), "error"))
+            text_list_add(names, RECORD_TEXT_SIZE, " ", "%s", name);
+    }
 }
 
 void host_pools_close(struct host_pools *pools)

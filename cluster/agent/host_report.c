@@ -15,7 +15,7 @@ static bool same_about(const struct host_record *a, const struct host_record *b)
            a->cpus == b->cpus && a->memory == b->memory && a->client == b->client &&
            a->format == b->format && strcmp(a->certificate, b->certificate) == 0 &&
            strcmp(a->heartbeat_key, b->heartbeat_key) == 0 &&
-           strcmp(a->problems, b->problems) == 0 &&
+           strcmp(a->problems, b->problems) == 0 && strcmp(a->failed_pools, b->failed_pools) == 0 &&
            strcmp(a->facts ? a->facts : "", b->facts ? b->facts : "") == 0;
 }
 
@@ -55,6 +55,8 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
         host->drain_incarnation = entry->host.drain_incarnation;
         host->drain_forward_ns = entry->host.drain_forward_ns;
         host->stop_incarnation = entry->host.stop_incarnation;
+        host->disk_full = entry->host.disk_full;
+        host->failed_start = entry->host.failed_start;
     }
     if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
         record_view_apply(&driver->view, &change, revision);
@@ -71,6 +73,8 @@ void host_report_prepare(struct agent_driver *driver)
     if (driver->facts_at && now - driver->facts_at < HOST_REPORT_NS)
         return;
     driver->facts_at = now;
+    host_pools_list_failed(&driver->pools, driver->options->facts,
+                           driver->options->about.failed_pools);
     json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);
     json_auto_t *clusters = other_cluster_names(driver->clusters);
     if (json_array_size(clusters)) // a restored cluster must query these clusters

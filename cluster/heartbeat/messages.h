@@ -22,7 +22,7 @@
 // In the data directory. ferryd locks the first byte of this file, and the heartbeat the second.
 #define HOST_IDENTITY_FILE "host-id"
 
-enum { HEARTBEAT_VERSION = 3, HEARTBEAT_LOCK_BYTE = 1, HEARTBEAT_ADDRESSES_SIZE = 2048 };
+enum { HEARTBEAT_VERSION = 4, HEARTBEAT_LOCK_BYTE = 1, HEARTBEAT_ADDRESSES_SIZE = 2048 };
 
 // A new heartbeat gets the inputs in this order.
 enum heartbeat_input {
@@ -113,6 +113,7 @@ enum { HEARTBEAT_PROMISES = 8192 };
 // delayed if one of the processes hangs or dies.
 struct heartbeat_page {
     atomic_long clock_offset; // from ferryd: see struct record_client
+    atomic_bool stalled, disk_full; // from ferryd: see struct renewal_record
     atomic_ulong sent;        // the renewal counter, stored before each renewal is sent
     // The hosts that this host has confirmed. Entries are only added, and keep their names.
     atomic_uint promise_count;

@@ -79,6 +79,8 @@ void renewal_attempt(struct renewal *renewal, uint64_t now, uint64_t time_ms, ui
     record->seen = renewal->seen;
     record->settings_mod = renewal->times.settings_mod;
     record->unattended = renewal->unattended;
+    record->stalled = renewal->stalled;
+    record->disk_full = renewal->disk_full;
     memcpy(record->unreached, renewal->unreached, sizeof(record->unreached));
     record->start = renewal->start;
     record->previous = renewal->record_mod;
@@ -306,7 +308,7 @@ static int renewal_await_last_boot(struct registration *registration,
 }
 
 // Keeps the incarnation after a restart of ferryd. This clears a revocation, because a lease is
-// only revoked while ferryd doesn't answer.
+// only revoked while ferryd doesn't work, or doesn't reach the store.
 static int renewal_keep_incarnation(const struct registration *registration,
                                     const struct host_status_record *status, struct change *change)
 {
@@ -347,6 +349,8 @@ int renewal_register(struct registration *registration, const struct host_status
         registration->incarnation && !same_boot && status->incarnation > registration->incarnation;
     if (known && !replaces && (replaced || !is_own_renewal(registration, last)))
         return refuse_copy(registration, "has run", err);
+    if (registration->is_stalled && (status->revoked || status->fenced))
+        return error_set(err, EAGAIN, "its agent hangs, or can't read the store");
     if (known && !status->fenced && same_boot)
         return renewal_keep_incarnation(registration, status, change);
     int r = known && !status->fenced

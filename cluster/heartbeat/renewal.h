@@ -37,7 +37,7 @@ struct renewal {
     bool is_confirmed; // the deadline is from the confirmations of other hosts
     bool over;
     // The caller sets these for the next renewal_record.
-    bool unattended;
+    bool unattended, stalled, disk_full;
     char unreached[NAME_LIMIT + 1];
     uint64_t promised_at; // when a heartbeat of this host may last have confirmed another host
 };
@@ -94,6 +94,7 @@ struct registration {
     uint64_t sent;     // number of renewals that this process has sent
     // No other computer can reach the store, so no copy could renew this host's lease.
     bool alone;
+    bool is_stalled; // the agent is stuck, so the host doesn't come back from a revocation or fence
     // With renewal_needs_peers(): the records of the hosts that have a manager, and the time before
     // their renewals were read. NULL: the records aren't known yet.
     const struct record_view *peers;

@@ -225,6 +225,8 @@ static uint64_t renewer_step(struct heartbeat *heartbeat)
     // One renewal reports that ferryd is gone, so that the host gets no machines until its fence.
     const bool reported = renewal->unattended && renewal->record_mod;
     renewal->unattended = renewer_is_unattended(heartbeat);
+    renewal->stalled = atomic_load(&heartbeat->page->stalled);
+    renewal->disk_full = atomic_load(&heartbeat->page->disk_full);
     heartbeat->rests = reported && renewal->unattended && heartbeat->is_empty;
     if (heartbeat->confirmations.view)
         renewal_take_times(renewal, &heartbeat->confirmations.view->times);

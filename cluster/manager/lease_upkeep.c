@@ -2,6 +2,7 @@
 
 #include <sys/param.h>
 
+#include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
 
 // A host whose version has no heartbeat reads the lease times only at startup. Fenced hosts count
@@ -72,19 +73,13 @@ bool lease_upkeep_step(struct lease_upkeep *upkeep, const struct record_view *vi
     return true;
 }
 
-bool lease_upkeep_is_unattended(const struct host_entry *host)
-{
-    return host->renewal.unattended && !host->status.fenced &&
-           host->renewal.incarnation == host->status.incarnation;
-}
-
 // Each renewal compares the status record, so none succeeds after this change. This isn't a fence:
 // the manager fences the host after the usual wait.
 int lease_upkeep_revoke(const struct host_entry *host, struct change *change, struct error *err)
 {
     if (host->status.fenced || host->status.revoked)
         return 1;
-    if (!lease_upkeep_is_unattended(host))
+    if (host_health_of(host).takes_machines)
         return error_set(err, EBUSY,
                          "ferryd on host '%s' answers, so its machines needn't be stopped: "
                          "`ferry cluster drain %s` migrates them",

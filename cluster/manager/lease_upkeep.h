@@ -1,4 +1,4 @@
-// The manager's handling of renewals, apart from fencing: flags for hosts whose ferryd is dead, and
+// The manager's handling of renewals, apart from fencing: revocations, and
 // changes of the lease's settings (docs/internals/heartbeat.md).
 //
 // This code has no clock and no I/O. Its functions add to a change that the caller has begun.
@@ -22,10 +22,8 @@ int lease_upkeep_begin_times(const struct record_view *view, const struct settin
 bool lease_upkeep_step(struct lease_upkeep *upkeep, const struct record_view *view, uint64_t now,
                        struct settings_record *next);
 
-// Whether the host's heartbeat runs without a ferryd that answers.
-bool lease_upkeep_is_unattended(const struct host_entry *host);
-// Revokes the lease of an unattended host. Returns 0, 1 if there is nothing to do, or -EBUSY with a
-// message.
+// Revokes the lease of an unmanaged or silent host. Returns 0, 1 if there is nothing to do, or
+// -EBUSY with a message.
 int lease_upkeep_revoke(const struct host_entry *host, struct change *change, struct error *err);
 // Extends *change so that an unfenced host that is leaving the cluster gets no more machines.
 void lease_upkeep_begin_leave(const struct host_entry *host, struct change *change);

@@ -3,9 +3,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/array.h"
 #include "base/text/text_list.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
@@ -95,6 +97,7 @@ int manager_observe(struct manager *manager, const struct record_view *view, uin
         bool same = !first && watch->observed_at && watch->status_mod == host->status.mod &&
                     watch->renewal_mod == host->renewal.mod;
         uint64_t since = same ? watch->observed_at + unseen : now;
+        watch->renewed_at = same ? watch->renewed_at + unseen : now;
         watch->status_mod = host->status.mod;
         watch->renewal_mod = host->renewal.mod;
         // This time never moves back: manager_confirm() may have set a later time after the caller
@@ -213,15 +216,24 @@ static struct change *next_change(struct manager_changes *changes, const struct 
     return change;
 }
 
+// Whether this step fences the host.
+static bool manager_fences(struct manager *manager, const struct record_view *view,
+                           const struct host_entry *host, uint64_t now)
+{
+    if (!is_silent(manager, view, host, now))
+        return false;
+    const struct host_entry *self = manager_find_self(manager, view, view->manager.host);
+    return record_view_may_fence(view, self, host) &&
+           !manager_delays_fence(manager, view, host, now);
+}
+
 static void fence_silent_hosts(struct manager *manager, const struct record_view *view,
                                uint64_t now, struct manager_changes *changes)
 {
     const struct host_entry *self = manager_find_self(manager, view, view->manager.host);
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
-        if (!is_silent(manager, view, host, now) || !record_view_may_fence(view, self, host))
-            continue;
-        if (manager_delays_fence(manager, view, host, now))
+        if (!manager_fences(manager, view, host, now))
             continue;
         struct change *change = next_change(changes, view);
         if (!change)
@@ -239,21 +251,45 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
     }
 }
 
-static void manager_follow_renewals(struct manager *manager, const struct record_view *view,
+// Whether the host's renewals are missing. A host stays silent until it renews or registers, also
+// for a manager that has only just begun to count.
+static bool manager_misses_renewals(struct manager *manager, const struct record_view *view,
+                                    const struct host_entry *host, uint64_t now)
+{
+    const struct manager_watch *watch = find_watch(manager, host->name);
+    if (host->host.silent)
+        return MAX(host->renewal.mod, host_status_since(&host->status)) < host->host.mod;
+    return watch && watch->renewed_at && is_short(&view->settings, now - manager->seen_at) &&
+           now >= watch->renewed_at + view->settings.lease_ns;
+}
+
+// Updates the signs of health in the hosts' records. A step changes few of them, because many hosts
+// fall silent together when the store is overloaded.
+static void manager_follow_health(struct manager *manager, const struct record_view *view,
+                                  uint64_t now, struct manager_changes *changes)
+{
+    enum { HOSTS_IN_A_STEP = 16 };
+    const unsigned limit = MIN(changes->count + HOSTS_IN_A_STEP, MANAGER_CHANGES);
+    for (size_t i = 0; i < view->host_count && changes->count < limit; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        struct host_record next;
+        if (!host->host.mod || manager_fences(manager, view, host, now) ||
+            !host_health_follow(view, host, manager_misses_renewals(manager, view, host, now),
+                                &next))
+            continue;
+        struct change *change = next_change(changes, view);
+        change_compare(change, RECORD_HOST, host->name, host->host.mod);
+        if (next.silent)
+            change_compare(change, RECORD_RENEWAL, host->name, host->renewal.mod);
+        change_put(change, RECORD_HOST, host->name)->host = next;
+    }
+}
+
+static void manager_follow_settings(struct manager *manager, const struct record_view *view,
                                     uint64_t now, struct manager_changes *changes)
 {
     struct settings_record next;
     struct change *change;
-    for (size_t i = 0; i < view->host_count; i++) {
-        const struct host_entry *host = &view->hosts[i];
-        if (!host->host.mod || host->host.unattended == lease_upkeep_is_unattended(host) ||
-            !(change = next_change(changes, view)))
-            continue;
-        change_compare(change, RECORD_HOST, host->name, host->host.mod);
-        struct host_record *marked = &change_put(change, RECORD_HOST, host->name)->host;
-        *marked = host->host;
-        marked->unattended = !host->host.unattended;
-    }
     if (lease_upkeep_step(&manager->upkeep, view, now, &next) &&
         (change = next_change(changes, view))) {
         change_compare(change, RECORD_SETTINGS, "", view->settings.mod);
@@ -284,6 +320,8 @@ static struct owner_record *manager_change_owner(struct record_view *view,
     new->disks = old->disks;
     new->copied = old->copied;
     new->restored = old->restored;
+    memcpy(new->failed_hosts, old->failed_hosts, sizeof(new->failed_hosts));
+    new->fails_everywhere = old->fails_everywhere;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
     snprintf(new->home, sizeof(new->home), "%s", owner_last_host(old));
     if (!old->offline) // an offline migration's process has no guest to resume, and no network
@@ -465,7 +503,8 @@ static void report_lost(struct record_view *view, struct machine_entry *entry,
 
 static bool can_receive(const struct record_view *view, const char *to)
 {
-    return manager_host_is_alive(record_view_host(view, to));
+    const struct host_entry *target = record_view_host(view, to);
+    return target && host_health_of(target).takes_machines;
 }
 
 // Assigns a stopped machine to the host that has its disks, only for an offline migration.
@@ -641,7 +680,8 @@ void manager_step_hosts(struct manager *manager, const struct record_view *view,
     if (!view->settings.mod || !view->manager.mod)
         return;
     fence_silent_hosts(manager, view, now, changes);
-    manager_follow_renewals(manager, view, now, changes);
+    manager_follow_health(manager, view, now, changes);
+    manager_follow_settings(manager, view, now, changes);
 }
 
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,

@@ -35,6 +35,8 @@ struct manager_watch {
     // When the host's silence began, on this manager's CLOCK_BOOTTIME: no earlier than when the
     // manager saw these revisions change. Never decreases. 0: never seen.
     uint64_t observed_at;
+    // When the renewals stopped. This ignores confirmations, so it is only for the host's health.
+    uint64_t renewed_at;
     bool is_one_of_many; // see brakes_is_one_of_many()
 };
 
@@ -105,7 +107,7 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,
                   const char *(*new_id)(void *opaque), void *id_opaque,
                   struct manager_changes *changes);
-// Does only that part of a step which visits no machines: it fences silent hosts, and does
-// what lease_upkeep.h describes.
+// Does only that part of a step which visits no machines: it fences silent hosts, follows the
+// hosts' health (cluster/records/host_health.h), and does what lease_upkeep.h describes.
 void manager_step_hosts(struct manager *manager, const struct record_view *view, uint64_t now,
                         struct manager_changes *changes);

@@ -1,10 +1,12 @@
 #include "cluster/manager/placer.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/json_fields.h"
 #include "cluster/records/constraints.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/worker/cluster_copy.h"
 
@@ -64,6 +66,25 @@ static unsigned placer_list_space(const struct host_record *host, const json_t *
     return count;
 }
 
+// A copy of a record's text, split into its names.
+struct placer_names {
+    char text[2 * RECORD_TEXT_SIZE];
+    const char *list[RECORD_TEXT_SIZE + 1];
+};
+
+// Splits `names->text` at its spaces.
+static placement_names placer_names_split(struct placer_names *names)
+{
+    unsigned count = 0;
+    for (char *rest = names->text; rest;) {
+        const char *name = strsep(&rest, " ");
+        if (name[0])
+            names->list[count++] = name;
+    }
+    names->list[count] = NULL;
+    return names->list;
+}
+
 static int placer_add_host(struct placement *placement, const struct host_entry *entry,
                            uint64_t version)
 {
@@ -75,9 +96,14 @@ static int placer_add_host(struct placement *placement, const struct host_entry 
     r |= word_list_take(&nets, json_object_get(facts, "nets"));
     r |= word_list_take(&pools, pool_names);
     struct placement_space space[FACTS_WORDS_LIMIT];
+    const struct host_health health = host_health_of(entry);
+    struct placer_names failed_pools;
+    snprintf(failed_pools.text, sizeof(failed_pools.text), "%s", health.failed_pools);
     const struct placement_host host = {
         .name = entry->name,
-        .healthy = entry->status.mod && !entry->status.fenced && !about->unattended,
+        .healthy = health.takes_machines,
+        .is_last_resort = health.is_last_resort,
+        .failed_pools = placer_names_split(&failed_pools),
         .draining = about->draining,
         .cpus = about->cpus,
         .memory = about->memory,
@@ -237,20 +263,18 @@ static void placer_follow_template(struct placement_machine *machine,
     machine->processor = placer_processor_of(constraints, continues, facts);
 }
 
-// Lists the targets to which a drain has failed to migrate the machine. The names point into
-// `migration`, which is changed.
-static placement_names placer_list_failed_targets(struct migration_record *migration,
-                                                  const char *names[DRAIN_TRIES_LIMIT + 1])
+// Lists the hosts on which the machine has failed to start, or the targets to which a drain has
+// failed to migrate it.
+static placement_names placer_list_avoided(const struct owner_record *owner,
+                                           struct placer_names *names)
 {
-    if (migration->stage != MIGRATION_ABORTED || !migration->tries)
-        return NULL;
-    char *rest = migration->failed_targets;
-    unsigned count = 0;
-    names[count++] = migration->target;
-    while (rest && *rest && count < DRAIN_TRIES_LIMIT)
-        names[count++] = strsep(&rest, " ");
-    names[count] = NULL;
-    return names;
+    const struct migration_record *migration = &owner->migration;
+    if (migration->stage == MIGRATION_ABORTED && migration->tries)
+        snprintf(names->text, sizeof(names->text), "%s %s", migration->target,
+                 migration->failed_targets);
+    else
+        snprintf(names->text, sizeof(names->text), "%s", owner->failed_hosts);
+    return placer_names_split(names);
 }
 
 // Returns -EINVAL for a machine that placement rejects.
@@ -283,8 +307,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
                         ? json_loads(last->host.facts, 0, NULL)
                         : NULL;
     struct placement_space copies[COPIES_LIMIT];
-    struct migration_record migration = owner->migration;
-    const char *failed_targets[DRAIN_TRIES_LIMIT + 1];
+    struct placer_names avoided;
     struct placement_machine machine = {
         .id = entry->uuid,
         .host = placed   ? owner->host
@@ -302,7 +325,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .nets = constraints.nets.list,
         // After its first run, a machine doesn't need the image.
         .near = owner->ran ? NULL : constraints.near.list,
-        .avoided = placer_list_failed_targets(&migration, failed_targets),
+        .avoided = placer_list_avoided(owner, &avoided),
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
         .version = version,

@@ -15,9 +15,10 @@ enum {
     DECODED_MAX = 2 << 20,           // bytes decoded for one answer, which blocks the member's loop
 };
 
-// JSON needs up to 6 bytes for a character, and 4 for a byte of the list of disks. The rest is for
-// the names of the fields.
-_Static_assert(6 * sizeof(struct owner_record) - 2 * sizeof(struct disk_record) + 2048 <=
+// JSON needs up to 6 bytes for a character, and 4 for a byte of the list of disks. The names in
+// `failed_hosts` need no escapes. The rest is for the names of the fields.
+_Static_assert(6 * sizeof(struct owner_record) - 2 * sizeof(struct disk_record) -
+                           5 * RECORD_TEXT_SIZE + 2048 <=
                        FILTER_RECORD_MAX &&
                    6 * sizeof(struct tombstone_record) + 4096 <= FILTER_RECORD_MAX,
                "real records must stay below the limit");

@@ -359,12 +359,25 @@ static int64_t add_up(const struct placement *p, const struct known_host *h,
 
 // ---- decisions ----
 
+// Why the machine may fail on a host that fits. A host with a lesser doubt wins over any score.
+enum doubt { DOUBT_NONE, DOUBT_HOST, DOUBT_POOL, DOUBT_HAS_FAILED };
+
+static enum doubt decide_doubt(const struct known_host *h, const struct known_machine *m)
+{
+    if (words_have(&m->avoided, h->word))
+        return DOUBT_HAS_FAILED;
+    for (unsigned i = 0; i < h->failed_pools.count; i++)
+        if (words_have(&m->pools, h->failed_pools.list[i]))
+            return DOUBT_POOL;
+    return h->is_last_resort ? DOUBT_HOST : DOUBT_NONE;
+}
+
 static void decide_choose(struct placement *p, const struct question *q,
                           const struct known_host *except, struct placement_decision *d)
 {
     struct score parts;
     word lacking;
-    bool best_is_avoided = false;
+    enum doubt least = DOUBT_NONE;
     d->hosts = p->host_count;
     for (unsigned i = 0; i < p->host_count; i++) {
         const struct known_host *h = p->hosts[i];
@@ -373,11 +386,12 @@ static void decide_choose(struct placement *p, const struct question *q,
         if (reason != PLACEMENT_FITS)
             continue;
         int64_t score = add_up(p, h, q->machine, &parts);
-        bool is_avoided = words_have(&q->machine->avoided, h->word);
+        const enum doubt doubt = decide_doubt(h, q->machine);
         // Among equal hosts the first name wins.
-        if (d->host && (is_avoided == best_is_avoided ? score <= d->score : is_avoided))
+        if (d->host && (doubt == least ? score <= d->score : doubt > least))
             continue;
-        best_is_avoided = is_avoided;
+        least = doubt;
+        d->is_last_resort = doubt != DOUBT_NONE;
         d->host = h->name;
         d->score = score;
     }
@@ -594,9 +608,15 @@ static void decide_judge(const struct placement *p, const struct known_machine *
     v->load = parts.load;
     v->rules = parts.rules;
     v->near = parts.near;
+    static const char *const doubts[] = {
+        [DOUBT_NONE] = "",
+        [DOUBT_HOST] = ", but only as the last resort: the host is degraded",
+        [DOUBT_POOL] = ", but only as the last resort: a pool doesn't work there",
+        [DOUBT_HAS_FAILED] = ", but only as the last resort: the machine has failed there",
+    };
     snprintf(v->text, sizeof(v->text),
-             "fits: %" PRId64 " (load %" PRId64 ", rules %" PRId64 ", near %" PRId64 ")", v->score,
-             v->load, v->rules, v->near);
+             "fits: %" PRId64 " (load %" PRId64 ", rules %" PRId64 ", near %" PRId64 ")%s",
+             v->score, v->load, v->rules, v->near, doubts[decide_doubt(h, m)]);
 }
 
 int placement_explain(struct placement *p, const char *id,

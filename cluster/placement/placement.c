@@ -236,6 +236,7 @@ static void free_host(struct known_host *h)
         return;
     free(h->labels.list);
     free(h->pools.list);
+    free(h->failed_pools.list);
     free(h->nets.list);
     free(h->space.list);
     free(h);
@@ -257,6 +258,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     h->word = intern(p, host->name, rc);
     h->version = host->version;
     h->healthy = host->healthy;
+    h->is_last_resort = host->is_last_resort;
     h->draining = host->draining;
     h->cpus = host->cpus;
     h->processor = host->processor;
@@ -265,6 +267,7 @@ static struct known_host *make_host(struct placement *p, const struct placement_
     h->cpu_id = intern(p, host->cpu_id, rc);
     intern_all(p, host->labels, &h->labels, rc);
     intern_all(p, host->pools, &h->pools, rc);
+    intern_all(p, host->failed_pools, &h->failed_pools, rc);
     intern_all(p, host->nets, &h->nets, rc);
     take_spaces(p, host->space, host->space_count, &h->space, rc);
     if (*rc < 0) {

@@ -39,7 +39,8 @@ struct placement_processor {
 
 struct placement_host {
     const char *name;
-    bool healthy;  // it renews its lease, and isn't fenced
+    bool healthy;        // it can start machines
+    bool is_last_resort; // it is only chosen if no other host fits
     bool draining; // machines leave it, and none starts there
     uint32_t cpus;
     uint64_t memory;
@@ -47,6 +48,7 @@ struct placement_host {
     const char *cpu_id; // machines with the CPU "host" only migrate between equal IDs; may be NULL
     struct placement_processor processor;
     placement_names labels, pools, nets;
+    placement_names failed_pools;        // it is the last resort for machines that need one of them
     const struct placement_space *space; // free space for copies of disks
     unsigned space_count;
     uint64_t version; // for the caller: see placement_host_at()
@@ -134,6 +136,7 @@ enum placement_reason {
 
 struct placement_decision {
     const char *host; // NULL: none fits; valid until the placement changes
+    bool is_last_resort; // the machine may well fail on `host`, but no other host fits
     int64_t score;
     unsigned hosts, rejected[PLACEMENT_REASONS]; // number of hosts for each reason
 };

@@ -35,13 +35,13 @@ struct known_host {
     char *name; // text of the word
     uint64_t version;
     word word;
-    bool healthy, draining;
+    bool healthy, is_last_resort, draining;
     uint32_t cpus;
     uint64_t cpu_capacity, memory_capacity; // with overcommit; CPUs in thousandths
     uint64_t cpu_used, memory_used;         // by machines and reservations
     word cpu_id;
     struct placement_processor processor;
-    struct words labels, pools, nets;
+    struct words labels, pools, failed_pools, nets;
     struct spaces space;
     // For the present decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry)
@@ -21,6 +22,9 @@ const char *machine_state_of(const struct record_view *view, const struct machin
     // The machine has no owner, so a state such as "running" from a lost host is outdated.
     if (!owner_is_for_guest(owner))
         return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
+    const struct host_entry *host = record_view_host(view, owner->host);
+    if (host && host_health_of(host).condition == HOST_SILENT)
+        return "unknown";
     return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
 }
 

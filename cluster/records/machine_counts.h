@@ -41,7 +41,7 @@ bool machine_is_unsettled(const struct record_view *view, const struct machine_e
 const struct machine_entry **machines_unsettled(const struct record_view *view);
 
 // Adds a machine to the counts, or takes it out if `sign` is -1. `entry` may be NULL. The counts
-// also depend on the status records of hosts.
+// also depend on the records of hosts.
 void machine_counts_add(struct machine_counts *counts, const struct record_view *view,
                         const struct machine_entry *entry, int sign);
 // The caller releases `endangered`.

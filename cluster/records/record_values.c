@@ -143,11 +143,22 @@ static const struct field host_fields[] = {
     FIELD("drain_incarnation", host_record, drain_incarnation, FIELD_NUMBER, true),
     FIELD("drain_forward_ns", host_record, drain_forward_ns, FIELD_NUMBER, true),
     FIELD("stop_incarnation", host_record, stop_incarnation, FIELD_NUMBER, true),
+    FIELD("stops_with_cluster", host_record, stops_with_cluster, FIELD_BOOL, true),
     FIELD("client", host_record, client, FIELD_BOOL, true),
     FIELD("certificate", host_record, certificate, FIELD_TEXT, true),
     FIELD("format", host_record, format, FIELD_SMALL, true),
     FIELD("problems", host_record, problems, FIELD_TEXT, true),
     FIELD("unattended", host_record, unattended, FIELD_BOOL, true),
+    FIELD("stalled", host_record, stalled, FIELD_BOOL, true),
+    FIELD("disk_full", host_record, disk_full, FIELD_BOOL, true),
+    FIELD("silent", host_record, silent, FIELD_BOOL, true),
+    FIELD("failed_pools", host_record, failed_pools, FIELD_TEXT, true),
+    FIELD("failed_uuid", host_record, failed_start.uuid, FIELD_TEXT, true),
+    FIELD("failed_name", host_record, failed_start.name, FIELD_TEXT, true),
+    FIELD("failed_reason", host_record, failed_start.reason, FIELD_TEXT, true),
+    FIELD("failed_incarnation", host_record, failed_start.incarnation, FIELD_NUMBER, true),
+    FIELD("failed_ms", host_record, failed_start.time_ms, FIELD_NUMBER, true),
+    FIELD("failed_confirmed", host_record, failed_start.is_confirmed, FIELD_BOOL, true),
     FIELD("heartbeat_key", host_record, heartbeat_key, FIELD_TEXT, true),
     FIELD("booted_after", host_record, booted_after, FIELD_NUMBER, true),
     {0},
@@ -180,6 +191,8 @@ static const struct field renewal_fields[] = {
     FIELD("start", renewal_record, start, FIELD_NUMBER, true),
     FIELD("settings_mod", renewal_record, settings_mod, FIELD_NUMBER, true),
     FIELD("unattended", renewal_record, unattended, FIELD_BOOL, true),
+    FIELD("stalled", renewal_record, stalled, FIELD_BOOL, true),
+    FIELD("disk_full", renewal_record, disk_full, FIELD_BOOL, true),
     FIELD("unreached", renewal_record, unreached, FIELD_TEXT, true),
     FIELD("previous", renewal_record, previous, FIELD_NUMBER, true),
     FIELD("confirms", renewal_record, confirms, FIELD_BOOL, true),
@@ -248,6 +261,8 @@ static const struct field owner_fields[] = {
     FIELD("restored", owner_record, restored, FIELD_BOOL, true),
     FIELD("place", owner_record, pid_ns, FIELD_TEXT, true),
     FIELD("unseen", owner_record, unseen, FIELD_BOOL, true),
+    FIELD("failed_hosts", owner_record, failed_hosts, FIELD_TEXT, true),
+    FIELD("fails_everywhere", owner_record, fails_everywhere, FIELD_BOOL, true),
     {0},
 };
 
@@ -764,6 +779,10 @@ char *record_encode(enum record_kind kind, const union record_value *value, uint
         json_object_del(object, "common_ms");
     if (kind == RECORD_RENEWAL && !value->renewal.unattended)
         json_object_del(object, "unattended");
+    if (kind == RECORD_RENEWAL && !value->renewal.stalled)
+        json_object_del(object, "stalled");
+    if (kind == RECORD_RENEWAL && !value->renewal.disk_full)
+        json_object_del(object, "disk_full");
     if (kind == RECORD_RENEWAL && !value->renewal.unreached[0])
         json_object_del(object, "unreached");
     if (kind == RECORD_RENEWAL && !value->renewal.previous)

@@ -121,6 +121,17 @@ struct manager_record {
 
 enum { HEARTBEAT_KEY_SIZE = 64, HOST_LOCK_ID_SIZE = 34 };
 
+// The last machine that a host has given up because its starts failed there. The host's agent
+// writes this, and the manager confirms or clears it (host_health.h).
+struct failed_start {
+    char uuid[UUID_TEXT_SIZE]; // "": none
+    char name[NAME_LIMIT + 1];
+    char reason[RECORD_TEXT_SIZE];
+    uint64_t incarnation; // of the host
+    uint64_t time_ms;     // the common time (common_clock.h)
+    bool is_confirmed;    // the machine has started on another host, so the fault is this host's
+};
+
 struct host_record {
     uint64_t mod;
     char address[RECORD_ADDRESS_SIZE]; // where clients connect
@@ -137,15 +148,20 @@ struct host_record {
     // If this equals the host's incarnation, the host is shutting down: its agent stops the
     // remaining machines, and other hosts may start them.
     uint64_t stop_incarnation;
+    // It stops with the whole cluster, whose machines then wait for it (cluster/manager/restart.h).
+    bool stops_with_cluster;
     bool client;     // a client host, which has no member of the store
     uint32_t format; // the newest format of records that it reads; 0: it runs an older version
     // Identifies the host's certificate, in the form for tls_subject_is(). "" if the cluster uses
     // no certificates, or if the host runs an older version.
     char certificate[80];
     char problems[2 * RECORD_TEXT_SIZE]; // optional services that have failed on the host, or ""
-    // Its ferryd is dead or hangs. The manager copies this from the renewals, which placement and
-    // client hosts don't follow.
-    bool unattended;
+    // Signs of the host's health. Read them with host_health_of(). The manager takes the first four
+    // from the renewals, which placement and client hosts don't follow.
+    bool unattended, stalled, disk_full; // as in struct renewal_record
+    bool silent;                         // no renewal has arrived for the length of a lease
+    char failed_pools[RECORD_TEXT_SIZE]; // names of pools that don't work, separated by spaces
+    struct failed_start failed_start;
     // The HMAC key for confirmation requests to the host's heartbeat: "INCARNATION:RANDOM". "" from
     // older versions.
     char heartbeat_key[HEARTBEAT_KEY_SIZE];
@@ -203,6 +219,8 @@ struct renewal_record {
     uint64_t start;
     uint64_t settings_mod; // revision of the settings that the host uses; 0 from older versions
     bool unattended;       // ferryd is dead or hangs
+    bool stalled;          // ferryd runs, but its agent hangs or can't read the store
+    bool disk_full;        // the disk of the host's member of the store is full
     char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this host, or ""
     uint64_t previous;              // revision of the previous renewal; 0 if its outcome is unknown
     bool confirms; // the host may have confirmed another host during the last lease
@@ -357,6 +375,11 @@ struct owner_record {
     // The owner's agent can't see processes in `pid_ns`, and has no evidence that the process has
     // ended. Only set with `unbounded`: an operator has to declare the machine dead.
     bool unseen;
+    // The hosts that have given the machine up because its starts failed, separated by spaces.
+    // Placement prefers other hosts. The list begins again when the machine has failed twice on one
+    // host, which sets `fails_everywhere`. Both fields are cleared when the machine runs or stops.
+    char failed_hosts[RECORD_TEXT_SIZE];
+    bool fails_everywhere;
     struct cleanup_hosts pending_cleanup;
     struct migration_record migration;
     struct usage usage;

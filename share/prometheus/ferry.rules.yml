@@ -6,7 +6,7 @@ groups:
   - name: ferry
     rules:
       - alert: FerryHostLost
-        expr: max by (host) (ferry_host_up) == 0
+        expr: max by (host) (ferry_host_up) == 0 unless max by (host) (ferry_host_silent) == 1
         for: 1m
         labels:
           severity: critical
@@ -15,6 +15,28 @@ groups:
           description: >-
             Its machines start on other hosts, except those without a deadline. If it never comes
             back: ferry cluster remove {{ $labels.host }}
+
+      - alert: FerryHostSilent
+        expr: max by (host) (ferry_host_silent) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Host {{ $labels.host }} doesn't renew its lease
+          description: >-
+            The state of its machines is unknown, and no other host takes them over. ferry cluster
+            status says what to do.
+
+      - alert: FerryHostDegraded
+        expr: min by (host) (ferry_host_degraded) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Host {{ $labels.host }} is degraded
+          description: >-
+            A pool fails there, its disk is full, or a machine didn't start. ferry cluster hosts
+            shows the problem.
 
       - alert: FerryHostUnmanaged
         expr: min by (host) (ferry_host_unmanaged) == 1

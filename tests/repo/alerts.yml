@@ -25,6 +25,39 @@ tests:
                 Its machines start on other hosts, except those without a deadline. If it never comes
                 back: ferry cluster remove h2
 
+  - name: a host is silent, but isn't fenced, and another one is degraded
+    interval: 30s
+    input_series:
+      - series: 'ferry_host_up{host="h2", instance="a"}'
+        values: "0x20"
+      - series: 'ferry_host_silent{host="h2", instance="a"}'
+        values: "1x20"
+      - series: 'ferry_host_degraded{host="h3", instance="a"}'
+        values: "1x20"
+    alert_rule_test:
+      - alertname: FerryHostLost
+        eval_time: 5m
+      - alertname: FerryHostSilent
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, host: h2}
+            exp_annotations:
+              summary: Host h2 doesn't renew its lease
+              description: >-
+                The state of its machines is unknown, and no other host takes them over. ferry cluster
+                status says what to do.
+      - alertname: FerryHostDegraded
+        eval_time: 2m
+      - alertname: FerryHostDegraded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, host: h3}
+            exp_annotations:
+              summary: Host h3 is degraded
+              description: >-
+                A pool fails there, its disk is full, or a machine didn't start. ferry cluster hosts
+                shows the problem.
+
   - name: a ferryd restarts, and later stays dead
     interval: 30s
     input_series:

@@ -85,10 +85,17 @@ const declareDead = (host, items) => ({
 function HostActions({ host, items }) {
     if (!may('operator')) return null;
     return html`
-        ${host.state === 'drained' && html`<${Action} class="main" run=${() => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
+        ${
+        host.state === 'drained' &&
+        html`<${Action} class="main" run=${
+            () => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
         ${host.state === 'alive' && html`<${Ask} dialog=${() => drain(host)}>Drain<//>`}
-        ${['dead', 'unreported'].includes(host.state) && html`<${Ask} class="danger" dialog=${() => declareDead(host, items)}>Declare dead<//>`}
-        ${host.state === 'dead' && !host.machines && html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
+        ${
+            ['dead', 'silent', 'unreported'].includes(host.state) &&
+            html`<${Ask} class="danger" dialog=${() => declareDead(host, items)}>Declare dead<//>`}
+        ${
+        host.state === 'dead' && !host.machines &&
+        html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
     `;
 }
 
@@ -136,12 +143,20 @@ export function Host({ name }) {
             <${Empty} title="There is no such host"><a href=${to('hosts')}>See all hosts</a><//>
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
-    return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
-        ${host.state === 'dead' &&
-        html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
+    return html`<${Page} title=${host.name} state=${hostState(host)} actions=${
+        html`<${HostActions} host=${host} items=${items} />`}>
+        ${
+        host.state === 'dead' &&
+        html`<div class="callout bad"><${
+            Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
+        ${
+        host.problem && html`<div class="callout bad"><${Icon} name="alert" /><p>This host is ${
+                            host.health}: ${host.problem}.</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
-            <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>
+            <div>${
+        up ? html`<${HostGraphs} names=${[host.name]} />`
+           : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>
             <div>
                 <${Card} title="In use"><${Use} host=${host} /><//>
                 <${Card} title="About"><${About} host=${host} /><//>
@@ -150,6 +165,8 @@ export function Host({ name }) {
         <${Busiest} items=${items} only=${name} />
         ${up && html`<${Disks} key=${name} host=${name} />`}
         <h2>Machines</h2>
-        ${items.length ? html`<${MachineRows} items=${items} label=${`Machines on ${name}`} />` : html`<${Empty} title="No machines on this host" />`}
+        ${
+        items.length ? html`<${MachineRows} items=${items} label=${`Machines on ${name}`} />`
+                     : html`<${Empty} title="No machines on this host" />`}
     <//>`;
 }

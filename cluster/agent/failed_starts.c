@@ -1,0 +1,62 @@
+#include "cluster/agent/failed_starts.h"
+
+#include <stdio.h>
+
+#include "base/text/text_list.h"
+#include "cluster/records/host_health.h"
+
+// With the agent's backoff, these starts take 1.5 s and a minute.
+enum { STARTS_AT_FIRST = 3, STARTS_LATER = 8 };
+
+static bool failed_starts_have_other_host(const struct agent_self *self,
+                                          const struct record_view *view)
+{
+    for (size_t i = 0; i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        if (strcmp(host->name, self->host) != 0 && host_health_of(host).takes_machines)
+            return true;
+    }
+    return false;
+}
+
+// Whether the list of hosts that have failed must begin again: it has this host, or is full.
+static bool failed_starts_end_round(const struct agent_self *self, const struct owner_record *owner)
+{
+    return text_list_has(owner->failed_hosts, ' ', self->host) ||
+           strlen(owner->failed_hosts) + 1 + strlen(self->host) >= sizeof(owner->failed_hosts);
+}
+
+bool failed_starts_are_enough(const struct agent_self *self, const struct record_view *view,
+                              const struct machine_entry *entry, const struct local_view *local,
+                              const struct agent_machine *machine)
+{
+    const struct owner_record *owner = &entry->owner;
+    const bool is_bound = entry->machine.host[0] || (local->has_own_disks && owner->ran);
+    const bool is_later = owner->fails_everywhere || failed_starts_end_round(self, owner);
+    return local->process == LOCAL_NONE && !owner->offline && !is_bound &&
+           machine->failed_starts >= (is_later ? STARTS_LATER : STARTS_AT_FIRST) &&
+           failed_starts_have_other_host(self, view);
+}
+
+void failed_starts_record(const struct agent_self *self, const struct record_view *view,
+                          const struct machine_entry *entry, const struct local_view *local,
+                          struct owner_record *released, struct change *change)
+{
+    const struct host_entry *host = record_view_host(view, self->host);
+    const bool ends_round = failed_starts_end_round(self, &entry->owner);
+    released->fails_everywhere = entry->owner.fails_everywhere || ends_round;
+    if (!ends_round)
+        memcpy(released->failed_hosts, entry->owner.failed_hosts, sizeof(released->failed_hosts));
+    text_list_add(released->failed_hosts, sizeof(released->failed_hosts), " ", "%s", self->host);
+    if (released->fails_everywhere || !host || !host->host.mod ||
+        host->host.failed_start.is_confirmed)
+        return;
+    change_compare(change, RECORD_HOST, self->host, host->host.mod);
+    struct host_record *about = &change_put(change, RECORD_HOST, self->host)->host;
+    *about = host->host;
+    struct failed_start *failed = &about->failed_start;
+    *failed = (struct failed_start){.incarnation = self->incarnation, .time_ms = view->time_ms};
+    memcpy(failed->uuid, entry->uuid, sizeof(failed->uuid));
+    memcpy(failed->name, entry->machine.name, sizeof(failed->name));
+    memcpy(failed->reason, local->failure, sizeof(failed->reason));
+}
