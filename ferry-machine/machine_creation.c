@@ -30,6 +30,7 @@
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/disks/disk_epoch.h"
 #include "vmm/disks/variables_owner.h"
 #include "vmm/doctor/doctor.h"
 #include "vmm/machine_lock.h"
@@ -352,6 +353,23 @@ static int machine_creation_await_ports(const struct process *p, struct error *e
     return incoming_check_ports(p->request->runtime_dir, p->config, err);
 }
 
+// A cluster's machine that is paused at its deadline has given up the locks of its disks, but its
+// guest may still continue. So a start without a lease refuses these disks, unless it is forced.
+// Then it makes sure that the guest doesn't continue.
+static int machine_creation_check_cluster_disks(const struct process *p, bool is_forced,
+                                                struct error *err)
+{
+    if (p->request->lease)
+        return 0;
+    if (!is_forced)
+        return machine_files_check_unmanaged(p->config, err);
+    int r = 0;
+    for (unsigned i = 0; i < p->config->disk_count && !r; i++)
+        if (!p->config->disks[i].read_only)
+            r = disk_epoch_mark_forced(p->config->disks[i].path, err);
+    return r;
+}
+
 static int create_restored(struct process *p, struct error *err)
 {
     struct snapshot_file *snapshot = p->request->snapshot;
@@ -362,8 +380,8 @@ static int create_restored(struct process *p, struct error *err)
         r = open_granted(p, err);
     if (!r)
         r = open_epochs(p, err);
-    if (!r && !p->request->force && !p->request->lease)
-        r = machine_files_check_unmanaged(p->config, err);
+    if (!r)
+        r = machine_creation_check_cluster_disks(p, p->request->force, err);
     if (!r && !p->request->force && !p->request->again) // a restore has checked the contents
         r = snapshot_check_disks(snapshot, &p->files, err);
     if (!r && !p->request->own_images)
@@ -439,6 +457,8 @@ int machine_creation_machine(struct process *p, struct error *err)
     r = open_epochs(p, err);
     if (!r)
         r = image_check(&p->dir, p->config, p->files.kvm_fd, p->files.kernel_fd, err);
+    if (!r)
+        r = machine_creation_check_cluster_disks(p, p->request->force || p->config->force, err);
     if (!r)
         r = enter_sandbox(p, err);
     if (!r)

@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -37,9 +38,12 @@ enum {
     LABEL_OFFSET = SLOTS * SLOT_SIZE,
     BRANCH_AT = 24,
     FLAGS_AT = 28,
+    FORCED_OFFSET = LABEL_OFFSET + 512,
+    FORCED_SIZE = MAGIC_SIZE + 8,
 };
 static const char label_magic[MAGIC_SIZE + 1] = "ferryDL1";
 static const char magic[MAGIC_SIZE + 1] = "ferryEP1";
+static const char forced_magic[MAGIC_SIZE + 1] = "ferryFU1";
 // No owner ever has these epochs, nor the first one of a generation (disk_epoch_undecided()).
 #define DISOWNED   UINT64_MAX
 #define INCOMPLETE (UINT64_MAX - 1)
@@ -167,13 +171,30 @@ static int read_beside(const char *path, struct record *record)
     return fd < 0 ? fd : disk_epoch_read_record(fd, record, &slot);
 }
 
-bool disk_epoch_exists(const char *path)
+static bool disk_epoch_is_beside(const char *path)
 {
     char name[PATH_MAX];
     struct stat st;
     return snprintf(name, sizeof(name), "%s.epoch", path) < (int)sizeof(name) &&
            stat(name, &st) == 0 &&
            (S_ISBLK(st.st_mode) || (st.st_size > 0 && read_beside(path, &(struct record){0}) != 0));
+}
+
+// Returns the path beside which the image's epoch file is, or NULL. `path` may be a symbolic link
+// to the path that the cluster uses.
+static const char *disk_epoch_locate(const char *path, char real[PATH_MAX])
+{
+    struct stat st;
+    if (disk_epoch_is_beside(path))
+        return path;
+    const bool is_link = lstat(path, &st) == 0 && S_ISLNK(st.st_mode);
+    return is_link && realpath(path, real) && disk_epoch_is_beside(real) ? real : NULL;
+}
+
+bool disk_epoch_exists(const char *path)
+{
+    char real[PATH_MAX];
+    return disk_epoch_locate(path, real) != NULL;
 }
 
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid)
@@ -304,6 +325,48 @@ int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum dis
     return n < 0 || fsync(fd) < 0 ? -errno : 0;
 }
 
+// ---- use without a lease ----
+
+static void disk_epoch_encode_forced(uint8_t bytes[FORCED_SIZE], uint64_t epoch)
+{
+    memcpy(bytes, forced_magic, MAGIC_SIZE);
+    bytes_put_u64(bytes + MAGIC_SIZE, epoch);
+}
+
+// Whether a machine without a lease has had the image since this record was written.
+static bool disk_epoch_was_forced(int fd, const struct record *record)
+{
+    uint8_t found[FORCED_SIZE], forced[FORCED_SIZE];
+    disk_epoch_encode_forced(forced, record->epoch);
+    return pread(fd, found, sizeof(found), FORCED_OFFSET) == (ssize_t)sizeof(found) &&
+           memcmp(found, forced, sizeof(found)) == 0;
+}
+
+int disk_epoch_mark_forced(const char *path, struct error *err)
+{
+    char real[PATH_MAX], name[PATH_MAX + sizeof(".epoch")];
+    uint8_t bytes[FORCED_SIZE];
+    struct record record = {0};
+    unsigned slot;
+    const char *image = disk_epoch_locate(path, real);
+    if (!image)
+        return 0;
+    snprintf(name, sizeof(name), "%s.epoch", image);
+    auto_close int fd = open_existing(name, O_RDWR);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "noting the forced start in '%s'", name);
+    posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED); // another host may have written to a device
+    if (disk_epoch_read_record(fd, &record, &slot) <= 0)
+        return 0; // no paused guest can claim the disk with such a file
+    disk_epoch_encode_forced(bytes, record.epoch);
+    int r = file_range_write(fd, bytes, sizeof(bytes), FORCED_OFFSET);
+    if (!r && fsync(fd) != 0)
+        r = -errno;
+    return r ? error_set_errno(err, -r, "noting the forced start in '%s'", name) : 0;
+}
+
+// ---- claims ----
+
 static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
                       uint64_t most, bool create, struct error *err)
 {
@@ -335,6 +398,13 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
                          "disk image '%s' was used by a later owner (epoch %" PRIu64
                          ", this one has %" PRIu64 ")",
                          path, record.epoch, epoch);
+    // The claim is for a guest that has used the disk before, and whose memory relies on it.
+    const bool continues = most < epoch || record.epoch == epoch;
+    if (r > 0 && continues && disk_epoch_was_forced(fd, &record))
+        return error_set(err, ESTALE,
+                         "disk image '%s' was used by a machine outside the cluster (--force), so "
+                         "the guest has to boot again",
+                         path);
     if (r > 0 && record.epoch == epoch)
         return 0;
     r = disk_epoch_write_record(fd, 1 - slot, &(struct record){.uuid = *uuid, .epoch = epoch});

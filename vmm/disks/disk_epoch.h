@@ -15,6 +15,9 @@
 // flags (1: ferry has made the image) and CRC-32C. Version 0.2.0 neither writes nor reads the label
 // and what follows a mark.
 //
+// At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
+// since the slot with that epoch was written.
+//
 // Block devices and the disks of servers have no such file. A disk lock helper keeps their epoch: a
 // process beside the machine (host/disks/lock_helper.h). disk_epoch_claim() and
 // disk_epoch_release() take the descriptor of a file as well as the socket of a lock helper.
@@ -37,6 +40,11 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
 // Whether a machine with an epoch has used the image. An empty file says nothing: a start that
 // failed has left it.
 bool disk_epoch_exists(const char *path);
+// Notes durably that a machine without a lease is about to use the image, which is locked. Then
+// only a new epoch's boot can claim the disk, and no guest that has used it continues. The epoch
+// stays, because only the store gives epochs. Does nothing unless disk_epoch_exists(). Returns 0 or
+// -errno with a message.
+int disk_epoch_mark_forced(const char *path, struct error *err);
 // Whether the image has been used by another machine than this one, or that can't be known.
 bool disk_epoch_is_of_another(const char *path, const struct uuid *uuid);
 
@@ -85,10 +93,10 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
 
 // Claims a disk whose image is locked. Checks that the disk belongs to the machine and that no
 // epoch above `most` has used it (`most` <= `epoch`). Then stores `epoch` on stable storage.
-// `create` as above. Returns 0, -ESTALE if a later owner has used the disk, -EPERM if it belongs to
-// another machine or to none, or another -errno. A lock helper can also answer -EAGAIN: the
-// previous owner still has the disk, or the storage is slow. Then try again later. The call waits
-// for a lock helper for two seconds at most.
+// `create` as above. Returns 0, -ESTALE if a later owner or a forced start has used the disk,
+// -EPERM if it belongs to another machine or to none, or another -errno. A lock helper can also
+// answer -EAGAIN: the previous owner still has the disk, or the storage is slow. Then try again
+// later. The call waits for a lock helper for two seconds at most.
 int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t epoch,
                      uint64_t most, bool create, struct error *err);
 // Returns the `most` for a claim by a process that has claimed the disk before, for the epoch `own`

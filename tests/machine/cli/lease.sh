@@ -39,7 +39,7 @@ digest() { digest_of "$(pid "$1")"; }
 ended() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
 gone() { ! kill -0 "$1" 2>/dev/null; }
 stopped() { grep -q '^State:.*T' "/proc/$1/status"; }
-locked() { ! run other hello --disk "$1" >/dev/null 2>&1; }
+locked() { ! run other hello --disk "$1" --force >/dev/null 2>&1; }
 
 disk=$work/disk
 dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
@@ -126,8 +126,12 @@ answers "a larger epoch lets it go on" '*"state":"running"*' reinstate m 9 "$(in
 moves() { [ "$(digest m)" != "$first" ]; }
 check "it runs" await moves
 check "until that deadline" await is_state m lease-lost
-check "the disk is free meanwhile" run other hello --disk "$disk"
+says "a start without a lease doesn't take its disk" 1 "ferry: run: *a cluster manages*--force*" run other hello --disk "$disk"
+ln -s "$disk" "$work/link"
+says "nor by a link" 1 "ferry: run: *a cluster manages*" run other hello --disk "$work/link"
+check "the disk is free for a forced start" run other hello --disk "$work/link" --force
 await ended other power-off
+answers "after which the guest doesn't continue" '*"wrong-epoch"*outside the cluster*' reinstate m 10 "$(in_ms 60000)"
 kill_later=$(pid m)
 ferry kill m >/dev/null
 await gone "$kill_later"
