@@ -614,13 +614,17 @@ static void host_lease_describe_hosts(const struct host_lease *lease,
         const bool is_self = strcmp(entry->name, lease->host) == 0;
         const bool is_peer =
             peers < failsafe->count && strcmp(failsafe->peers[peers].host, entry->name) == 0;
-        if (is_self)
+        if (is_self) {
             host_lease_copy_key(entry, failsafe->incarnation, input->key);
+            snprintf(input->boot_id, sizeof(input->boot_id), "%s", entry->status.boot_id);
+        }
         if (is_self || (lease->client_host && entry->host.client))
             continue;
         struct heartbeat_host *host = &input->hosts[input->count++];
         snprintf(host->name, sizeof(host->name), "%s", entry->name);
         host->least_incarnation = failsafe_least_incarnation(&entry->status);
+        if (host->least_incarnation == entry->status.incarnation)
+            snprintf(host->boot_id, sizeof(host->boot_id), "%s", entry->status.boot_id);
         if (!is_peer)
             continue;
         peers++;

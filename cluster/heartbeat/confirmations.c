@@ -11,7 +11,7 @@
 #include "base/clock.h"
 #include "base/net/host_port.h"
 
-enum { DATAGRAM_VERSION = 2, DATAGRAMS_AT_ONCE = 64, PROBES_UNTIL_REPORT = 5 };
+enum { DATAGRAM_VERSION = 3, DATAGRAMS_AT_ONCE = 64, PROBES_UNTIL_REPORT = 5 };
 enum { DATAGRAM_IS_ANSWER = 1, DATAGRAM_IS_PROBE = 2 };
 #define PROBE_NS (5 * 60 * NSEC_PER_SEC)
 
@@ -19,6 +19,7 @@ enum { DATAGRAM_IS_ANSWER = 1, DATAGRAM_IS_PROBE = 2 };
 struct datagram {
     uint8_t version, flags;
     char store[64], asker[64], asked[64];
+    char boot_id[UUID_TEXT_SIZE];                  // of the asking host
     uint8_t incarnation[8], nonce[8], asked_at[8]; // of the asking host
     uint8_t claim_revision[8], claim_digest[8];
     uint8_t mac[32];
@@ -168,6 +169,7 @@ static void confirmations_ask_peer(const struct confirmations *confirmations, co
     snprintf(question.store, sizeof(question.store), "%s", confirmations->view->store);
     snprintf(question.asker, sizeof(question.asker), "%s", self);
     snprintf(question.asked, sizeof(question.asked), "%s", peer->host->name);
+    memcpy(question.boot_id, confirmations->view->boot_id, sizeof(question.boot_id));
     bytes_put_u64(question.incarnation, confirmations->view->incarnation);
     bytes_put_u64(question.nonce, confirmations->nonce);
     bytes_put_u64(question.claim_revision, confirmations->claim.revision);
@@ -223,7 +225,6 @@ static void confirmations_take_answer(struct confirmations *confirmations, const
 
 // ---- answering ----
 
-// Returns NULL if the page is full.
 static struct heartbeat_promise *confirmations_find_promise(struct heartbeat_page *page,
                                                             const char *host)
 {
@@ -231,8 +232,17 @@ static struct heartbeat_promise *confirmations_find_promise(struct heartbeat_pag
     for (unsigned i = 0; i < count; i++)
         if (strcmp(page->promises[i].host, host) == 0)
             return &page->promises[i];
-    if (count == HEARTBEAT_PROMISES)
-        return NULL;
+    return NULL;
+}
+
+// Returns NULL if the page is full.
+static struct heartbeat_promise *confirmations_obtain_promise(struct heartbeat_page *page,
+                                                              const char *host)
+{
+    const unsigned count = atomic_load(&page->promise_count);
+    struct heartbeat_promise *promise = confirmations_find_promise(page, host);
+    if (promise || count == HEARTBEAT_PROMISES)
+        return promise;
     snprintf(page->promises[count].host, NAME_LIMIT + 1, "%.*s", NAME_LIMIT, host);
     atomic_store(&page->promise_count, count + 1);
     return &page->promises[count];
@@ -249,25 +259,42 @@ static void confirmations_note_claim(struct heartbeat_promise *promise,
     atomic_store(&promise->claim_revision, revision);
 }
 
-// Promises that this host's manager won't fence the asker for the length of a lease.
-static bool confirmations_promise(struct confirmations *confirmations,
-                                  const struct datagram *question)
+// Whether the question is from an incarnation that is over, or was asked before. By replaying a
+// recorded question, anybody could keep a dead host from being fenced.
+//
+// The times of questions can only be compared within one boot. The name and the incarnation don't
+// identify a boot, because a host that was removed begins with the first incarnation again.
+static bool confirmations_is_outdated(const struct confirmations *confirmations,
+                                      const struct datagram *question)
 {
     const struct heartbeat_view *view = confirmations->view;
     const uint64_t incarnation = bytes_get_u64(question->incarnation);
-    const uint64_t asked_at = bytes_get_u64(question->asked_at);
     bool known;
     size_t at =
         record_view_search(view->hosts, view->count, sizeof(*view->hosts), question->asker, &known);
     if (known && incarnation < view->hosts[at].least_incarnation)
-        return false;
-    struct heartbeat_promise *promise =
+        return true;
+    if (known && incarnation == view->hosts[at].least_incarnation && view->hosts[at].boot_id[0] &&
+        strcmp(question->boot_id, view->hosts[at].boot_id) != 0)
+        return true;
+    const struct heartbeat_promise *last =
         confirmations_find_promise(confirmations->page, question->asker);
-    // By replaying a recorded question, anybody could keep a dead host from being fenced.
-    if (!promise || (incarnation == promise->incarnation && asked_at <= promise->asked_at))
+    return last && incarnation == last->incarnation &&
+           strcmp(question->boot_id, last->boot_id) == 0 &&
+           bytes_get_u64(question->asked_at) <= last->asked_at;
+}
+
+// Promises that this host's manager won't fence the asker for the length of a lease.
+static bool confirmations_promise(struct confirmations *confirmations,
+                                  const struct datagram *question)
+{
+    struct heartbeat_promise *promise =
+        confirmations_obtain_promise(confirmations->page, question->asker);
+    if (!promise)
         return false;
-    promise->incarnation = incarnation;
-    promise->asked_at = asked_at;
+    promise->incarnation = bytes_get_u64(question->incarnation);
+    promise->asked_at = bytes_get_u64(question->asked_at);
+    memcpy(promise->boot_id, question->boot_id, sizeof(promise->boot_id));
     confirmations_note_claim(promise, question);
     confirmations->promised_at = clock_boottime_ns();
     atomic_store(&promise->at, confirmations->promised_at);
@@ -279,6 +306,9 @@ static void confirmations_answer(struct confirmations *confirmations, const char
 {
     const char *key = confirmations->view->key;
     if (strcmp(question->asked, self) != 0 || !datagram_is_signed(question, key))
+        return;
+    // Probes are refused like questions, so that the asker can warn before an outage.
+    if (confirmations_is_outdated(confirmations, question))
         return;
     if (!(question->flags & DATAGRAM_IS_PROBE) && !confirmations_promise(confirmations, question))
         return;
@@ -297,7 +327,8 @@ static bool confirmations_receive_one(struct confirmations *confirmations, const
     if (n != (ssize_t)sizeof(datagram))
         return n >= 0;
     if (datagram.version != DATAGRAM_VERSION || datagram.asker[NAME_LIMIT] ||
-        datagram.asked[NAME_LIMIT] || !confirmations->view ||
+        datagram.asked[NAME_LIMIT] || datagram.boot_id[UUID_TEXT_SIZE - 1] ||
+        !confirmations->view ||
         strncmp(datagram.store, confirmations->view->store, sizeof(datagram.store)) != 0)
         return true;
     if (datagram.flags & DATAGRAM_IS_ANSWER)

@@ -69,6 +69,7 @@ struct heartbeat_targets {
 struct heartbeat_host {
     char name[NAME_LIMIT + 1];
     uint64_t least_incarnation; // earlier incarnations get no confirmation
+    char boot_id[UUID_TEXT_SIZE]; // of `least_incarnation`; "" if that hasn't registered yet
     // The rest is only set if the host could fence this host.
     uint64_t status_mod;
     char key[HEARTBEAT_KEY_SIZE];
@@ -84,6 +85,7 @@ struct heartbeat_view {
     bool failsafe;
     char store[STORE_ID_SIZE];
     char key[HEARTBEAT_KEY_SIZE]; // of this host
+    char boot_id[UUID_TEXT_SIZE]; // of this host
     size_t count;
     struct heartbeat_host hosts[];
 };
@@ -121,6 +123,7 @@ struct heartbeat_page {
         char host[NAME_LIMIT + 1];
         atomic_ulong at;                // CLOCK_BOOTTIME, before the last confirmation was sent
         uint64_t incarnation, asked_at; // of the last confirmed question
+        char boot_id[UUID_TEXT_SIZE];   // of that question
         // That question's struct owner_claim. The revision is UINT64_MAX while the digest changes.
         atomic_ulong claim_revision, claim_digest;
     } promises[HEARTBEAT_PROMISES];

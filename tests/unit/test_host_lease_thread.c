@@ -658,6 +658,29 @@ START_TEST(test_questions_name_the_newest_machine)
 }
 END_TEST
 
+// A host that was removed and installed anew has the name and the incarnation of its predecessor,
+// but a clock that has begun again.
+START_TEST(test_a_reinstalled_host_is_confirmed)
+{
+    static const char *const askers[] = {"new", "old"};
+    struct heartbeat_host a = {.name = "a", .least_incarnation = 1, .boot_id = "new"};
+    struct heartbeat_host b = {.name = "b", .status_mod = 1, .key = "1:key"};
+    side_open(&side_b, "cluster/3", a);
+    side_b.page.promises[0] = (struct heartbeat_promise){
+        .host = "a", .incarnation = 1, .asked_at = UINT64_MAX, .boot_id = "old"};
+    side_b.page.promise_count = 1;
+    snprintf(b.address, sizeof(b.address), "%s", side_b.address);
+    side_open(&side_a, "cluster/3", b);
+    snprintf(side_a.confirmations.view->boot_id, UUID_TEXT_SIZE, "%s", askers[_i]);
+    confirmations_ask(&side_a.confirmations, "a");
+    await_datagram(side_b.confirmations.answering);
+    confirmations_receive(&side_b.confirmations, "b");
+    ck_assert_int_eq(side_b.page.promises[0].at != 0, _i == 0);
+    confirmations_close(&side_a.confirmations);
+    confirmations_close(&side_b.confirmations);
+}
+END_TEST
+
 // Waits until the host asks "b", because the store doesn't answer.
 static void lose_store(void)
 {
@@ -767,6 +790,7 @@ int main(void)
     tcase_add_test(tc, test_a_slow_leader_keeps_its_connection);
     tcase_add_loop_test(tc, test_a_lost_start_gets_no_deadline, 0, 3);
     tcase_add_test(tc, test_questions_name_the_newest_machine);
+    tcase_add_loop_test(tc, test_a_reinstalled_host_is_confirmed, 0, 2);
     tcase_add_loop_test(tc, test_who_is_confirmed, 0, 7);
     tcase_add_test(tc, test_confirmations_replace_renewals);
     tcase_add_test(tc, test_confirmations_come_too_late);
