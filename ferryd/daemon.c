@@ -382,6 +382,11 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     return r;
 }
 
+void host_daemon_report_disk(struct host_daemon *daemon, bool is_full)
+{
+    atomic_store(&daemon->lease.disk_full, is_full);
+}
+
 void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, promise_visitor *visit,
                                 void *opaque)
 {

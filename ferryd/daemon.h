@@ -65,6 +65,8 @@ enum host_kind {
 // `member` is NULL for a client host.
 int host_daemon_start(struct host_daemon *daemon, enum host_kind kind, const struct member *member,
                       struct error *err);
+// Lets the host's renewals report whether the disk of its member of the store is full.
+void host_daemon_report_disk(struct host_daemon *daemon, bool is_full);
 // Records that another computer was refused, because it has a copy of a host's disk.
 void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const char *address);
 // The callback for member_options.promises (lost-write detection).

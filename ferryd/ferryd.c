@@ -211,6 +211,13 @@ static void member_copied(void *context, const char *name, const char *address)
         host_daemon_report_copy(daemon->host, name, address);
 }
 
+static void ferryd_take_disk_state(void *context, bool is_full)
+{
+    struct daemon *daemon = context;
+    if (daemon->host)
+        host_daemon_report_disk(daemon->host, is_full);
+}
+
 static void ferryd_visit_promises(void *context, uint64_t since, promise_visitor *visit,
                                   void *opaque)
 {
@@ -560,6 +567,7 @@ static int ferryd_serve(struct daemon *daemon, struct member_options *options,
     daemon->host_options.route = &daemon->route;
     options->ended = member_ended;
     options->copied = member_copied;
+    options->disk_state = ferryd_take_disk_state;
     options->promises = ferryd_visit_promises;
     options->context = daemon;
     if (ferryd_check_options(daemon, options, &err) || check_directory(options->directory, &err) ||

@@ -5,6 +5,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/log.h"
@@ -24,12 +25,14 @@ void lost_writes_stop_member(struct member *member, const char *what)
     // that.
     if (host_file_write(member->options.directory, MARKER_FILE, text, &err))
         log_error("%s", err.message);
-    member_end(member, EUCLEAN,
-               "%s. Other members rely on that data, so this member must not continue: remove it "
-               "from the cluster (`ferry store members remove %016" PRIx64
-               "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
-               "new member",
-               text, member->id, member->options.directory);
+    member_end(
+        member, EUCLEAN,
+        "%s. Other members rely on that data, so this member must not continue: remove it "
+        "from the cluster (`ferry store members remove %016" PRIx64
+        "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
+        "new member. If it was the only voter, first restore the cluster from another member "
+        "(`ferry cluster backup` there)",
+        text, member->id, member->options.directory);
 }
 
 int lost_writes_check(const char *directory, struct error *err)
@@ -46,17 +49,35 @@ int lost_writes_check(const char *directory, struct error *err)
                      directory, path);
 }
 
+void lost_writes_note_durable(struct lost_writes *lost_writes, uint64_t index)
+{
+    if (index > lost_writes->all.index)
+        lost_writes->all.index = index;
+}
+
+// Whether no entry is committed before this voter has it on its disk. With more than two voters,
+// the others can commit an entry that even their leader hasn't written yet.
+static bool lost_writes_is_in_each_majority(const struct raft_status *own, uint64_t id)
+{
+    const struct raft_configuration *configuration = own->configuration;
+    unsigned voters = 0;
+    for (unsigned i = 0; i < configuration->count; i++)
+        voters += (configuration->members[i].roles & RAFT_VOTER) != 0;
+    return voters <= 2 && !raft_configuration_is_joint(configuration) &&
+           own->configuration_index <= own->commit &&
+           (raft_configuration_roles(configuration, id) & RAFT_VOTER);
+}
+
 static void note_acknowledged(struct lost_writes *lost_writes, const struct member *member,
                               uint64_t id)
 {
     struct raft_peer_status status;
     struct raft_status own;
-    if (raft_inspect_peer(member->raft, id, &status))
-        return; // only the leader knows what a peer has acknowledged
     raft_inspect(member->raft, &own);
-    uint64_t index = status.match < own.commit ? status.match : own.commit;
-    if (index > lost_writes->all.index)
-        lost_writes->all.index = index;
+    if (raft_inspect_peer(member->raft, id, &status) == 0) // only the leader knows that
+        lost_writes_note_durable(lost_writes, MIN(status.match, own.commit));
+    else if (lost_writes_is_in_each_majority(&own, id))
+        lost_writes_note_durable(lost_writes, own.commit);
 }
 
 void lost_writes_note(struct lost_writes *lost_writes, const struct member *member, uint64_t id,
@@ -68,7 +89,8 @@ void lost_writes_note(struct lost_writes *lost_writes, const struct member *memb
         return;
     if (message->term > lost_writes->all.term)
         lost_writes->all.term = message->term;
-    if (message->type == RAFT_MESSAGE_HEARTBEAT_REPLY)
+    if (message->type == RAFT_MESSAGE_HEARTBEAT_REPLY ||
+        message->type == RAFT_MESSAGE_HEARTBEAT_REQUEST)
         note_acknowledged(lost_writes, member, id);
 }
 

@@ -6,6 +6,8 @@
 // each running member remembers two values of each peer: the highest term that the peer has sent,
 // and the last committed entry that it has acknowledged. The peer had both on its disk before it
 // sent them, and neither ever decreases, because committed entries are never replaced.
+// A leader acknowledges nothing, so its followers remember what it has reported as applied, and
+// what was committed while no majority was possible without it.
 //
 // When a peer has restarted (its hello has another run id), this member sends it a reminder with
 // the two values of its earlier processes. The peer compares them with what its disk held at
@@ -44,6 +46,8 @@ int lost_writes_check(const char *directory, struct error *err);
 // Remembers the state that a message from the peer `id` relies on.
 void lost_writes_note(struct lost_writes *lost_writes, const struct member *member, uint64_t id,
                       const struct raft_message *message);
+// Remembers that the peer has all entries up to this committed one on its disk.
+void lost_writes_note_durable(struct lost_writes *lost_writes, uint64_t index);
 // Notes the run id of the peer's connected process (0: the peer sent none). Returns whether the
 // reminder in `frame` must be sent to the peer once the outgoing connection is up.
 bool lost_writes_peer_connected(struct lost_writes *lost_writes, const struct member *member,

@@ -88,6 +88,8 @@ struct member_options {
     // Called when another computer was refused, because it runs with a copy of a member's disk.
     // `name` is the member's. May be NULL.
     void (*copied)(void *context, const char *name, const char *address);
+    // Called several times a second with whether the member's disk is full. May be NULL.
+    void (*disk_state)(void *context, bool is_full);
     // Visits the hosts that this host's heartbeat has confirmed after `since`. May be NULL.
     void (*promises)(void *context, uint64_t since, promise_visitor *visit, void *opaque);
     void *context;

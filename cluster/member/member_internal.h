@@ -16,6 +16,7 @@
 #pragma once
 
 #include "cluster/member/filter_index.h"
+#include "cluster/member/handover.h"
 #include "cluster/member/lost_writes.h"
 #include "cluster/member/member.h"
 #include "store/net/connection.h"
@@ -47,6 +48,7 @@ struct member {
     uint64_t id;
     struct wal_identity identity;
     struct member_record self;
+    struct handover handover;
     struct tls_credentials *tls;
     struct connection_set connections;
     uv_stream_t *peer_listener, *client_listeners[4];
@@ -155,6 +157,14 @@ enum store_status member_propose(struct member *member, struct byte_writer *comm
 // renewals of many hosts into few disk writes.
 enum store_status member_propose_later(struct member *member, struct byte_writer *command,
                                        const struct request *request);
+// On a follower: passes a host's renewal on to the leader, because the client can't reach it. `txn`
+// is the encoded transaction of `command`, which is freed. The client gets the outcome when this
+// member applies the entry. Returns STORE_NOT_LEADER if this member doesn't reach the leader
+// either.
+enum store_status member_relay(struct member *member, const struct byte_writer *txn,
+                               struct byte_writer *command, const struct request *request);
+// The leader's side of member_relay(). Returns false if the frame is malformed.
+bool raft_backend_take_relayed(struct member *member, const uint8_t *payload, size_t length);
 // The callbacks confirm() and forget_client() of raft_backend.
 enum store_status member_raft_confirm(struct member *member, uint64_t number);
 void member_forget_client(struct member *member, const struct client *client);

@@ -15,6 +15,7 @@
 #include "cluster/records/host_copy.h"
 
 enum { RETRY_TICKS_MAX = 100, PEER_QUEUE_MAX = 32 << 20, HELLO_VERSION = 1 };
+enum { DISK_FULL_SECONDS = 3 }; // for how long a peer's report of a full disk counts
 enum {
     REFUSED_CLUSTER = 1,
     REFUSED_ID = 2,
@@ -48,6 +49,7 @@ struct peer {
     uint64_t ca_again, certificate_again;
     struct refusals copy; // refusals of a second process with this id
     struct lost_writes lost_writes;
+    uint64_t full_until; // its disk counts as full before this tick
 };
 
 struct inbound {
@@ -161,7 +163,8 @@ static void send_hello(struct member *member, struct connection *connection, uin
     byte_writer_u64(w, to);
     byte_writer_u32(w, member->options.newest_command);
     byte_writer_string(w, member->self.peer);
-    byte_writer_u8(w, (uint8_t)(PEER_REQUIRED | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
+    byte_writer_u8(
+        w, (uint8_t)(PEER_REQUIRED | PEER_RELAYS | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
     byte_writer_u64(w, member->run);
     byte_writer_string(w, member->self.client);
     if (!w->failed)
@@ -465,13 +468,21 @@ void member_peer_send_text(struct peer *peer, uint16_t type, const char *text)
     byte_writer_free(&w);
 }
 
+bool member_peer_send_frame(struct peer *peer, uint8_t abilities, uint16_t type, const void *bytes,
+                            size_t length)
+{
+    if (!peer || !peer->up || (peer->abilities & abilities) != abilities)
+        return false;
+    connection_send(peer->connection, type, bytes, length);
+    return true;
+}
+
 void member_peers_send_frame(struct member *member, uint8_t abilities, uint16_t type,
                              const void *bytes, size_t length)
 {
     struct peer *peer;
     LIST_FOREACH (peer, &member->peers->list, link)
-        if (peer->up && (peer->abilities & abilities) == abilities)
-            connection_send(peer->connection, type, bytes, length);
+        member_peer_send_frame(peer, abilities, type, bytes, length);
 }
 
 struct peer *member_peer_with_ca(struct member *member)
@@ -573,6 +584,8 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
     struct peer *peer = member_peer_find(member, hello.from);
     if (peer) {
         meet(peer, hello.run);
+        // A restarted peer must get its reminder before its first election.
+        peer->wait_ticks = 0;
         memcpy(peer->own_peer, hello.address, sizeof(peer->own_peer));
         memcpy(peer->own_client, hello.client, sizeof(peer->own_client));
     }
@@ -594,7 +607,8 @@ static bool member_peers_take_message(struct inbound *inbound, struct peer *peer
     return r != RAFT_ERROR_MALFORMED;
 }
 
-static bool take_hash(struct inbound *inbound, const uint8_t *payload, size_t length)
+static bool take_hash(struct inbound *inbound, struct peer *peer, const uint8_t *payload,
+                      size_t length)
 {
     struct member *member = inbound->member;
     struct byte_reader r;
@@ -603,6 +617,8 @@ static bool take_hash(struct inbound *inbound, const uint8_t *payload, size_t le
     uint64_t chain = byte_reader_u64(&r);
     if (r.failed)
         return false;
+    if (peer) // a member applies only entries that are on its disk
+        lost_writes_note_durable(&peer->lost_writes, index);
     if (!member_hash_matches(member, index, chain))
         member_end(member, EIO,
                    "the store differs from that of member %016" PRIx64 " as of entry %" PRIu64
@@ -627,13 +643,19 @@ static bool inbound_frame(void *owner, struct connection *connection, uint16_t t
     case PROTOCOL_RAFT:
         return member_peers_take_message(inbound, peer, payload, length);
     case PROTOCOL_HASH:
-        return take_hash(inbound, payload, length);
+        return take_hash(inbound, peer, payload, length);
     case PROTOCOL_CA_KEY:
     case PROTOCOL_CA_HELD:
     case PROTOCOL_CA_WANTED:
         return member_ca_take_frame(member, inbound->id, peer, type, payload, length);
     case PROTOCOL_PROMISED:
         return lost_writes_take_frame(member, inbound->id, payload, length);
+    case PROTOCOL_DISK_FULL:
+        if (peer)
+            peer->full_until = member->ticks + member_ticks_of(member, DISK_FULL_SECONDS);
+        return true;
+    case PROTOCOL_RELAYED:
+        return raft_backend_take_relayed(member, payload, length);
     case PROTOCOL_CERTIFICATE_WANTED:
     case PROTOCOL_CERTIFICATE:
         return member_renew_take_frame(member, inbound->id, peer, type, payload, length);
@@ -713,14 +735,25 @@ static bool is_connected(const struct member *member, uint64_t id)
     return false;
 }
 
-bool member_peer_is_heard(const struct member *member, uint64_t id)
+bool member_peer_was_heard_within(const struct member *member, uint64_t id, uint64_t ticks)
 {
     const struct inbound *inbound;
     LIST_FOREACH (inbound, &member->peers->inbound, link)
-        if (inbound->id == id && inbound->heard &&
-            (member->ticks - inbound->heard) * member->tick_ns <= member->options.election_max_ns)
+        if (inbound->id == id && inbound->heard && member->ticks - inbound->heard <= ticks)
             return true;
     return false;
+}
+
+bool member_peer_is_heard(const struct member *member, uint64_t id)
+{
+    return member_peer_was_heard_within(member, id,
+                                        member->options.election_max_ns / member->tick_ns);
+}
+
+bool member_peer_disk_is_full(struct member *member, uint64_t id)
+{
+    const struct peer *peer = member_peer_find(member, id);
+    return peer && member->ticks < peer->full_until;
 }
 
 // Whether messages for `id` may still be needed. A member that has connected to this member counts

@@ -29,6 +29,10 @@ bool member_peers_have_host(const struct member *member, const char *address);
 // Whether the peer sent something within the longest election timeout. Only useful on the leader,
 // because other members don't hear from each other.
 bool member_peer_is_heard(const struct member *member, uint64_t id);
+// Whether the peer sent something within this many ticks.
+bool member_peer_was_heard_within(const struct member *member, uint64_t id, uint64_t ticks);
+// Whether the peer has recently reported that its disk is full.
+bool member_peer_disk_is_full(struct member *member, uint64_t id);
 // Returns the newest command version that all members understand, or 0 if it isn't known for all of
 // them.
 uint32_t member_peers_understand(struct member *member);
@@ -43,6 +47,7 @@ uint64_t member_peers_addresses_index(const struct member *member);
 
 enum {
     PEER_HOLDS_CA = 2,
+    PEER_RELAYS = 8, // it accepts PROTOCOL_DISK_FULL and PROTOCOL_RELAYED
     // Two flags that every member sends, because the previous release checks them. 1: the sender
     // accepts the frames for certificates. 4: as the leader, the sender removes only members
     // without a vote.
@@ -56,6 +61,10 @@ void member_peer_set_holds_ca(struct peer *peer, bool holds);
 bool member_peer_may_get(struct peer *peer, uint16_t type, uint64_t ticks);
 // Sends a frame that contains a text, if the peer is connected.
 void member_peer_send_text(struct peer *peer, uint16_t type, const char *text);
+// Sends a frame, if the peer is known and connected, and has these abilities. Returns whether it
+// has.
+bool member_peer_send_frame(struct peer *peer, uint8_t abilities, uint16_t type, const void *bytes,
+                            size_t length);
 // Sends a frame to all connected peers with these abilities.
 void member_peers_send_frame(struct member *member, uint8_t abilities, uint16_t type,
                              const void *bytes, size_t length);

@@ -16,7 +16,7 @@
 enum {
     LEASE_CHECK_TICKS = 10,
     HISTORY_LEAST = 1000, // events that automatic compaction keeps in any case
-    HASH_TICKS = 1000,
+    HASH_TICKS = 100,
     CHAINS = 4096, // recent hashes that are kept for comparison
 };
 
@@ -25,13 +25,15 @@ struct pending {
     TAILQ_ENTRY(pending) link;
     struct raft_position position;
     struct request request;
-    struct byte_writer command; // only set while the proposal is in driver.held
+    struct byte_writer command; // only set in driver.held and driver.relayed
+    uint64_t give_up;           // in driver.relayed: the tick at which the outcome is unknown
 };
 
 struct driver {
     TAILQ_HEAD(pending_list, pending) pending;
     struct pending_list held; // renewals that wait until the tick `hold_end`
     uint64_t hold_end;
+    struct pending_list relayed; // renewals that this follower has passed on to the leader
     struct {
         uint64_t index, chain;
     } chains[CHAINS];
@@ -50,6 +52,7 @@ void member_raft_free(struct member *member)
     if (!driver)
         return;
     TAILQ_CONCAT(&driver->pending, &driver->held, link);
+    TAILQ_CONCAT(&driver->pending, &driver->relayed, link);
     TAILQ_FOREACH_SAFE(pending, &driver->pending, link, next)
     {
         byte_writer_free(&pending->command);
@@ -76,6 +79,7 @@ int member_raft_create(struct member *member, struct error *err)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&driver->pending);
     TAILQ_INIT(&driver->held);
+    TAILQ_INIT(&driver->relayed);
     raft_options_default(&options);
     options.id = member->id;
     options.storage = wal_storage(member->wal);
@@ -201,13 +205,70 @@ enum store_status member_propose_later(struct member *member, struct byte_writer
 
 void member_forget_client(struct member *member, const struct client *client)
 {
+    struct driver *driver = member->driver;
+    struct pending_list *const lists[] = {&driver->pending, &driver->held, &driver->relayed};
     struct pending *pending;
-    TAILQ_FOREACH (pending, &member->driver->pending, link)
-        if (pending->request.client == client)
-            pending->request.client = NULL;
-    TAILQ_FOREACH (pending, &member->driver->held, link)
-        if (pending->request.client == client)
-            pending->request.client = NULL;
+    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
+        TAILQ_FOREACH (pending, lists[i], link)
+            if (pending->request.client == client)
+                pending->request.client = NULL;
+}
+
+// ---- Relayed renewals ----
+//
+// The leader doesn't answer. The follower recognises the renewal in the log by its bytes, which
+// differ from those of all other renewals, and computes the outcome as every member does.
+
+enum store_status member_relay(struct member *member, const struct byte_writer *txn,
+                               struct byte_writer *command, const struct request *request)
+{
+    enum { HEARTBEATS = 3 }; // a leader that is silent for longer may be dead
+    struct raft_status status;
+    raft_inspect(member->raft, &status);
+    if (command->failed ||
+        !member_peer_was_heard_within(member, status.leader, HEARTBEATS * MEMBER_TICK_DIVIDER) ||
+        !member_peer_send_frame(member_peer_find(member, status.leader), PEER_RELAYS,
+                                PROTOCOL_RELAYED, txn->data, txn->length)) {
+        byte_writer_free(command);
+        return STORE_NOT_LEADER;
+    }
+    struct pending *pending = pending_create(command, request);
+    if (!pending)
+        return STORE_UNKNOWN;
+    pending->give_up = member->ticks + member->options.election_max_ns / member->tick_ns +
+                       member_raft_hold_ticks(member);
+    TAILQ_INSERT_TAIL(&member->driver->relayed, pending, link);
+    return STORE_OK;
+}
+
+// Returns the relayed renewal that became this entry, as the first of the proposals; or NULL.
+static struct pending *member_raft_take_relayed(struct driver *driver,
+                                                const struct raft_entry *entry)
+{
+    struct pending *pending;
+    TAILQ_FOREACH (pending, &driver->relayed, link) {
+        if (entry->type != RAFT_ENTRY_COMMAND || pending->command.length != entry->length ||
+            memcmp(pending->command.data, entry->data, entry->length) != 0)
+            continue;
+        TAILQ_REMOVE(&driver->relayed, pending, link);
+        TAILQ_INSERT_HEAD(&driver->pending, pending, link);
+        byte_writer_free(&pending->command);
+        return pending;
+    }
+    return NULL;
+}
+
+static void member_raft_give_up_relayed(struct member *member)
+{
+    struct pending *pending = TAILQ_FIRST(&member->driver->relayed);
+    while (pending && member->ticks >= pending->give_up) {
+        struct pending *next = TAILQ_NEXT(pending, link);
+        TAILQ_REMOVE(&member->driver->relayed, pending, link);
+        member_answer_write(member, &pending->request, STORE_UNKNOWN, NULL);
+        byte_writer_free(&pending->command);
+        free(pending);
+        pending = next;
+    }
 }
 
 // ---- Applying ----
@@ -247,7 +308,7 @@ static struct pending *pending_of(struct member *member, const struct raft_entry
     struct pending *pending = TAILQ_FIRST(&member->driver->pending);
     bool found =
         pending && pending->position.index == entry->index && pending->position.term == entry->term;
-    return found ? pending : NULL;
+    return found ? pending : member_raft_take_relayed(member->driver, entry);
 }
 
 void member_pending_give_up(struct member *member)
@@ -565,6 +626,8 @@ void member_raft_tick(struct member *member)
         compact_automatically(member);
         raise_version(member);
         membership_reconcile(member);
+        handover_tick(member);
+        member_raft_give_up_relayed(member);
     }
     if (member->ticks % HASH_TICKS == 0)
         member_peers_send_hash(member);

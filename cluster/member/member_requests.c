@@ -69,7 +69,9 @@ enum store_status member_request_txn(struct member *member, const struct request
     // carry it out, and their copies diverge.
     if (is_past || reads_past(member->txn->txn.otherwise, member->txn->txn.otherwise_count))
         return STORE_INVALID;
-    return member->backend->write(member, &member->txn->txn, request);
+    struct request write = *request;
+    write.may_relay = flags & PROTOCOL_RELAY;
+    return member->backend->write(member, &member->txn->txn, &write);
 }
 
 void member_answer_write(struct member *member, const struct request *request,

@@ -291,6 +291,26 @@ static void fill_to_odd(struct member *member, struct plan *plan)
         plan->desired[able[i]].roles = RAFT_VOTER;
 }
 
+// Lets the only voter and a learner change places (handover.h).
+static void plan_hand_vote_over(struct member *member, struct plan *plan)
+{
+    unsigned voter = 0;
+    while (voter < plan->count && plan->desired[voter].roles != RAFT_VOTER)
+        voter++;
+    if (plan->voters != 1 || plan->records[voter].id != member->id ||
+        plan->records[voter].desired_role != DESIRED_ROLE_AUTO)
+        return;
+    for (unsigned i = 0; i < plan->count; i++) {
+        const uint64_t id = plan->records[i].id;
+        if (i == voter || plan->records[i].desired_role != DESIRED_ROLE_AUTO || !plan->now[i] ||
+            !handover_prefers_learner(member, member->id, id) || !can_become_voter(member, id))
+            continue;
+        plan->desired[voter].roles = RAFT_LEARNER;
+        plan->desired[i].roles = RAFT_VOTER;
+        return;
+    }
+}
+
 // Whether the change can be committed. It needs a majority of the new voters as well as of the old
 // ones. Without it, the store would stop until enough of them are back.
 static bool majority_is_alive(struct member *member, const struct plan *plan)
@@ -314,6 +334,7 @@ static void plan_make(struct member *member, const struct raft_status *status, s
     }
     apply_desired_roles(member, plan);
     fill_to_odd(member, plan);
+    plan_hand_vote_over(member, plan);
 }
 
 void membership_reconcile(struct member *member)

@@ -169,11 +169,16 @@ static bool txn_writes_more(const struct member *member, const struct store_txn 
            writes_more(member, txn->otherwise, txn->otherwise_count);
 }
 
+static bool raft_backend_refuses_writes(struct member *member)
+{
+    return wal_is_full(member->wal, DISK_RESERVE) && wal_thread_is_full(member->wal_thread);
+}
+
 // `txn` is NULL for a change that always needs memory.
 static enum store_status raft_backend_check_capacity(struct member *member,
                                                      const struct store_txn *txn)
 {
-    if (wal_is_full(member->wal, DISK_RESERVE) && wal_thread_is_full(member->wal_thread))
+    if (raft_backend_refuses_writes(member))
         return STORE_DISK_FULL;
     if (member->state_machine->mvcc.bytes > member->options.memory_limit &&
         (!txn || txn_writes_more(member, txn)))
@@ -194,9 +199,12 @@ static enum store_status raft_backend_write(struct member *member, const struct 
                                             const struct request *request)
 {
     struct byte_writer bytes, command;
+    struct raft_status raft;
     enum store_status status = STORE_OK;
-    // The members' own changes must get through, also when the store is full.
-    if (request && request->kind == REQUEST_TXN)
+    raft_inspect(member->raft, &raft);
+    // The members' own changes must get through, also when the store is full. A follower refers the
+    // client to the leader, whose disk may have space.
+    if (request && request->kind == REQUEST_TXN && raft.role == RAFT_LEADER)
         status = raft_backend_check_capacity(member, txn);
     if (status != STORE_OK)
         return status;
@@ -205,9 +213,28 @@ static enum store_status raft_backend_write(struct member *member, const struct 
     store_txn_encode(&bytes, txn);
     store_command_txn(&command, bytes.data, bytes.length);
     command.failed = command.failed || bytes.failed;
+    if (!raft_backend_is_renewal(txn))
+        status = member_propose(member, &command, request);
+    else if (request && request->may_relay && raft.role != RAFT_LEADER)
+        status = member_relay(member, &bytes, &command, request);
+    else
+        status = member_propose_later(member, &command, request);
     byte_writer_free(&bytes);
-    return raft_backend_is_renewal(txn) ? member_propose_later(member, &command, request)
-                                        : member_propose(member, &command, request);
+    return status;
+}
+
+bool raft_backend_take_relayed(struct member *member, const uint8_t *payload, size_t length)
+{
+    const struct store_txn *txn = &member->txn->txn;
+    struct byte_reader r;
+    byte_reader_init(&r, payload, length);
+    if (store_txn_decode(member->txn, &r) != STORE_OK || byte_reader_left(&r) ||
+        store_txn_check(txn, false) != STORE_OK || !raft_backend_is_renewal(txn))
+        return false;
+    // The follower gives up if the renewal doesn't appear in the log.
+    if (raft_backend_check_capacity(member, txn) == STORE_OK)
+        raft_backend_write(member, txn, NULL);
+    return true;
 }
 
 static enum store_status request_lease(struct member *member, const struct request *request,
@@ -307,6 +334,7 @@ static json_t *raft_backend_describe(struct member *member)
         {"log_frames", json_integer(wal.frames)},
         {"elections", json_integer(status.counters->elections)},
         {"disk_full", json_boolean(wal_thread_is_full(member->wal_thread))},
+        {"refuses_writes", json_boolean(raft_backend_refuses_writes(member))},
         {"write_through", json_boolean(wal.write_through)},
         {"direct", json_boolean(wal.direct)},
         {"cluster_version", json_integer(member->state_machine->version)},
@@ -334,8 +362,11 @@ static json_t *raft_backend_describe_member(struct member *member,
         match = json_integer((json_int_t)status.durable);
     else if (raft_inspect_peer(member->raft, record->id, &peer) == 0)
         match = json_integer((json_int_t)peer.match);
-    return json_pack("{s:s, s:o, s:b}", "role", role, "match", match, "alive",
-                     is_self || member_peer_is_heard(member, record->id));
+    json_t *problems = json_array();
+    if (handover_disk_is_full(member, record->id))
+        json_array_append_new(problems, json_string("the disk of its data directory is full"));
+    return json_pack("{s:s, s:o, s:b, s:o}", "role", role, "match", match, "alive",
+                     is_self || member_peer_is_heard(member, record->id), "problems", problems);
 }
 
 const struct member_backend raft_backend = {

@@ -94,6 +94,11 @@ void store_client_set_sticky(struct store_client *client, bool sticky)
     client->sticky = sticky;
 }
 
+void store_client_use_relays(struct store_client *client)
+{
+    client->relays = true;
+}
+
 void store_client_use_patches(struct store_client *client)
 {
     client->patches = true;

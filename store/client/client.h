@@ -49,6 +49,9 @@ void store_client_set_timeout(struct store_client *client, uint64_t ns); // defa
 void store_client_set_sticky(struct store_client *client, bool sticky);
 // Sends only what differs, if a transaction is nearly the same as the last one (txn_patch.h).
 void store_client_use_patches(struct store_client *client);
+// If the client can't reach the leader, it asks another member to pass its transaction on. Members
+// do that only for the renewals of hosts' leases.
+void store_client_use_relays(struct store_client *client);
 // Keeps a spare connection to each member that has a numeric address. Then a change of the leader
 // costs no handshake, while thousands of other clients wait for theirs. Call it after each request
 // that has succeeded. Now and then it opens one connection, for an eighth of the timeout at most.

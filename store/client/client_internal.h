@@ -43,7 +43,10 @@ struct store_client {
     unsigned patience;      // doublings of the time for a late answer
     uint64_t gave_up_at;    // when the last one was given up
     uint64_t timeout;
-    bool sticky, patches;
+    bool sticky, patches, relays;
+    // With `relays`: the last member whose network path has failed, and when that happened.
+    char unreached[MEMBER_ADDRESS_SIZE];
+    uint64_t unreached_at;
     struct store_route *route; // or NULL
     bool keeps_spares;
     uint64_t spare_at;   // no spare link is opened before this time; 0: it isn't chosen yet
@@ -96,5 +99,7 @@ void store_client_set_aside(struct store_client *client, struct store_link *link
 void store_client_note_late_answer(struct store_client *client);
 // Sets it aside because of an answer with STORE_NOT_LEADER. The next attempt follows its hint.
 void store_client_take_hint(struct store_client *client, struct byte_reader answer);
+// Whether an answer with STORE_NOT_LEADER refers to a leader that this client can't reach.
+bool store_client_misses_leader(const struct store_client *client, struct byte_reader answer);
 // A member has answered, so the kept links are closed, or become spare ones.
 void store_client_settle_kept(struct store_client *client);

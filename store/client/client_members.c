@@ -18,6 +18,38 @@ enum {
 #define QUEUE_NS (30 * NSEC_PER_SEC) // see store_client_follow_route()
 #define CALM_NS  (60 * NSEC_PER_SEC) // without an answer that was given up; then patience ends
 
+// ---- members that can't be reached ----
+
+#define RELAY_NS (20 * NSEC_PER_SEC) // for how long other members are asked to relay instead
+#define SKIP_NS  (2 * NSEC_PER_SEC)  // for how long the search for a member leaves it out
+
+static void client_note_unreached(struct store_client *client, const char *where)
+{
+    if (!client->relays || store_address_is_local(where))
+        return;
+    memcpy(client->unreached, where, sizeof(client->unreached));
+    client->unreached_at = clock_monotonic_ns();
+}
+
+static bool client_has_missed(const struct store_client *client, const char *where, uint64_t ns)
+{
+    return client->unreached_at && strcmp(client->unreached, where) == 0 &&
+           clock_monotonic_ns() - client->unreached_at < ns;
+}
+
+static bool client_read_hint(struct byte_reader answer, char where[MEMBER_ADDRESS_SIZE])
+{
+    byte_reader_u8(&answer);
+    byte_reader_u64(&answer);
+    return byte_reader_string(&answer, where, MEMBER_ADDRESS_SIZE);
+}
+
+bool store_client_misses_leader(const struct store_client *client, struct byte_reader answer)
+{
+    char leader[MEMBER_ADDRESS_SIZE];
+    return client_read_hint(answer, leader) && client_has_missed(client, leader, RELAY_NS);
+}
+
 // ---- kept links ----
 
 // Removes a link from the kept ones, and returns it.
@@ -110,6 +142,8 @@ void store_client_note_late_answer(struct store_client *client)
     if (now - client->gave_up_at > CALM_NS)
         client->patience = 0;
     bool local = store_address_is_local(client->link.address);
+    if (client->link.stream.fd >= 0 && store_link_repeats_data(&client->link))
+        client_note_unreached(client, client->link.address);
     if (!client->link.owed_until)
         client->link.owed_until = now + ((local ? 1 : 4) * client->timeout << client->patience);
     if (local && !client->patience)
@@ -219,6 +253,9 @@ static bool client_choose_member(struct store_client *client, char where[MEMBER_
         return r == 0;
     for (unsigned i = 0; !chosen && i < client->kept_count; i++)
         chosen = client_prefers(client, &client->kept[i]) ? client->kept[i].address : NULL;
+    if (!chosen &&
+        client_has_missed(client, client->addresses[client->next % client->count], SKIP_NS))
+        client->next++;
     memcpy(where, chosen ? chosen : client->addresses[client->next++ % client->count],
            MEMBER_ADDRESS_SIZE);
     client->hint[0] = 0;
@@ -241,6 +278,8 @@ int store_client_connect_any(struct store_client *client, uint64_t deadline, str
     int r = client_connect_to(client, &client->link, where, soon);
     if (!r && client->link.is_spare)
         r = client_try_spare(client, soon);
+    if (r && !client_find_kept(client, where)) // a link is kept if its member is only slow
+        client_note_unreached(client, where);
     if (r == -ECONNREFUSED)
         store_route_doubt(client->route, client->link.address);
     if (r && client->link.stream.fault[0])
@@ -257,9 +296,7 @@ void store_client_take_hint(struct store_client *client, struct byte_reader answ
 {
     char asked[MEMBER_ADDRESS_SIZE];
     memcpy(asked, client->link.address, sizeof(asked));
-    byte_reader_u8(&answer);
-    byte_reader_u64(&answer);
-    if (!byte_reader_string(&answer, client->hint, sizeof(client->hint)))
+    if (!client_read_hint(answer, client->hint))
         client->hint[0] = 0;
     store_client_set_aside(client, &client->link);
     for (unsigned i = 0; client->hint[0] && i < client->count; i++)

@@ -1,11 +1,13 @@
 // Requests, watches and transactions.
 #include <poll.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "base/ids.h"
 #include "store/client/client_internal.h"
 
 enum { RETRY_NS = 50000000 };
+enum { RELAYED_MAX = 4096 }; // bytes of a transaction; a renewal has fewer
 
 int store_client_descriptor(const struct store_client *client)
 {
@@ -34,6 +36,16 @@ static int client_send_next(struct store_client *client, enum protocol_request k
     return link->was_patch
                ? store_link_send(&client->link, REQUEST_TXN_PATCH, patch, (size_t)size, deadline)
                : store_link_send(&client->link, kind, body, length, deadline);
+}
+
+// Sends a transaction that the member should pass on to the leader.
+static int client_send_for_relay(struct store_client *client, const void *body, size_t length,
+                                 uint64_t deadline)
+{
+    uint8_t flagged[RELAYED_MAX];
+    memcpy(flagged, body, length);
+    flagged[0] |= PROTOCOL_RELAY;
+    return client_send_next(client, REQUEST_TXN, flagged, length, deadline);
 }
 
 // Whether a patch may not have fitted what the member has kept. Then the member has executed
@@ -99,11 +111,15 @@ enum store_status store_client_request(struct store_client *client, enum protoco
     bool refused = false; // a member answered, and refused the request
     bool reason_known = false;
     unsigned hints = 0;
+    const bool may_relay = kind == REQUEST_TXN && length > 0 && length <= RELAYED_MAX;
+    bool asks_again = false; // the same member, which is to relay the request
     error_set(err, ETIMEDOUT, "store: no answer in time");
     if (!client->failing_since)
         client->failing_since = clock_monotonic_ns();
     while (clock_monotonic_ns() < deadline) {
         struct error why = {0};
+        const bool relays = asks_again;
+        asks_again = false;
         if (store_client_connect_any(client, deadline, &why)) {
             // If the last attempt only ran out of time, the earlier reason is more useful.
             if (err && (why.code != ETIMEDOUT || !reason_known))
@@ -115,7 +131,8 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             client_pause(client, deadline);
             continue;
         }
-        if (client_send_next(client, kind, body, length, deadline)) {
+        if (relays ? client_send_for_relay(client, body, length, deadline)
+                   : client_send_next(client, kind, body, length, deadline)) {
             // Part of the request may have arrived. The member discards an incomplete frame, so it
             // is safe to repeat the request.
             store_link_close(&client->link);
@@ -138,6 +155,12 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             return status;
         }
         refused = true;
+        if (may_relay && !relays && status == STORE_NOT_LEADER &&
+            store_client_misses_leader(client, *answer)) {
+            asks_again = true;
+            *answer = (struct byte_reader){0};
+            continue;
+        }
         if (status == STORE_NOT_LEADER)
             store_client_take_hint(client, *answer);
         else if (status != STORE_BUSY) // a busy member may accept it a moment later

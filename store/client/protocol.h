@@ -25,7 +25,9 @@ enum protocol_frame {
     // certificate.
     PROTOCOL_CERTIFICATE_WANTED = 8,
     PROTOCOL_CERTIFICATE = 9,
-    PROTOCOL_PROMISED = 10, // what the receiver must still have on its disk (lost_writes.h)
+    PROTOCOL_PROMISED = 10,  // what the receiver must still have on its disk (lost_writes.h)
+    PROTOCOL_DISK_FULL = 11, // the sender's disk is full (handover.h)
+    PROTOCOL_RELAYED = 12,   // a host's renewal, passed on to the leader
     // Between clients and members.
     PROTOCOL_REQUEST = 16,
     PROTOCOL_ANSWER = 17,
@@ -70,8 +72,11 @@ enum protocol_request {
 #define PROTOCOL_CONTROL "ferry-control/1"
 #define PROTOCOL_STREAM  "ferry-stream/1"
 
-// Flag of REQUEST_TXN: the member may answer from its own state, which may be old.
-enum { PROTOCOL_STALE = 1 };
+// Flags of REQUEST_TXN.
+enum {
+    PROTOCOL_STALE = 1, // the member may answer from its own state, which may be old
+    PROTOCOL_RELAY = 2, // the client can't reach the leader, so the member may pass a renewal on
+};
 // Flags of REQUEST_WATCH.
 enum {
     // Also send frames without events. They report up to which revision the watch is complete.
