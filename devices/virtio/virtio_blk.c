@@ -98,6 +98,7 @@ struct virtio_blk {
     struct change_map *map;      // NULL: none
     struct rate_limiter backup;  // how fast the guest may add to the map's present generation
     _Atomic uint64_t errors;     // requests that failed on the host
+    atomic_uint waiting;         // requests that the backend has; only the I/O thread writes it
     uint64_t errors_reported;    // time of the last log line, ns
 };
 
@@ -147,12 +148,20 @@ static enum virtio_blk_latency latency_kind(uint32_t type)
                                       : VIRTIO_BLK_FLUSHES;
 }
 
+// There is one writer, so this needs no locked instruction.
+static void blk_count_waiting(struct virtio_blk *blk, int change)
+{
+    const unsigned waiting = atomic_load_explicit(&blk->waiting, memory_order_relaxed);
+    atomic_store_explicit(&blk->waiting, waiting + (unsigned)change, memory_order_relaxed);
+}
+
 static void virtio_blk_submit(struct virtio_blk *blk, struct blk_request *r,
                               enum block_operation operation)
 {
     r->block.operation = operation;
     if (operation == BLOCK_WRITE || operation == BLOCK_WRITE_ZEROES)
         block_trail_note(&blk->backend->trail, r->block.offset);
+    blk_count_waiting(blk, 1);
     blk->backend->ops->submit(blk->backend, &r->block);
 }
 
@@ -199,6 +208,7 @@ static void blk_completed(void *opaque, struct block_request *block)
 {
     struct virtio_blk *blk = opaque;
     struct blk_request *r = (struct blk_request *)block; // its first member
+    blk_count_waiting(blk, -1);
     if (block->operation != BLOCK_READ && block->operation != BLOCK_FLUSH)
         blk_mark_changed(blk, block->offset, block->length);
     // A driver without FLUSH expects each write to be stable when it completes (5.2.6.2).
@@ -750,6 +760,13 @@ int virtio_blk_set_limits(struct device *device, const struct rate_limits *limit
     struct limits_call call = {.limiter = &blk->limiter, .limits = limits};
     virtio_device_call(&blk->virtio, blk_set_limits, &call);
     return call.result;
+}
+
+unsigned virtio_blk_waiting(const struct device *device)
+{
+    const struct virtio_blk *blk = (const struct virtio_blk *)device;
+    assert(blk->virtio.ops == &virtio_blk_ops);
+    return atomic_load_explicit(&blk->waiting, memory_order_relaxed);
 }
 
 uint64_t virtio_blk_errors(const struct device *device)

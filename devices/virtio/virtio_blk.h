@@ -44,6 +44,8 @@ void virtio_blk_latency(const struct device *device, enum virtio_blk_latency kin
 // The number of requests that failed on the host. Each one was an I/O error for the guest. Any
 // thread.
 uint64_t virtio_blk_errors(const struct device *device);
+// The number of requests that wait for the host's storage now. Any thread.
+unsigned virtio_blk_waiting(const struct device *device);
 
 // Every request counts as an operation. The data of reads and writes counts as bytes. On the main
 // thread; 0 or -errno.
