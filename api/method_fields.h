@@ -179,6 +179,10 @@ static const struct api_field member_fields[] = {
     {"client", API_STRING, "its address for clients"},
     {"match", API_INTEGER, "the last log entry that the member has stored", .nullable = true},
     {"alive", API_BOOLEAN, "the leader can reach the member", OPTIONAL},
+    {"problems", API_STRINGS, "such as a full disk", OPTIONAL},
+    {"hands_over", API_BOOLEAN,
+     "its host is drained, and another member is about to take its place", OPTIONAL},
+    {"warning", API_STRING, "its host is drained, but the store needs its vote", OPTIONAL},
     {0},
 };
 

@@ -763,6 +763,13 @@ const struct api_method_entry api_methods[] = {
     {"cluster.release", METHOD(api_cluster_release), API_LOCAL, API_MEMBERS_ONLY,
      .summary = "Lets machines start after a restore, by clearing the setting `held`. Fails with "
                 "`wrong-state` while old leases may be valid."},
+    {"cluster.stop", CHANGE(api_cluster_stop, NULL), API_LOCAL, API_MEMBERS_ONLY,
+     .summary = "Lets all hosts shut their machines down, and start none until their next boot. "
+                "The machines' desired state stays.",
+     RESULT({"hosts_left", API_INTEGER, "repeat the call until this is 0"})},
+    {"cluster.start", CHANGE(api_cluster_start, NULL), API_LOCAL, API_MEMBERS_ONLY,
+     .summary = "Undoes `cluster.stop` for hosts that haven't booted since.",
+     RESULT({"hosts_left", API_INTEGER, "repeat the call until this is 0"})},
     {"cluster.set", CHANGE(api_cluster_set, NULL), API_LOCAL, API_MEMBERS_ONLY,
      .summary = "Changes the cluster's settings: the [failsafe mode](../internals/failsafe.md), "
                 "and the [times of the lease](../internals/heartbeat.md#changing-the-times).",

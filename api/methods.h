@@ -204,6 +204,7 @@ int api_inbound_connect(struct record_client *records, const char *host, const c
                         const char *ticket);
 
 api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_cluster_undrain;
+api_fill api_cluster_stop, api_cluster_start;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
 api_fill api_vm_start, api_vm_restore, api_vm_stop, api_vm_delete;
 api_fill api_vm_migrate, api_vm_cancel_migration;

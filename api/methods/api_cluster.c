@@ -6,6 +6,7 @@
 
 #include "api/methods.h"
 #include "api/methods/api_lease.h"
+#include "api/methods/api_maintenance.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
@@ -380,6 +381,8 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
     json_t *list = json_array();
     call->view.time_ms = record_client_time_ms(&call->records);
     api_lease_add_warnings(call, members, list);
+    if (!json_object_get(members, "etcd"))
+        api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
     if (lost)
         json_array_append_new(
             list,
@@ -548,7 +551,10 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
         return api_refuse_host(call, name);
     bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
     bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
-    uint64_t stopping = stops ? host->status.incarnation : 0;
+    // A host that shuts down after `ferry cluster stop` doesn't begin to migrate its machines.
+    const bool stays_stopped = until_boot && host->host.stops_with_cluster &&
+                               host->host.stop_incarnation == host->status.incarnation;
+    uint64_t stopping = stops || stays_stopped ? host->status.incarnation : 0;
     // A drain without `until_boot` lasts across reboots.
     bool lasts = host->host.draining && !host->host.drain_incarnation;
     uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
@@ -566,6 +572,7 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     new->drain_incarnation = until_boot && !lasts ? host->status.incarnation : 0;
     new->drain_forward_ns = forward_ns;
     new->stop_incarnation = stopping;
+    new->stops_with_cluster = stays_stopped;
     if (is_forgiven)
         new->failed_start = (struct failed_start){0};
     json_decref(call->result);

@@ -365,7 +365,11 @@ static int drain(const struct subcommand *command, void *values, struct error *e
         output_json(result);
     else if (disks)
         cluster_print_copies(disks);
-    return r || !o->wait ? r : await_empty(o, host, err);
+    if (!r && o->wait)
+        r = await_empty(o, host, err);
+    if (!r)
+        cluster_await_handover(&o->common, host);
+    return r;
 }
 
 static const struct subcommand cluster_drain = {
@@ -376,7 +380,9 @@ static const struct subcommand cluster_drain = {
                "--wait the command\n"
                "returns when the host is empty, or fails with the reasons if the remaining "
                "machines can't migrate. Disks in local pools are\n"
-               "copied, including those of stopped machines.",
+               "copied, including those of stopped machines. The host hands the store's leadership "
+               "over, and its vote if it is\n"
+               "the only voter. The command warns if the store can't do without the host.",
     .options = drain_options,
     OPTION_VALUES(struct drain_options, .forward_ns = UINT64_MAX),
     .act = drain,
@@ -392,12 +398,13 @@ static const struct subcommand cluster_undrain = {
 static const struct subcommand cluster_revoke_lease = {
     .name = "cluster revoke-lease",
     .arguments = "HOST",
-    .summary = "takes the machines away from a host whose ferryd is dead",
-    .details = "Machines keep running without ferryd, but can't be managed. If ferryd can't be "
-               "started again, this command makes\n"
-               "them stop and reboot on other hosts. Machines that can't start elsewhere keep "
-               "running. If ferryd comes\n"
-               "back before the host is fenced, the host keeps its machines.",
+    .summary = "takes the machines away from a host that is unmanaged or silent",
+    .details =
+        "Machines keep running without ferryd or the store, but can't be managed. If the host "
+        "can't be repaired, this command makes\n"
+        "them stop and reboot on other hosts. Machines that can't start elsewhere keep "
+        "running. If ferryd comes\n"
+        "back before the host is fenced, the host keeps its machines.",
     .calls = &(const struct method_command){.method = "cluster.revoke-lease"},
 };
 
@@ -451,6 +458,8 @@ static const struct subcommand *const subcommands[] = {
     &cluster_undrain,
     &cluster_revoke_lease,
     &cluster_shutdown,
+    &cluster_stop,
+    &cluster_start,
     &cluster_remove,
     &cluster_leave,
     &cluster_voter,

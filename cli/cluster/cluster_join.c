@@ -1,4 +1,4 @@
-// ferry cluster init, join, restore and release
+// ferry cluster init, join and restore
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
@@ -243,15 +243,4 @@ const struct subcommand cluster_restore = {
     .options = restore_options,
     OPTION_VALUES(struct join_options),
     .act = cluster_join_restore,
-};
-
-const struct subcommand cluster_release = {
-    .name = "cluster release",
-    .arguments = "",
-    .summary = "after a restore: confirms that no host of the old cluster runs machines",
-    .details = "Machines can then start. Use this command only when every host of the old cluster "
-               "is powered off, has\n"
-               "joined the new cluster, or is permanently lost. `ferry cluster status` lists the "
-               "hosts that haven't joined.",
-    .calls = &(const struct method_command){.method = "cluster.release"},
 };

@@ -1,11 +1,12 @@
-// ferry vm declare-dead, ferry cluster declare-dead: the user confirms that a machine or host is
-// gone for good
+// ferry vm declare-dead, ferry cluster declare-dead and release: the user confirms that a machine
+// or host is gone for good
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster.h"
 #include "cli/cluster/vm.h"
@@ -103,31 +104,64 @@ static json_t *request_host(const struct declare_options *o, const char *name, s
     return found;
 }
 
-// Prints the machines that the declaration affects.
-static int print_stakes(const struct declare_options *o, const char *name, const char *state,
-                        struct error *err)
+// Which machines may still run where the cluster can't see them.
+struct stakes {
+    const char *host; // NULL: any machine, because hosts from before a restore are missing
+    bool is_fenced;   // the deadlines of the host's machines have passed
+};
+
+static void declare_dead_print_page(void *opaque, json_t *page)
 {
-    json_t *result = NULL, *machine;
+    const struct stakes *stakes = opaque;
+    const json_t *machine;
+    char name[DAEMON_NAME_SIZE];
     size_t i;
-    int r = daemon_call(&o->common, "vm.list", json_pack("{s:s, s:i}", "host", name, "limit", 1000),
-                        &result, err);
-    if (r)
-        return r;
-    if (strcmp(state, "unreported") == 0)
-        fprintf(stderr,
-                "Host '%s' hasn't joined since the restore: any machines of the old cluster that "
-                "it still runs will run twice.\n",
-                name);
-    json_array_foreach (json_object_get(result, "machines"), i, machine) {
-        if (strcmp(output_text_of(machine, "host"), name) == 0 &&
-            json_is_false(json_object_get(machine, "deadline")))
+    json_array_foreach (json_object_get(page, "machines"), i, machine) {
+        daemon_name_of(page, machine, name);
+        if (!stakes->host)
+            fprintf(stderr, "  %s\n", name);
+        else if (strcmp(output_text_of(machine, "host"), stakes->host) != 0)
+            continue;
+        else if (json_is_false(json_object_get(machine, "deadline")))
             fprintf(
                 stderr,
                 "'%s' ran there without a deadline: if it is still running, it will run twice.\n",
-                output_text_of(machine, "name"));
+                name);
+        else if (!stakes->is_fenced)
+            fprintf(stderr,
+                    "'%s' ran there, and its deadline may have been extended: if it is still "
+                    "running, it will run twice.\n",
+                    name);
     }
-    json_decref(result);
-    return 0;
+}
+
+// Prints the machines that may still run.
+static int declare_dead_print_stakes(const struct common_options *common, struct stakes stakes,
+                                     struct error *err)
+{
+    if (!stakes.host) // the backup doesn't say what was started or migrated after it
+        fprintf(stderr, "These machines may still run there, and so may machines that were created "
+                        "after the backup. Those that do will run twice:\n");
+    return daemon_visit_pages(common, "vm.list",
+                              json_pack("{s:s*, s:i}", "host", stakes.host, "limit", 1000),
+                              declare_dead_print_page, &stakes, err);
+}
+
+static int declare_dead_print_host(const struct declare_options *o, const json_t *host,
+                                   struct error *err)
+{
+    const char *name = output_text_of(host, "name"), *state = output_text_of(host, "state");
+    json_auto_t *status = NULL;
+    struct stakes stakes = {.host = name, .is_fenced = strcmp(state, "dead") == 0};
+    int r = daemon_call(&o->common, "cluster.status", NULL, &status, err);
+    if (r)
+        return r;
+    if (strcmp(state, "unreported") == 0 ||
+        json_list_has(json_object_get(status, "unreported"), name)) {
+        fprintf(stderr, "Host '%s' hasn't joined since the restore.\n", name);
+        stakes.host = NULL;
+    }
+    return declare_dead_print_stakes(&o->common, stakes, err);
 }
 
 static int declare_host(const struct subcommand *command, void *values, struct error *err)
@@ -135,10 +169,9 @@ static int declare_host(const struct subcommand *command, void *values, struct e
     const struct declare_options *o = values;
     const char *name = o->common.arguments[0];
     json_auto_t *host = request_host(o, name, err);
-    const char *state = output_text_of(host, "state");
     int r = host ? 0 : -err->code;
     if (!r)
-        r = print_stakes(o, name, state, err);
+        r = declare_dead_print_host(o, host, err);
     if (!r)
         r = declare_dead_make_sure(o, name, err);
     if (!r)
@@ -165,4 +198,46 @@ const struct subcommand cluster_declare_dead = {
     .options = options,
     OPTION_VALUES(struct declare_options),
     .act = declare_host,
+};
+
+// ---- the hosts from before a restore ----
+
+static int declare_dead_release(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct declare_options *o = values;
+    const json_t *name;
+    json_auto_t *status = NULL;
+    char hosts[256] = "";
+    size_t i;
+    int r = daemon_call(&o->common, "cluster.status", NULL, &status, err);
+    json_array_foreach (json_object_get(status, "unreported"), i, name)
+        text_list_add(hosts, sizeof(hosts), ", ", "%s", output_text(name));
+    if (!r && json_is_true(json_object_get(json_object_get(status, "settings"), "held"))) {
+        fprintf(stderr, "Not heard from since the restore: %s.\n",
+                hosts[0] ? hosts : "hosts or clusters that the backup doesn't name");
+        r = declare_dead_print_stakes(&o->common, (struct stakes){0}, err);
+        if (!r && isatty(STDIN_FILENO))
+            r = declare_dead_make_sure(o, "release", err);
+    }
+    return r ? r : daemon_call(&o->common, "cluster.release", NULL, NULL, err);
+}
+
+static const struct option_spec release_options[] = {
+    FLAG_OPTION("yes", struct declare_options, yes, "don't ask", .letter = 'y'),
+    OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+const struct subcommand cluster_release = {
+    .name = "cluster release",
+    .arguments = "",
+    .summary = "after a restore: confirms that no host of the old cluster runs machines",
+    .details = "Machines can then start. Use this command only when every host of the old cluster "
+               "is powered off, has\n"
+               "joined the new cluster, or is permanently lost. It lists the hosts that haven't "
+               "joined, and the machines that\n"
+               "may still run there. On a terminal, it asks for a confirmation.",
+    .options = release_options,
+    OPTION_VALUES(struct declare_options),
+    .act = declare_dead_release,
 };

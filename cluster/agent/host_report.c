@@ -55,6 +55,7 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
         host->drain_incarnation = entry->host.drain_incarnation;
         host->drain_forward_ns = entry->host.drain_forward_ns;
         host->stop_incarnation = entry->host.stop_incarnation;
+        host->stops_with_cluster = entry->host.stops_with_cluster;
         host->disk_full = entry->host.disk_full;
         host->failed_start = entry->host.failed_start;
     }

@@ -285,6 +285,23 @@ static void manager_follow_health(struct manager *manager, const struct record_v
     }
 }
 
+// Stops waiting for hosts that haven't come back after `ferry cluster stop`.
+static void manager_follow_restart(struct manager *manager, const struct record_view *view,
+                                   uint64_t now, struct manager_changes *changes)
+{
+    restart_observe(&manager->restart, view, now);
+    for (size_t i = 0; manager->restart.is_overdue && i < view->host_count; i++) {
+        const struct host_entry *host = &view->hosts[i];
+        struct change *change = restart_misses_host(host) ? next_change(changes, view) : NULL;
+        if (!change)
+            continue;
+        change_compare(change, RECORD_HOST, host->name, host->host.mod);
+        struct host_record *given_up = &change_put(change, RECORD_HOST, host->name)->host;
+        *given_up = host->host;
+        given_up->stops_with_cluster = false;
+    }
+}
+
 static void manager_follow_settings(struct manager *manager, const struct record_view *view,
                                     uint64_t now, struct manager_changes *changes)
 {
@@ -456,7 +473,11 @@ static void place_machine(struct manager *manager, struct record_view *view,
     // doesn't have the disks yet.
     if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
-    if (!manager->place(manager->opaque, view, entry, host, reason)) {
+    if (manager->restart.waits)
+        snprintf(reason, sizeof(reason),
+                 "the cluster was stopped, and waits until its hosts have booted (or for `ferry "
+                 "cluster start`)");
+    if (manager->restart.waits || !manager->place(manager->opaque, view, entry, host, reason)) {
         // Release a machine without a deadline now, while its host is declared dead. That flag is
         // cleared when a new host takes the name, and the machine would count as lost again.
         if (entry->owner.unbounded)
@@ -681,6 +702,7 @@ void manager_step_hosts(struct manager *manager, const struct record_view *view,
         return;
     fence_silent_hosts(manager, view, now, changes);
     manager_follow_health(manager, view, now, changes);
+    manager_follow_restart(manager, view, now, changes);
     manager_follow_settings(manager, view, now, changes);
 }
 

@@ -21,6 +21,7 @@
 #include "cluster/manager/brakes.h"
 #include "cluster/manager/lease_upkeep.h"
 #include "cluster/manager/migration_queue.h"
+#include "cluster/manager/restart.h"
 #include "cluster/records/view.h"
 
 enum {
@@ -51,6 +52,7 @@ struct manager {
     uint64_t manager_mod, manager_seen_at;
     uint64_t drain_tried_at; // when an aborted migration was last tried again
     struct lease_upkeep upkeep;
+    struct restart restart;
     // Chooses the host for a machine, or the target if it runs on a host already. The incarnation
     // of the chosen host isn't over. Returns false, with a reason, if no host fits. The view
     // includes what this step has placed so far.

@@ -69,17 +69,28 @@ const remove = (host) => ({
     run: () => changeHost(host, 'DELETE').then(() => go()),
 });
 
+// Only a fence proves that the machines with a deadline have stopped.
+function atStake(host, items)
+{
+    if (host.state === 'unreported')
+        return 'The restored cluster no longer waits for it. Any machine may still run there.';
+    const names =
+        items.filter(({ha, deadline = ha}) => !deadline || host.state !== 'dead').map(fullName);
+    return `This lets ${many(names.length, 'waiting machine')} start elsewhere${
+        names.length ? `, which may still run there: ${names.join(', ')}` : ''}.`;
+}
+
 const declareDead = (host, items) => ({
-    title: `Declare ${host.name} dead?`,
-    text: `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${
-        host.state === 'unreported' ? 'The restored cluster no longer waits for it.' : `This lets ${many(items.filter(({ ha, deadline = ha }) => !deadline).length, 'waiting machine')} start elsewhere.`
-    }`,
-    verb: 'Declare dead',
-    danger: true,
-    done: `${host.name} is declared dead.`,
-    fields: [typedName(host.name)],
-    command: () => ferry('cluster', 'declare-dead', host.name),
-    run: () => changeHost(host, 'POST', 'declare-dead', { incarnation: host.incarnation }),
+    title : `Declare ${host.name} dead?`,
+    text :
+        `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${
+            atStake(host, items)}`,
+    verb : 'Declare dead',
+    danger : true,
+    done : `${host.name} is declared dead.`,
+    fields : [ typedName(host.name) ],
+    command : () => ferry('cluster', 'declare-dead', host.name),
+    run : () => changeHost(host, 'POST', 'declare-dead', {incarnation : host.incarnation}),
 });
 
 function HostActions({ host, items }) {

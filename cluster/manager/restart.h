@@ -1,0 +1,22 @@
+// After `ferry cluster stop`, the hosts come back one after the other. If the manager placed
+// machines at once, they would all start on the first host. So it waits for the other hosts, but
+// only for a limited time after the first one is back.
+//
+// This code has no clock and no I/O.
+#pragma once
+
+#include "cluster/records/view.h"
+
+enum { RESTART_LEASES = 6 }; // the limit
+
+// Initialise with zeros.
+struct restart {
+    uint64_t began_at; // when this manager first saw that a host is back; 0: it hasn't
+    bool waits;        // no machine may be placed yet
+    bool is_overdue;   // the time is over, and the missing hosts' `stops_with_cluster` must go
+};
+
+// Updates *restart from a view. `now` is CLOCK_BOOTTIME.
+void restart_observe(struct restart *restart, const struct record_view *view, uint64_t now);
+// Whether the host has stopped with the cluster, and hasn't come back.
+bool restart_misses_host(const struct host_entry *host);
