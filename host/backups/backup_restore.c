@@ -127,9 +127,9 @@ static int restoring_write_disk(struct backup *backup, const char *runtime_dir, 
 static int restoring_add_disk(struct machine_config *config, const struct guest_disk *disk,
                               const char *path, struct error *err)
 {
-    json_auto_t *object = guest_disk_to_json(disk);
-    json_object_set_new(object, "path", json_string(path));
-    int r = machine_config_add_disk_json(config, object, ORIGIN_BACKUP, err);
+    struct disk_config restored = {.path = (char *)path, .is_raw = true};
+    guest_disk_apply(disk, &restored);
+    int r = machine_config_append_disk(config, &restored, restored.number, err);
     return r ? r : disk_identity_create(&config->disks[config->disk_count - 1].identity, err);
 }
 
