@@ -22,19 +22,16 @@ static json_t *copy_plan_take_login(const json_t *seed)
     return json_pack("{s:s, s:o}", "user", seed_user_is_valid(user) ? user : "root", "keys", keys);
 }
 
-int copy_plan_begin(struct copy_plan *plan, const json_t *description, const json_t *image,
-                    struct error *err)
+int copy_plan_begin(struct copy_plan *plan, const struct machine_config *config,
+                    const json_t *image, struct error *err)
 {
     const json_t *seed = json_object_get(image, "seed");
-    json_auto_t *settings = json_deep_copy(description);
-    json_object_del(settings, "image");
     *plan = (struct copy_plan){
         .image = json_pack("{s:s, s:o*, s:{s:[]}}", "name", json_field_text(image, "name"), "seed",
                            seed ? copy_plan_take_login(seed) : NULL, "copy", "files")};
     plan->copy = json_object_get(plan->image, "copy");
-    if (machine_config_init(&plan->config) || !plan->copy)
-        return error_set(err, ENOMEM, "out of memory");
-    return machine_config_from_json(&plan->config, settings, ORIGIN_CLUSTER, err);
+    return plan->copy ? machine_config_copy(&plan->config, config, err)
+                      : error_set(err, ENOMEM, "out of memory");
 }
 
 void copy_plan_free(struct copy_plan *plan)
@@ -104,34 +101,19 @@ int copy_plan_renew(struct copy_plan *plan, const char *name, struct disk_config
 int copy_plan_finish(const struct copy_plan *plan, struct machine_record *machine,
                      struct error *err)
 {
-    int r = machine_config_check(&plan->config, err);
-    if (r)
-        return r;
-    json_auto_t *description = machine_config_to_json(&plan->config);
-    json_object_del(description, "name");
-    json_object_del(description, "uuid");
+    auto_description struct cluster_description description = {0};
+    if (machine_config_check(&plan->config, err) ||
+        cluster_description_make(&description, &plan->config, plan->image, err))
+        return -err->code;
     machine->cpus = plan->config.cpus;
     machine->memory = plan->config.memory;
-    machine->description = json_object_set(description, "image", plan->image)
-                               ? NULL
-                               : json_dumps(description, JSON_COMPACT);
+    machine->description = cluster_description_to_text(&description);
     return machine->description ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
-const char *copy_plan_first_disk(const json_t *description)
+bool copy_plan_is_own_file(const struct machine_config *config, const char *path)
 {
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        if (!json_is_true(json_object_get(disk, "read_only")))
-            return json_field_text(disk, "path");
-    }
-    return "";
-}
-
-bool copy_plan_is_own_file(const json_t *description, const char *path)
-{
-    const char *first = copy_plan_first_disk(description), *end = strrchr(first, '/'), *start = end;
+    const char *first = machine_config_first_disk(config), *end = strrchr(first, '/'), *start = end;
     char directory[NAME_MAX + 1];
     if (!path || !end || strcmp(end, "/disk") != 0)
         return false;

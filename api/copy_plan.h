@@ -15,8 +15,8 @@ struct copy_plan {
 
 // Begins with a description's settings, and takes the name and the login from `image`, which may be
 // NULL or hostile. Free the plan even after a failure.
-int copy_plan_begin(struct copy_plan *plan, const json_t *description, const json_t *image,
-                    struct error *err);
+int copy_plan_begin(struct copy_plan *plan, const struct machine_config *config,
+                    const json_t *image, struct error *err);
 void copy_plan_free(struct copy_plan *plan);
 // Chooses the directory for the files. `pool` and `hosts` are as in struct cluster_machine.
 int copy_plan_choose_directory(struct copy_plan *plan, const char *name, const char *pool,
@@ -38,6 +38,4 @@ int copy_plan_finish(const struct copy_plan *plan, struct machine_record *machin
 
 // Whether the file is in the directory that the cluster has made for the machine with this
 // description, so that it is deleted with that machine. `path` may be NULL.
-bool copy_plan_is_own_file(const json_t *description, const char *path);
-// Returns the path of a description's first writable disk, or "".
-const char *copy_plan_first_disk(const json_t *description);
+bool copy_plan_is_own_file(const struct machine_config *config, const char *path);

@@ -162,11 +162,12 @@ int api_image_find_version(struct api_call *call, const char *name, json_t **ver
 int api_image_check_version(struct api_call *call, const json_t *version);
 // Reads the list of images that image.copies returns. The caller releases *images.
 int api_image_read_copies(struct api_call *call, json_t **images);
+struct cluster_description;
 // If a description's CPU model is "common" or missing, replaces it by the best model that all hosts
 // support.
-int api_cpu_model_resolve(struct api_call *call, json_t *description);
-// Records in a description which hosts have its image, for placement.
-void api_image_add_holders(struct api_call *call, json_t *description);
+int api_cpu_model_resolve(struct api_call *call, struct cluster_description *description);
+// Records in a description's "image" (may be NULL) which hosts have it, for placement.
+void api_image_add_holders(struct api_call *call, json_t *image);
 
 // Fails if the machine has snapshots that it wouldn't find with the description `next` (JSON text,
 // or NULL). Only then does it ask the machine's host.

@@ -7,17 +7,11 @@
 #include "api/methods.h"
 #include "base/json_fields.h"
 #include "cluster/records/tombstones.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/cluster_description.h"
 
 static bool record_rules_same_text(const char *a, const char *b)
 {
     return a == b || (a && b && strcmp(a, b) == 0);
-}
-
-static bool record_rules_same_member(const json_t *a, const json_t *b, const char *key)
-{
-    const json_t *one = json_object_get(a, key), *other = json_object_get(b, key);
-    return one == other || json_equal(one, other);
 }
 
 static size_t record_rules_length(const char *text)
@@ -33,115 +27,47 @@ static const char *record_rules_next(const struct machine_record *machine)
 
 // ---- what a tenant may choose ----
 
-static int record_rules_check_member(struct api_call *call, const char *key)
+enum config_origin record_rules_origin(const struct api_call *call)
 {
-    static const char *const allowed[] = {"cpus",          "memory",
-                                          "cpu",           "firmware",
-                                          "boot",          "oem_strings",
-                                          "balloon",       "virtio_console",
-                                          "on_reboot",     "on_triple_fault",
-                                          "on_panic",      "guest_agent",
-                                          "guest_program", "rng",
-                                          "screen"};
-    for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
-        if (strcmp(key, allowed[i]) == 0)
-            return 0;
-    return error_set(
-        &call->err, EPERM,
-        "a tenant can't choose \"%.60s\", which concerns the hosts: ask an operator of the cluster",
-        key);
+    return call->caller->tenant[0] ? ORIGIN_TENANT : ORIGIN_CLUSTER;
 }
 
-// addressing_follow() checks that the network is the tenant's.
-static bool record_rules_is_plain_card(const json_t *card)
+static bool record_rules_same_image(const struct cluster_description *a,
+                                    const struct cluster_description *b)
 {
-    static const char *const allowed[] = {"kind", "id", "network", "queues", "ip", "open"};
-    size_t count = 0;
-    for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
-        count += json_object_get(card, allowed[i]) != NULL;
-    return count == json_object_size(card) && json_object_get(card, "network");
-}
-
-// Whether each card is in a named network, or is a plain "user" or "none" card, which publishes no
-// ports on the host.
-static bool record_rules_are_plain_nets(const json_t *nets)
-{
-    const json_t *net;
-    size_t i;
-    json_array_foreach (nets, i, net) {
-        const char *kind = json_string_value(json_object_get(net, "kind"));
-        if (kind && strcmp(kind, "named") == 0 && record_rules_is_plain_card(net))
-            continue;
-        if (json_object_size(net) != 1 || !kind ||
-            (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
-            return false;
-    }
-    return json_is_array(nets);
-}
-
-int record_rules_check_request(struct api_call *call, const json_t *members)
-{
-    const char *key;
-    json_t *value;
-    if (!call->caller->tenant[0])
-        return 0;
-    json_object_foreach ((json_t *)(uintptr_t)members, key, value) {
-        const bool is_plain = strcmp(key, "nets") == 0 && record_rules_are_plain_nets(value);
-        if (!is_plain && record_rules_check_member(call, key))
-            return -call->err.code;
-    }
-    return 0;
-}
-
-// Parses description fields as a host will. With `is_whole`, also checks that they describe a
-// machine that can start.
-static int record_rules_parse(const json_t *members, bool is_whole, struct error *err)
-{
-    struct machine_config config;
-    json_auto_t *copy = json_copy((json_t *)(uintptr_t)members);
-    if (!copy || machine_config_init(&config))
-        return error_set(err, ENOMEM, "out of memory");
-    json_object_del(copy, "image"); // only hosts understand this field
-    int r = machine_config_from_json(&config, copy, ORIGIN_CLUSTER, err);
-    snprintf(config.name, sizeof(config.name), "machine"); // the description has no name
-    if (!r && is_whole)
-        r = machine_config_check(&config, err);
-    machine_config_free(&config);
-    if (r)
-        err->answer = "invalid-params";
-    return r;
+    return a->image == b->image || json_equal(a->image, b->image);
 }
 
 // Removes the cards' open ports before descriptions are compared, because tenants may change them.
-static void record_rules_drop_ports(json_t *description)
+static void record_rules_drop_ports(struct machine_config *config)
 {
-    const json_t *cards = json_object_get(description, "nets");
-    for (size_t i = 0; i < json_array_size(cards); i++)
-        json_object_del(json_array_get(cards, i), "open");
+    for (unsigned i = 0; i < config->net_count; i++) {
+        config->nets[i].rules.limits_ports = false;
+        config->nets[i].rules.open_count = 0;
+    }
 }
 
 // Each description field that is added, changed or removed must be allowed for tenants. Network
 // cards aren't allowed, because an operator may have limited or removed them.
-static int record_rules_check_difference(struct api_call *call, const json_t *before,
-                                         const json_t *after)
+static int record_rules_check_difference(struct api_call *call, struct cluster_description *before,
+                                         struct cluster_description *after)
 {
-    json_auto_t *both = json_copy((json_t *)(uintptr_t)before), *changed = json_object();
-    const char *key;
-    json_t *value;
-    if (!changed || json_object_update(both, (json_t *)(uintptr_t)after))
-        return error_set(&call->err, ENOMEM, "out of memory");
-    json_object_foreach (both, key, value) {
-        if (record_rules_same_member(before, after, key))
-            continue;
-        if (record_rules_check_member(call, key))
-            return -call->err.code;
-        if (json_object_get(after, key))
-            json_object_set(changed, key, value);
-    }
-    // If an operator has left the description incomplete, check only the fields that the tenant
-    // changed.
-    const bool was_whole = record_rules_parse(before, true, &(struct error){0}) == 0;
-    return record_rules_parse(was_whole ? after : changed, was_whole, &call->err);
+    char keys[80];
+    record_rules_drop_ports(&before->config);
+    record_rules_drop_ports(&after->config);
+    const config_members refused =
+        machine_config_differences(&before->config, &after->config) & ~CONFIG_TENANT_SETTINGS;
+    if (refused)
+        return config_origin_refuse(ORIGIN_TENANT,
+                                    config_members_format(refused, keys, sizeof(keys)), &call->err);
+    if (!record_rules_same_image(before, after))
+        return config_origin_refuse(ORIGIN_TENANT, "image", &call->err);
+    // An operator may have left the description incomplete.
+    if (machine_config_check(&before->config, &(struct error){0}) != 0 ||
+        machine_config_check(&after->config, &call->err) == 0)
+        return 0;
+    call->err.answer = "invalid-params";
+    return -call->err.code;
 }
 
 static int record_rules_check_growth(struct api_call *call, const char *before, const char *after)
@@ -159,8 +85,14 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
 
 static bool record_rules_has_base(const char *text, const char *path)
 {
-    json_auto_t *description = text && strstr(text, "\"base\"") ? json_loads(text, 0, NULL) : NULL;
-    return json_list_find(json_object_get(description, "disks"), "base", path) != NULL;
+    if (!text || !strstr(text, "\"base\""))
+        return false;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++)
+        if (record_rules_same_text(description.config.disks[i].base, path))
+            return true;
+    return false;
 }
 
 static int record_rules_check_not_base(struct api_call *call, const char *path)
@@ -187,16 +119,14 @@ static int record_rules_check_not_base(struct api_call *call, const char *path)
 static int record_rules_check_bases(struct api_call *call, const char *known,
                                     const struct machine_record *machine)
 {
-    json_auto_t *before = known ? json_loads(known, 0, NULL) : NULL;
-    json_auto_t *after = json_loads(record_rules_next(machine) ?: "{}", 0, NULL);
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(after, "disks"), i, disk) {
-        const char *path = json_field_text(disk, "path");
-        if (!json_is_true(json_object_get(disk, "read_only")) &&
-            !tombstone_is_named_for(path, machine->name) &&
-            !json_list_has_value(json_object_get(before, "disks"), disk) &&
-            record_rules_check_not_base(call, path))
+    auto_description struct cluster_description before = {0}, after = {0};
+    cluster_description_parse(&before, known, NULL);
+    cluster_description_parse(&after, record_rules_next(machine), NULL);
+    for (unsigned i = 0; i < after.config.disk_count; i++) {
+        const struct disk_config *disk = &after.config.disks[i];
+        if (!disk->read_only && !tombstone_is_named_for(disk->path, machine->name) &&
+            !disk_config_equal(machine_config_find_path(&before.config, disk->path), disk) &&
+            record_rules_check_not_base(call, disk->path))
             return -call->err.code;
     }
     return 0;
@@ -211,17 +141,15 @@ static int record_rules_check_description(struct api_call *call, const char *bef
 {
     if (record_rules_same_text(before_text, after_text))
         return 0;
-    json_auto_t *before = json_loads(before_text ? before_text : "{}", 0, NULL);
-    json_auto_t *after = json_loads(after_text ? after_text : "{}", 0, NULL);
-    if (!before || !after)
+    auto_description struct cluster_description before = {0}, after = {0};
+    if (cluster_description_parse(&before, before_text, NULL) == -ENOMEM ||
+        cluster_description_parse(&after, after_text, NULL) == -ENOMEM)
         return error_set(&call->err, EINVAL, "the machine's description can't be read");
     int r = record_rules_check_growth(call, before_text, after_text);
-    record_rules_drop_ports(before);
-    record_rules_drop_ports(after);
     if (!r && call->caller->tenant[0] && before_text)
-        r = record_rules_check_difference(call, before, after);
-    if (!r && !record_rules_same_member(before, after, "image"))
-        r = api_image_check_version(call, json_object_get(after, "image"));
+        r = record_rules_check_difference(call, &before, &after);
+    if (!r && !record_rules_same_image(&before, &after))
+        r = api_image_check_version(call, after.image);
     return r;
 }
 

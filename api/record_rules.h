@@ -3,6 +3,7 @@
 #pragma once
 
 #include "api/api.h"
+#include "vmm/config/config_origin.h"
 
 // The size limit in bytes for a tenant's description or placement rules. It allows for 64 KiB of
 // user data.
@@ -14,6 +15,5 @@ int record_rules_check(struct api_call *call, struct change *change);
 // Returns roughly how many bytes of machine descriptions and other JSON texts the change stores.
 uint64_t record_rules_size(const struct change *change);
 
-// Refuses description fields that tenants may not set. For methods that act on a request before
-// they write, for example by asking a host about its paths.
-int record_rules_check_request(struct api_call *call, const json_t *members);
+// Returns the origin of the descriptions that the caller sends.
+enum config_origin record_rules_origin(const struct api_call *call);

@@ -6,6 +6,7 @@
 #include "cli/commands.h"
 #include "cli/options/cpu_options.h"
 #include "cli/text/output.h"
+#include "vmm/config/cluster_description.h"
 
 struct cpu_command_options {
     struct common_options common;
@@ -38,8 +39,9 @@ static int cpu_in_cluster(const char *name, void *opaque, struct error *err)
         r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     if (r)
         return r;
-    json_t *stored = json_object_get(json_object_get(machine, "description"), "cpu_time");
-    output_answer(stored ? json_incref(stored) : json_object(), o->common.format, NULL);
+    auto_description struct cluster_description description = {0};
+    cluster_description_read(&description, json_object_get(machine, "description"), NULL);
+    output_answer(cpu_settings_to_json(&description.config.cpu_time), o->common.format, NULL);
     return 0;
 }
 

@@ -21,21 +21,14 @@ static const struct option_spec options[] = {
     {0},
 };
 
-// Whether two members are the same. The process chooses the slots of devices, and a disk's size
-// only matters until the image has been resized.
-static bool inspect_is_same(const json_t *a, const json_t *b)
+// The process chooses the slots of devices, and a disk's size only matters until the image has been
+// resized.
+static void inspect_forget_details(struct machine_config *config)
 {
-    json_t *copies[] = {json_deep_copy(a), json_deep_copy(b)}, *device;
-    size_t i;
-    for (int n = 0; n < 2; n++)
-        json_array_foreach (copies[n], i, device) {
-            json_object_del(device, "slot");
-            json_object_del(device, "size");
-        }
-    bool same = copies[0] == copies[1] || json_equal(copies[0], copies[1]);
-    json_decref(copies[0]);
-    json_decref(copies[1]);
-    return same;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].size = config->disks[i].slot = 0;
+    for (unsigned i = 0; i < config->net_count; i++)
+        config->nets[i].slot = 0;
 }
 
 static int inspect_saved(const char *runtime_dir, const char *name, struct error *err)
@@ -53,30 +46,27 @@ static int inspect_saved(const char *runtime_dir, const char *name, struct error
 
 // Says on standard error what `ferry set` has changed for the next start of a running machine.
 static void note_changes(const struct common_options *common, const char *name,
-                         const json_t *present)
+                         struct machine_config *present)
 {
-    static const char *const keys[] = {"memory", "cpus", "disks", "nets", "restart"};
-    struct machine_config config;
-    char text[80] = "";
-    if (machine_config_init(&config) != 0)
+    // The process chooses the firmware, and migrations bring their own kernels.
+    const config_members chosen = CONFIG_FIRMWARE | CONFIG_KERNEL | CONFIG_INITRD | CONFIG_UUID;
+    auto_config struct machine_config next;
+    char text[200];
+    if (machine_config_init(&next) != 0 ||
+        saved_machine_read(common->runtime_dir, name, &next, NULL) != 0)
         return;
-    json_t *next = saved_machine_read(common->runtime_dir, name, &config, NULL)
-                       ? NULL
-                       : machine_config_to_json(&config);
-    for (size_t i = 0; next && i < sizeof(keys) / sizeof(keys[0]); i++)
-        if (!inspect_is_same(json_object_get(present, keys[i]), json_object_get(next, keys[i])))
-            text_list_add(text, sizeof(text), ", ", "%s", keys[i]);
-    if (*text)
+    inspect_forget_details(present);
+    inspect_forget_details(&next);
+    if (*config_members_format(machine_config_differences(present, &next) & ~chosen, text,
+                               sizeof(text)))
         fprintf(stderr, "note: '%s' changes with its next start: %s (`ferry inspect --next %s`)\n",
                 name, text, name);
-    json_decref(next);
-    machine_config_free(&config);
 }
 
 // Users pass the output to --config, so it must contain no path, port or limit that only the
 // process claims.
 static int inspect_running(const struct common_options *common, struct control_client *client,
-                           const char *name, json_t **description, struct error *err)
+                           const char *name, struct error *err)
 {
     auto_config struct machine_config config;
     auto_offer struct machine_offer offer = {0};
@@ -96,8 +86,12 @@ static int inspect_running(const struct common_options *common, struct control_c
         fprintf(stderr, "note: %s\n", unknown.disk.message);
     if (unknown.card.code)
         fprintf(stderr, "note: %s\n", unknown.card.message);
-    *description = machine_config_to_json(&config);
-    return *description ? 0 : error_set(err, ENOMEM, "out of memory");
+    json_auto_t *description = machine_config_to_json(&config);
+    if (!description)
+        return error_set(err, ENOMEM, "out of memory");
+    output_json(description);
+    note_changes(common, name, &config);
+    return 0;
 }
 
 static int inspect_one(const struct runtime_dir *dir, const char *name, void *opaque,
@@ -105,19 +99,14 @@ static int inspect_one(const struct runtime_dir *dir, const char *name, void *op
 {
     const struct inspect_options *o = opaque;
     const struct common_options *common = &o->common;
-    json_auto_t *description = NULL;
     if ((o->next || runtime_dir_is_alive(dir, name) != 1) &&
         saved_machine_exists(common->runtime_dir, name))
         return inspect_saved(common->runtime_dir, name, err);
     struct control_client *client = NULL;
     int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
     if (!r)
-        r = inspect_running(common, client, name, &description, err);
+        r = inspect_running(common, client, name, err);
     control_client_close(client);
-    if (!r) {
-        output_json(description);
-        note_changes(common, name, description);
-    }
     return r;
 }
 

@@ -18,6 +18,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
+#include "vmm/config/cluster_description.h"
 
 struct rm_options {
     struct vm_options vm;
@@ -194,19 +195,17 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
 
 // `machine` is from vm.show. The hosts decide by their files, so they may keep more.
 static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
-                                   const json_t *machine)
+                                   const json_t *machine, const struct machine_config *config)
 {
-    const json_t *next = json_object_get(machine, "next"), *disk;
-    const json_t *description = next ? next : json_object_get(machine, "description");
     const char *own_name = basename(json_field_text(machine, "name")); // without a tenant
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *path = json_field_text(disk, "path");
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const char *path = config->disks[i].path;
+        json_auto_t *shown = json_pack("{s:s}", "path", path);
         const bool is_deleted =
             !o->vm.keep_disks && pool_volume_key(path) && tombstone_is_named_for(path, own_name);
-        if (is_deleted || !json_is_true(json_object_get(disk, "read_only")))
+        if (is_deleted || !config->disks[i].read_only)
             fprintf(stderr, "%s: %s the disk %s\n", name, is_deleted ? "deleting" : "keeping",
-                    output_text_of(disk, "path"));
+                    output_text_of(shown, "path"));
     }
     if (o->vm.all_disks)
         fprintf(stderr, "%s: deleting all detached disks and diverged copies that ferry has made\n",
@@ -223,8 +222,11 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
     json_auto_t *list = NULL;
     if (!can_ask && o->vm.common.format != OUTPUT_TEXT)
         return 0;
-    rm_print_cluster_disks(o, name, machine);
-    if (json_array_size(json_object_get(json_object_get(machine, "description"), "disks")))
+    auto_description struct cluster_description now = {0}, next = {0};
+    cluster_description_read(&now, json_object_get(machine, "description"), NULL);
+    cluster_description_read(&next, json_object_get(machine, "next"), NULL);
+    rm_print_cluster_disks(o, name, machine, next.given ? &next.config : &now.config);
+    if (now.config.disk_count)
         daemon_call_for(&o->vm.common, can_ask ? QUESTION_MS : NOTICE_MS, "vm.snapshot.list",
                         json_pack("{s:s}", "name", name), &list, &(struct error){0});
     const json_t *names = json_object_get(list, "names");

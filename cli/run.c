@@ -50,43 +50,44 @@ struct run_options {
 // ---- options ----
 
 // Describes the options so far, with the defaults for the settings that no option has chosen yet.
-static json_t *run_describe_options(const struct machine_config *config)
+static int run_describe_options(const struct machine_config *config, struct machine_config *whole,
+                                struct error *err)
 {
-    struct machine_config whole = *config;
-    new_machine_end_options(&(struct new_machine){0}, &whole);
-    json_t *description = machine_config_to_json(&whole);
-    if (!config->cpu_model)
-        free(whole.cpu_model);
-    return description;
+    if (machine_config_copy(whole, config, err) != 0 ||
+        new_machine_end_options(&(struct new_machine){0}, whole) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    return 0;
 }
 
 // Options before --config have made the description `before`. Fails if the file has undone one.
-static int run_check_overridden(json_t *before, const struct machine_config *config,
-                                struct error *err)
+static int run_check_overridden(const struct machine_config *before,
+                                const struct machine_config *config, struct error *err)
 {
-    auto_config struct machine_config initial;
-    if (machine_config_init(&initial) != 0)
-        return error_set(err, ENOMEM, "out of memory");
+    auto_config struct machine_config initial = {0}, after = {0};
+    char key[32];
+    if (machine_config_reset(&initial, CONFIG_ALL, err) ||
+        run_describe_options(config, &after, err))
+        return -ENOMEM;
     initial.memory = initial.cpus = 0;
-    json_auto_t *defaults = machine_config_to_json(&initial), *after = run_describe_options(config);
-    const char *key;
-    json_t *value;
-    json_object_foreach (before, key, value) {
-        if (!json_equal(value, json_object_get(defaults, key)) &&
-            !json_equal(value, json_object_get(after, key)))
-            return error_set(
-                err, EINVAL,
-                "the file's \"%s\" would override an earlier option: put --config first", key);
-    }
-    return 0;
+    const config_members undone =
+        machine_config_differences(before, &initial) & machine_config_differences(before, &after);
+    if (!undone)
+        return 0;
+    config_members_format(undone, key, sizeof(key));
+    return error_set(err, EINVAL,
+                     "the file's \"%.*s\" would override an earlier option: put --config first",
+                     (int)strcspn(key, ","), key);
 }
 
 static int read_config(void *values, const char *path, struct error *err)
 {
     struct run_options *o = values;
-    json_auto_t *before = run_describe_options(&o->config);
-    int r = machine_config_from_file(&o->config, path, ORIGIN_USER, err)
-                ?: run_check_overridden(before, &o->config, err);
+    auto_config struct machine_config before = {0};
+    int r = run_describe_options(&o->config, &before, err);
+    if (!r)
+        r = machine_config_from_file(&o->config, path, ORIGIN_USER, err);
+    if (!r)
+        r = run_check_overridden(&before, &o->config, err);
     o->file_cards = o->config.net_count;
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;

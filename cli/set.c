@@ -143,8 +143,7 @@ static int set_change_memory(struct change *change, struct error *err)
     uint64_t wanted = change->set->memory;
     auto_offer struct machine_offer live = {0};
     int r = change->client ? running_machine_ask(change->client, &live, err) : 0;
-    bool now = json_is_true(json_object_get(live.hardware.settings, "balloon")) &&
-               wanted <= live.hardware.memory;
+    bool now = live.hardware.balloon && wanted <= live.hardware.memory;
     if (!r && now)
         r = control_client_call(change->client, "balloon",
                                 json_pack("{s:I}", "size", (json_int_t)wanted), NULL, 0,

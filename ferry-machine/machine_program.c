@@ -15,6 +15,7 @@
 #include "ferry-machine/receiver_command.h"
 #include "host/disks/managed_disks.h"
 #include "host/machines/image_check.h"
+#include "vmm/config/cluster_description.h"
 
 // A parsed start request. Its strings belong to the JSON document.
 struct parsed_request {
@@ -89,7 +90,8 @@ static int machine_program_read_description(struct parsed_request *parsed, struc
     const json_t *granted = json_object_get(parsed->document, "grants");
     struct grants *grants = &parsed->grants;
     // Read debug_exit first, because it decides the exit status of the errors below.
-    grants->devices.debug_exit = machine_program_flag(description, "debug_exit");
+    json_auto_t *first = config_members_pick(description, CONFIG_DEBUG_EXIT);
+    machine_config_from_json(&grants->devices, first, ORIGIN_HOST, &(struct error){0});
     int r =
         description ? machine_config_from_json(&grants->devices, description, ORIGIN_HOST, err) : 0;
     json_object_del(parsed->document, "description"); // no longer needed

@@ -19,6 +19,7 @@
 #include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/worker_program.h"
 #include "host/backups/backup.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
 enum { JOB_FILE_SIZE = 64, AGES_LIMIT = 1000, ENDED_LIMIT = 8 };
@@ -200,11 +201,12 @@ int backup_job_start(struct api_call *call, const char *subject, const struct re
 // Returns what a cluster needs for a restore, besides the guest's hardware that each backup has.
 static json_t *backup_job_describe_machine(const struct machine_record *machine)
 {
-    json_auto_t *description = json_loads(machine->description, 0, NULL);
-    json_t *image = json_object_get(description, "image");
-    json_object_del(json_object_get(image, "seed"), "user_data");
-    json_object_del(image, "copy"); // a tenant must not learn the operators' repository
-    return json_pack("{s:O*, s:o*, s:s, s:b}", "settings", description, "placement",
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, machine->description, NULL);
+    json_object_del(json_object_get(description.image, "seed"), "user_data");
+    json_object_del(description.image, "copy"); // a tenant must not learn the operators' repository
+    return json_pack("{s:o*, s:o*, s:s, s:b}", "settings",
+                     cluster_description_to_json(&description), "placement",
                      machine->placement ? json_loads(machine->placement, 0, NULL) : NULL, "restart",
                      cluster_restart_name(machine->restart), "ha", !machine->no_ha);
 }

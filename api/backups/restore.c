@@ -2,21 +2,23 @@
 //
 // A restore only writes records. The machine's host copies the disks before the first start
 // (cluster/worker/cluster_copy.h). The backup is hostile: it names no file of a host, and its
-// network cards get no more than an operator, or a tenant, could give them.
+// network cards get no more than a tenant could choose. The answer lists its other claims.
 #include <stdio.h>
 
 #include "api/ask_worker.h"
 #include "api/backups/backups.h"
 #include "api/copy_plan.h"
 #include "api/record_rules.h"
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
 #include "host/disks/inventory.h"
 #include "host/pools/pools.h"
-#include "vmm/config/guest_hardware.h"
+#include "vmm/config/machine_offer.h"
 
 // Starts and takeovers that are under way can still raise the epoch of a deleted machine.
 enum { EPOCH_MARGIN = 1000 };
@@ -95,8 +97,12 @@ struct restoring {
     struct api_call *call;
     struct record repository;
     const json_t *summary, *files, *record, *extra, *hosts;
-    const json_t *settings; // the description in the original's cluster; NULL if it had none
     struct guest_hardware hardware;
+    // The description in the original's cluster. It is empty, and has no image, if there was none.
+    bool has_claims;
+    struct machine_offer claims;
+    const json_t *image;
+    const struct machine_config *asked; // the cards that the caller has given
     // Of the present attempt:
     enum restore_kind kind;
     const struct machine_entry *original; // NULL: the cluster has no records of it
@@ -108,10 +114,11 @@ struct restoring {
 // records of a restored cluster can't prove that.
 static bool restore_may_replace(const struct record_view *view, const struct machine_entry *entry)
 {
-    json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
     const bool has_failed = !view->settings.held && !entry->owner.ran &&
                             entry->owner.stage == OWNER_NONE &&
-                            json_object_get(cluster_copy_of(description), "location");
+                            json_object_get(cluster_copy_of(&description), "location");
     return has_failed || backup_judge_disks(view, entry) == DISKS_LOST;
 }
 
@@ -172,7 +179,7 @@ static int restore_decide(struct restoring *restoring)
 
 // ---- its description ----
 
-static bool restore_trusts_settings(const struct restoring *restoring)
+static bool restore_is_of_operators(const struct restoring *restoring)
 {
     return !restoring->repository.value.repository.tenant[0];
 }
@@ -183,8 +190,8 @@ static bool restore_has_network(const struct restoring *restoring, const char *n
     const struct network_entry *entry = record_view_network(view, name);
     if (entry)
         return strcmp(entry->network.tenant, restoring->machine.tenant) == 0 ||
-               (!entry->network.tenant[0] && restore_trusts_settings(restoring));
-    for (size_t i = 0; i < view->host_count && restore_trusts_settings(restoring); i++) {
+               (!entry->network.tenant[0] && restore_is_of_operators(restoring));
+    for (size_t i = 0; i < view->host_count && restore_is_of_operators(restoring); i++) {
         json_auto_t *facts = json_loads(view->hosts[i].host.facts, 0, NULL);
         if (json_list_has(json_object_get(facts, "nets"), name))
             return true;
@@ -192,84 +199,83 @@ static bool restore_has_network(const struct restoring *restoring, const char *n
     return false;
 }
 
-// Whether an operator could give a machine this card.
-static bool restore_allows_card(const json_t *card)
+// Grants a card the part of its claims that a tenant could choose, and lists the rest.
+static int restore_grant_card(const struct restoring *restoring, unsigned index,
+                              struct machine_config *config, struct error *err)
 {
-    json_auto_t *description = json_pack("{s:[O]}", "nets", card);
-    auto_free char *text = json_dumps(description, JSON_COMPACT);
-    return text && !path_policy_check_reach(
-                       &(struct machine_record){.description = text, .path_policy = (char *)"{}"},
-                       &(struct error){0});
-}
-
-// Returns NULL if the card is left out.
-static json_t *restore_describe_card(const struct restoring *restoring,
-                                     const struct guest_card *hardware, const json_t *saved)
-{
-    static const char *const for_all[] = {"kind", "network", "ip", "open", "limits"};
-    static const char *const for_operators[] = {"forward", "allow", "router"};
-    const char *kind = json_field_text(saved, "kind");
-    json_auto_t *card = guest_card_to_json(hardware);
-    for (size_t i = 0; i < sizeof(for_all) / sizeof(for_all[0]); i++)
-        json_object_set(card, for_all[i], json_object_get(saved, for_all[i]));
-    for (size_t i = 0;
-         i < sizeof(for_operators) / sizeof(for_operators[0]) && restore_trusts_settings(restoring);
-         i++)
-        json_object_set(card, for_operators[i], json_object_get(saved, for_operators[i]));
-    if (strcmp(kind, "named") == 0
-            ? restore_has_network(restoring, json_field_text(saved, "network"))
-            : strcmp(kind, "user") == 0 && restore_allows_card(card))
-        return json_incref(card);
-    json_array_append_new(restoring->notes,
-                          json_sprintf("net%u is left out, because its network is missing here or "
-                                       "needs an administrator: `ferry vm device add` adds a card",
-                                       hardware->number));
-    return NULL;
+    const struct guest_card *seen = &restoring->hardware.cards[index];
+    const bool is_claimed = index < restoring->claims.hardware.card_count;
+    struct net_config net;
+    char claims[400] = "?";
+    if (is_claimed)
+        machine_offer_format_card(&restoring->claims, index, claims, sizeof(claims));
+    if (!is_claimed || !machine_offer_plain_card(&restoring->claims, index, &net) ||
+        (net.kind == NET_NAMED && !restore_has_network(restoring, net.interface))) {
+        json_array_append_new(
+            restoring->notes,
+            json_sprintf(
+                "net%u is left out, because its network is missing here or needs an administrator. "
+                "The backup says --net %s, and `ferry vm device add` adds a card",
+                seen->number, claims));
+        return 0;
+    }
+    if (!machine_offer_card_is_plain(&restoring->claims, index))
+        json_array_append_new(
+            restoring->notes,
+            json_sprintf(
+                "net%u publishes no ports and is no router, because a backup can't ask for that. "
+                "The backup says --net %s, which `ferry set --net net%u=...` applies",
+                seen->number, claims, seen->number));
+    guest_card_apply(seen, &net);
+    return machine_config_append_net(config, &net, net.number, err);
 }
 
 // A card is connected as the caller asks, or as in the original's cluster, or else by `--net user`.
-static json_t *restore_choose_card(const struct restoring *restoring, unsigned index)
+static int restore_choose_card(const struct restoring *restoring, unsigned index,
+                               struct machine_config *config, struct error *err)
 {
-    const struct guest_card *hardware = &restoring->hardware.cards[index];
-    const json_t *asked = json_array_get(json_object_get(restoring->call->params, "nets"), index);
-    if (!asked && restoring->settings)
-        return restore_describe_card(
-            restoring, hardware,
-            json_array_get(json_object_get(restoring->settings, "nets"), index));
-    json_t *card = asked ? json_deep_copy(asked) : json_pack("{s:s}", "kind", "user");
-    json_auto_t *identity = guest_card_to_json(hardware);
-    json_object_del(identity, "queues");
-    json_object_update_missing(card, identity);
-    return card;
+    const struct guest_card *seen = &restoring->hardware.cards[index];
+    const bool is_asked = index < restoring->asked->net_count;
+    if (!is_asked && restoring->has_claims)
+        return restore_grant_card(restoring, index, config, err);
+    struct net_config net =
+        is_asked ? restoring->asked->nets[index] : (struct net_config){.kind = NET_USER};
+    net.slot = net.slot ? net.slot : seen->slot;
+    if (bytes_are_zero(net.mac, sizeof(net.mac)))
+        memcpy(net.mac, seen->mac, sizeof(net.mac));
+    return machine_config_append_net(config, &net, seen->number, err);
 }
 
-// Returns the settings and the network cards. A machine that is replaced keeps those of its record.
-static json_t *restore_describe(const struct restoring *restoring)
+// Describes the settings and the network cards. A machine that is replaced keeps those of its
+// record.
+static int restore_describe(const struct restoring *restoring, struct machine_config *config,
+                            struct error *err)
 {
     const struct guest_hardware *hardware = &restoring->hardware;
-    const json_t *saved = restoring->settings;
     if (restoring->kind == RESTORE_REPLACES) {
         const struct machine_record *machine = &restoring->original->machine;
-        return json_loads(machine->next ? machine->next : machine->description, 0, NULL);
+        auto_description struct cluster_description description = {0};
+        int r = cluster_description_parse(
+            &description, machine->next ? machine->next : machine->description, err);
+        return r ? r : machine_config_copy(config, &description.config, err);
     }
-    json_t *description = json_deep_copy(hardware->settings), *nets = json_array();
     const bool wants_none =
-        json_list_find(json_object_get(restoring->call->params, "nets"), "kind", "none");
-    for (unsigned i = 0; i < hardware->card_count && !wants_none; i++)
-        json_array_append_new(nets, restore_choose_card(restoring, i));
-    if (!json_array_size(nets) && (hardware->has_net_none || hardware->card_count))
-        json_array_append_new(nets, json_pack("{s:s}", "kind", "none"));
-    json_object_set_new(description, "nets", nets);
-    if (restore_trusts_settings(restoring))
-        json_object_set(description, "cpu_time", json_object_get(saved, "cpu_time"));
-    const char *omitted = !saved ? json_field_text(restoring->record, "host_settings")
-                          : json_is_object(json_object_get(saved, "vsock")) ? "vsock"
-                                                                            : "";
+        restoring->asked->net_count && !machine_config_card_count(restoring->asked);
+    int r = guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err);
+    for (unsigned i = 0; i < hardware->card_count && !wants_none && !r; i++)
+        r = restore_choose_card(restoring, i, config, err);
+    if (!r && !config->net_count && (hardware->has_net_none || hardware->card_count))
+        r = machine_config_add_net(config, "none", err);
+    char dropped[MACHINE_OFFER_DROPPED_SIZE];
+    const char *omitted =
+        restoring->has_claims
+            ? config_members_format(restoring->claims.dropped, dropped, sizeof(dropped))
+            : json_field_text(restoring->record, "host_settings");
     if (omitted[0])
         json_array_append_new(
             restoring->notes,
             json_sprintf("these settings of the original are left out: %.400s", omitted));
-    return description;
+    return r;
 }
 
 // Returns {"file"}, or NULL if the backup lacks the file.
@@ -278,42 +284,68 @@ static json_t *restore_source(const struct restoring *restoring, const char *fil
     return json_object_get(restoring->files, file) ? json_pack("{s:s}", "file", file) : NULL;
 }
 
-// Replaces the description's disks by those of the backup, with placeholders for their paths.
-static int restore_describe_disks(const struct restoring *restoring, json_t *description,
-                                  struct error *err)
+// Gives a disk the limits and the cache mode that it had in the record or in the backup.
+static void restore_keep_disk_options(const struct restoring *restoring,
+                                      const struct machine_config *present,
+                                      struct disk_config *disk)
 {
-    const json_t *settings =
-        restoring->kind == RESTORE_REPLACES ? description : restoring->settings;
-    json_auto_t *disks = json_array();
-    for (unsigned i = 0; i < restoring->hardware.disk_count; i++) {
-        json_auto_t *disk = guest_disk_to_json(&restoring->hardware.disks[i]);
-        const char *id = json_field_text(disk, "id");
-        const json_t *before = json_list_find(json_object_get(settings, "disks"), "id", id);
-        json_object_set_new(disk, "path", json_sprintf("%s.raw", id));
-        json_object_set(disk, "limits", json_object_get(before, "limits"));
-        json_object_set(disk, "cache", json_object_get(before, "cache"));
-        if (json_object_get(restoring->files, json_field_text(disk, "path")))
-            json_array_append(disks, disk);
-        else if (restoring->hardware.disks[i].read_only)
-            json_array_append_new(restoring->notes,
-                                  json_sprintf("the read-only %s isn't in the backup", id));
-        else
-            return error_set(err, EBADMSG, "the backup lacks %s", id);
+    const struct disk_config *recorded = machine_config_find_disk(present, disk->number);
+    if (recorded) {
+        disk->limits = recorded->limits;
+        disk->cache = recorded->cache;
     }
-    json_object_del(description, "boot");
-    if (json_array_size(disks) == restoring->hardware.disk_count)
-        json_object_set(description, "boot", json_object_get(restoring->hardware.settings, "boot"));
-    return json_object_set(description, "disks", disks) ? error_set(err, ENOMEM, "out of memory")
-                                                        : 0;
+    for (unsigned i = 0;
+         restoring->kind != RESTORE_REPLACES && i < restoring->claims.hardware.disk_count; i++) {
+        if (restoring->claims.hardware.disks[i].number != disk->number)
+            continue;
+        disk->limits = restoring->claims.disks[i].limits;
+        disk->cache = restoring->claims.disks[i].cache;
+    }
+}
+
+// Replaces the disks of `config` by those of the backup, with placeholders for their paths.
+static int restore_describe_disks(const struct restoring *restoring,
+                                  const struct machine_config *present,
+                                  struct machine_config *config, struct error *err)
+{
+    int r = machine_config_reset(config, CONFIG_DISKS | CONFIG_BOOT, err);
+    for (unsigned i = 0; i < restoring->hardware.disk_count && !r; i++) {
+        char file[DEVICE_ID_SIZE + 4];
+        struct disk_config disk = {.path = file};
+        guest_disk_apply(&restoring->hardware.disks[i], &disk);
+        restore_keep_disk_options(restoring, present, &disk);
+        snprintf(file, sizeof(file), "%s.raw", DISK_ID(disk.number));
+        if (json_object_get(restoring->files, file))
+            r = machine_config_append_disk(config, &disk, disk.number, err);
+        else if (disk.read_only)
+            json_array_append_new(
+                restoring->notes,
+                json_sprintf("the read-only disk%u isn't in the backup", disk.number));
+        else
+            r = error_set(err, EBADMSG, "the backup lacks disk%u", disk.number);
+    }
+    if (r || config->disk_count != restoring->hardware.disk_count)
+        return r;
+    return guest_hardware_apply(&restoring->hardware, CONFIG_BOOT, config, err);
+}
+
+// Returns the path that the backup claims for its first writable disk, or "".
+static const char *restore_claimed_disk(const struct restoring *restoring)
+{
+    for (unsigned i = 0; i < restoring->claims.hardware.disk_count; i++)
+        if (!restoring->claims.hardware.disks[i].read_only)
+            return restoring->claims.disks[i].path.unchecked;
+    return "";
 }
 
 // Without the parameter, the disks return to a pool with the original's name, if there is one.
-static const char *restore_choose_pool(const struct restoring *restoring, const json_t *present,
+static const char *restore_choose_pool(const struct restoring *restoring,
+                                       const struct machine_config *present,
                                        char name[NAME_LIMIT + 1])
 {
     const struct api_call *call = restoring->call;
-    const char *disk =
-        copy_plan_first_disk(restoring->kind == RESTORE_REPLACES ? present : restoring->settings);
+    const char *disk = restoring->kind == RESTORE_REPLACES ? machine_config_first_disk(present)
+                                                           : restore_claimed_disk(restoring);
     if (api_text(call, "pool"))
         return api_text(call, "pool");
     snprintf(name, NAME_LIMIT + 1, "%.*s", (int)pool_name_length(disk), disk);
@@ -328,7 +360,8 @@ static const char *restore_choose_pool(const struct restoring *restoring, const 
 
 // A machine that is replaced keeps a kernel or initrd that wasn't lost with its disks.
 static int restore_plan_boot_file(const struct restoring *restoring, struct copy_plan *plan,
-                                  const json_t *present, char **path, const char *file)
+                                  const struct machine_config *present, char **path,
+                                  const char *file)
 {
     char name[32];
     if (!json_object_get(restoring->files, file) ||
@@ -343,17 +376,16 @@ static int restore_plan_boot_file(const struct restoring *restoring, struct copy
 static int restore_plan_identity(const struct restoring *restoring, struct copy_plan *plan,
                                  struct disk_config *seed, struct error *err)
 {
-    const json_t *asked = json_object_get(restoring->call->params, "nets");
-    const size_t count = json_array_size(asked) < plan->config.net_count ? json_array_size(asked)
-                                                                         : plan->config.net_count;
+    const struct machine_config *asked = restoring->asked;
+    const size_t count =
+        asked->net_count < plan->config.net_count ? asked->net_count : plan->config.net_count;
     struct net_config *nets = plan->config.nets, kept[MACHINE_NETS_LIMIT];
     memcpy(kept, nets, count * sizeof(*nets));
     memset(nets, 0, count * sizeof(*nets));
     int r = copy_plan_renew(plan, restoring->machine.name, seed, restoring->notes, err);
     for (size_t i = 0; i < count; i++) {
         nets[i] = kept[i];
-        if (!json_object_get(json_array_get(asked, i), "mac"))
-            memset(nets[i].mac, 0, sizeof(nets[i].mac));
+        memcpy(nets[i].mac, asked->nets[i].mac, sizeof(nets[i].mac));
     }
     return r;
 }
@@ -397,14 +429,16 @@ static void restore_plan_extra_size(const struct restoring *restoring, struct co
 static int restore_plan(const struct restoring *restoring, struct copy_plan *plan,
                         struct error *err)
 {
-    json_auto_t *present = restore_describe(restoring), *description = json_deep_copy(present);
-    const json_t *image = json_object_get(restoring->settings, "image"),
-                 *login = json_object_get(restoring->record, "login");
+    auto_config struct machine_config described = {0};
+    const struct machine_config *present = &described;
+    const json_t *image = restoring->image, *login = json_object_get(restoring->record, "login");
     json_auto_t *of_host = json_is_object(login) ? json_pack("{s:O}", "seed", login) : NULL;
     struct machine_config *config = &plan->config;
     char pool[NAME_LIMIT + 1];
-    if (restore_describe_disks(restoring, description, err) ||
-        copy_plan_begin(plan, description, image ? image : of_host, err) ||
+    if (machine_config_reset(&described, CONFIG_ALL, err) ||
+        restore_describe(restoring, &described, err) ||
+        copy_plan_begin(plan, present, image ? image : of_host, err) ||
+        restore_describe_disks(restoring, present, config, err) ||
         copy_plan_choose_directory(plan, restoring->machine.name,
                                    restore_choose_pool(restoring, present, pool), restoring->hosts,
                                    err) ||
@@ -433,17 +467,16 @@ static void restore_note_former_disks(const struct restoring *restoring)
     const struct host_entry *here =
         record_view_host(&restoring->call->view, restoring->call->api->host);
     json_auto_t *facts = here ? json_loads(here->host.facts, 0, NULL) : NULL;
-    json_auto_t *description = restore_describe(restoring);
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *id = json_field_text(disk, "id"), *path = json_field_text(disk, "path");
+    auto_config struct machine_config config = {0};
+    restore_describe(restoring, &config, &(struct error){0});
+    for (unsigned i = 0; i < config.disk_count; i++) {
+        const char *id = DISK_ID(config.disks[i].number), *path = config.disks[i].path;
         json_auto_t *file = json_sprintf("%s.raw", id);
         if (!json_object_get(restoring->files, json_string_value(file)))
             json_array_append_new(
                 restoring->notes,
                 json_sprintf("the backup lacks %s, so '%s' is detached", id, path));
-        else if (!json_is_true(json_object_get(disk, "read_only")) &&
+        else if (!config.disks[i].read_only &&
                  json_is_true(json_object_get(facts_find_pool(facts, path), "shared")))
             json_array_append_new(
                 restoring->notes,
@@ -573,21 +606,25 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
     restoring->files = json_object_get(backup, "files");
     restoring->record = json_object_get(backup, "record");
     restoring->extra = json_object_get(restoring->record, "extra");
-    restoring->settings = json_object_get(restoring->extra, "settings");
+    const json_t *settings = json_object_get(restoring->extra, "settings");
+    restoring->has_claims = settings;
+    restoring->image = cluster_description_image_in(settings);
     if (!restoring->record)
         return error_set(&call->err, EINVAL,
                          "the backup has a cluster's records, which `ferry cluster restore` takes");
     if (guest_hardware_read(&restoring->hardware, json_object_get(restoring->record, "description"),
                             ORIGIN_BACKUP, &call->err))
         return error_prefix(&call->err, "the backup's description");
-    const json_t *nets = json_object_get(call->params, "nets");
-    if (json_array_size(nets) > restoring->hardware.card_count &&
-        !json_list_find(nets, "kind", "none"))
+    if (settings && machine_offer_read(&restoring->claims, settings, ORIGIN_BACKUP, &call->err))
+        return error_prefix(&call->err, "the backup's settings");
+    if (machine_config_card_count(restoring->asked) > restoring->hardware.card_count)
         return error_set(&call->err, EINVAL,
                          "--net: the machine in the backup has only %u network cards",
                          restoring->hardware.card_count);
     const json_t *placement = json_object_get(restoring->extra, "placement");
-    if (constraints_check(placement, restoring->hardware.settings, &call->err))
+    auto_config struct machine_config guest = {0};
+    if (guest_hardware_apply(&restoring->hardware, CONFIG_GUEST_SETTINGS, &guest, &call->err) ||
+        constraints_check(placement, &guest, &call->err))
         return error_prefix(&call->err, "the backup's placement rules");
     machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
     machine->no_ha = json_is_false(json_object_get(restoring->extra, "ha"));
@@ -605,14 +642,16 @@ int api_backup_restore(struct api_call *call)
             &call->err, EPERM,
             "a tenant restores into a pool of the cluster, and can't declare a machine dead");
     json_auto_t *hosts = NULL, *notes = json_array(),
-                *cards = json_pack("{s:O*}", "nets", json_object_get(call->params, "nets"));
-    if (record_rules_check_request(call, cards) || api_read_hosts(call) ||
-        api_check_format(call, FORMAT_BACKUPS, "backups") ||
+                *cards = config_members_pick(call->params, CONFIG_NETS);
+    auto_config struct machine_config asked = {0};
+    if (machine_config_read(&asked, cards, record_rules_origin(call), &call->err) ||
+        api_read_hosts(call) || api_check_format(call, FORMAT_BACKUPS, "backups") ||
         api_step(call, "cluster.hosts", json_object(), &hosts))
         return -call->err.code;
     struct restoring restoring = {
         .machine = {.desired = DESIRED_RUNNING, .restart = CLUSTER_RESTART_ON_FAILURE},
         .call = call,
+        .asked = &asked,
         .hosts = json_object_get(hosts, "hosts"),
         .notes = notes};
     json_auto_t *backup = backup_restore_read(call, &restoring.repository, true);
@@ -624,5 +663,6 @@ int api_backup_restore(struct api_call *call)
     record_free(RECORD_MACHINE, &restoring.machine);
     record_free(RECORD_BACKUP, &restoring.proof.value);
     guest_hardware_free(&restoring.hardware);
+    machine_offer_free(&restoring.claims);
     return r;
 }

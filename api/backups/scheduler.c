@@ -185,9 +185,11 @@ static void backup_round_lend_secrets(struct backup_round *round)
     struct api_call *call = &round->call;
     for (size_t i = 0; i < call->view.machine_count && !backup_round_is_over(round); i++) {
         const struct machine_entry *entry = &call->view.machines[i];
-        const bool starts = !entry->owner.ran && entry->machine.desired == DESIRED_RUNNING;
-        json_auto_t *description = starts ? json_loads(entry->machine.description, 0, NULL) : NULL;
-        const char *location = json_field_text(cluster_copy_of(description), "location");
+        if (entry->owner.ran || entry->machine.desired != DESIRED_RUNNING)
+            continue;
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, entry->machine.description, NULL);
+        const char *location = json_field_text(cluster_copy_of(&description), "location");
         struct record repository;
         if (location[0] && entry->owner.stage == OWNER_NONE)
             round->is_hurried |= !entry->state.mod;

@@ -26,8 +26,9 @@ static json_t *api_clone_list_needed(const struct record_view *view)
         const struct machine_entry *entry = &view->machines[i];
         if (entry->owner.ran || entry->tombstone.mod || !entry->machine.description)
             continue;
-        json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
-        json_array_append(needed, json_object_get(cluster_copy_of(description), "template"));
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, entry->machine.description, NULL);
+        json_array_append(needed, json_object_get(cluster_copy_of(&description), "template"));
     }
     return needed;
 }
@@ -87,10 +88,10 @@ int api_vm_prune_templates(struct api_call *call)
 struct cloning {
     struct api_call *call;
     struct machine_record original;
-    json_t *description;       // the original's
-    char uuid[UUID_TEXT_SIZE]; // the original's
-    char id[UUID_TEXT_SIZE];   // the template's
-    json_t *template;          // as api_clone_ask_host() returns it
+    struct cluster_description description; // the original's
+    char uuid[UUID_TEXT_SIZE];              // the original's
+    char id[UUID_TEXT_SIZE];                // the template's
+    json_t *template;                       // as api_clone_ask_host() returns it
     json_t *clones, *notes;
     unsigned number; // in the last name that was tried
 };
@@ -98,7 +99,7 @@ struct cloning {
 // Returns {"path"} for a file of the template, or NULL if the template lacks the file.
 static json_t *api_clone_source(const struct cloning *cloning, const char *file)
 {
-    const char *disk = copy_plan_first_disk(cloning->description);
+    const char *disk = machine_config_first_disk(&cloning->description.config);
     const char *end = strrchr(disk, strchr(disk, '/') ? '/' : ':');
     if (!end || !json_object_get(json_object_get(cloning->template, "files"), file))
         return NULL;
@@ -111,11 +112,11 @@ static json_t *api_clone_source(const struct cloning *cloning, const char *file)
 static int api_clone_choose_directory(const struct cloning *cloning, struct copy_plan *plan,
                                       const char *name, struct error *err)
 {
-    const char *disk = copy_plan_first_disk(cloning->description);
+    const char *disk = machine_config_first_disk(&cloning->description.config);
     char pool[PATH_MAX], *slash;
     snprintf(pool, sizeof(pool), "%.*s",
              pool_name_length(disk) ? (int)pool_name_length(disk) : PATH_MAX - 1, disk);
-    for (int levels = 1 + copy_plan_is_own_file(cloning->description, disk);
+    for (int levels = 1 + copy_plan_is_own_file(&cloning->description.config, disk);
          levels && (slash = strrchr(pool, '/')); levels--)
         slash[slash == pool] = 0;
     return copy_plan_choose_directory(plan, name, pool, NULL, err);
@@ -125,7 +126,7 @@ static int api_clone_choose_directory(const struct cloning *cloning, struct copy
 static int api_clone_plan_shared(const struct cloning *cloning, struct copy_plan *plan, char **path,
                                  const char *name, struct error *err)
 {
-    return copy_plan_is_own_file(cloning->description, *path)
+    return copy_plan_is_own_file(&cloning->description.config, *path)
                ? copy_plan_add_file(plan, path, name, json_pack("{s:s}", "path", *path), err)
                : 0;
 }
@@ -152,8 +153,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
 {
     struct machine_config *config = &plan->config;
     struct disk_config *seed = NULL;
-    if (copy_plan_begin(plan, cloning->description, json_object_get(cloning->description, "image"),
-                        err) ||
+    if (copy_plan_begin(plan, &cloning->description.config, cloning->description.image, err) ||
         api_clone_choose_directory(cloning, plan, name, err) ||
         api_clone_plan_shared(cloning, plan, &config->kernel, POOL_COPIED_PREFIX "kernel", err) ||
         api_clone_plan_shared(cloning, plan, &config->initrd, POOL_COPIED_PREFIX "initrd", err) ||
@@ -163,7 +163,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
         return -err->code;
     for (struct disk_config *disk = config->disks; disk < config->disks + config->disk_count;
          disk++) {
-        if (disk->read_only && copy_plan_is_own_file(cloning->description, disk->path) &&
+        if (disk->read_only && copy_plan_is_own_file(&cloning->description.config, disk->path) &&
             strcmp(basename(disk->path), CLUSTER_COPY_SEED) == 0)
             seed = disk;
         else if (api_clone_plan_disk(cloning, plan, disk, err))
@@ -176,7 +176,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
                                      json_object_get(state, "path"), "preload",
                                      json_object_get(cloning->call->params, "preload")));
     json_object_set(plan->copy, "extra_size",
-                    json_object_get(cluster_copy_of(cloning->description), "extra_size"));
+                    json_object_get(cluster_copy_of(&cloning->description), "extra_size"));
     json_array_clear(cloning->notes);
     if (state && !config->guest_program)
         json_array_append_new(
@@ -206,10 +206,10 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     memcpy(machine.host, original->host, sizeof(machine.host));
     int r = copy_plan_finish(&plan, &machine, &call->err);
     // ferryd has chosen all new paths, beside the original's first disk.
-    machine.path_policy =
-        path_policy_update(original, &machine,
-                           path_policy_level_of_disk(original->path_policy,
-                                                     copy_plan_first_disk(cloning->description)));
+    machine.path_policy = path_policy_update(
+        original, &machine,
+        path_policy_level_of_disk(original->path_policy,
+                                  machine_config_first_disk(&cloning->description.config)));
     uuid_format(&plan.config.uuid, call->operation.uuid);
     call->changed = &machine;
     call->read = api_create_read_view;
@@ -283,7 +283,6 @@ static int api_clone_admit(struct cloning *cloning)
     struct api_call *call = cloning->call;
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    auto_copy_plan struct copy_plan plan = {0};
     char name[RECORD_NAME_SIZE];
     if (!entry || api_check_format(call, FORMAT_BACKUPS, "clones") ||
         api_snapshots_check_state(entry, &call->err))
@@ -292,11 +291,12 @@ static int api_clone_admit(struct cloning *cloning)
     memcpy(cloning->uuid, entry->uuid, UUID_TEXT_SIZE);
     if (record_copy_texts(RECORD_MACHINE, &cloning->original))
         return error_set(&call->err, ENOMEM, "out of memory");
-    cloning->description = json_loads(cloning->original.description, 0, NULL);
-    if (copy_plan_begin(&plan, cloning->description, NULL, &call->err) ||
-        clone_identity_check(&plan.config, &call->err) || api_clone_choose_name(cloning, name))
+    if (cluster_description_parse(&cloning->description, cloning->original.description,
+                                  &call->err) ||
+        clone_identity_check(&cloning->description.config, &call->err) ||
+        api_clone_choose_name(cloning, name))
         return -call->err.code;
-    if (plan.config.vsock.socket)
+    if (cloning->description.config.vsock.socket)
         return error_set(
             &call->err, ENOTSUP,
             "a cluster can't clone a machine with vsock, whose socket only one machine can use");
@@ -386,7 +386,7 @@ int api_vm_clone(struct api_call *call)
     int r =
         cloning.clones ? api_clone_run(&cloning) : error_set(&call->err, ENOMEM, "out of memory");
     record_free(RECORD_MACHINE, &cloning.original);
-    json_decref(cloning.description);
+    cluster_description_free(&cloning.description);
     json_decref(cloning.template);
     json_decref(cloning.clones);
     json_decref(cloning.notes);

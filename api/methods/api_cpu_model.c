@@ -5,6 +5,7 @@
 
 #include "api/methods.h"
 #include "base/cleanup.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_model.h"
 
 // Collects the hosts' different models as the keys of an object. A host with ferry 0.2.0 reports
@@ -41,21 +42,21 @@ static int api_cpu_model_find(struct api_call *call, struct cpu_model *common)
     return 0;
 }
 
-int api_cpu_model_resolve(struct api_call *call, json_t *description)
+int api_cpu_model_resolve(struct api_call *call, struct cluster_description *description)
 {
-    const json_t *given = json_object_get(description, "cpu");
-    const char *name = given ? json_string_value(given) : CPU_MODEL_COMMON;
+    const char *name =
+        description->given & CONFIG_CPU_MODEL ? description->config.cpu_model : CPU_MODEL_COMMON;
     struct cpu_model model;
     char text[CPU_MODEL_TEXT_SIZE];
-    if (!json_is_object(description) || !name || cpu_model_parse(name, &model, NULL) ||
-        model.level != CPU_MODEL_COMMON_LEVEL)
+    if (cpu_model_parse(name, &model, NULL) || model.level != CPU_MODEL_COMMON_LEVEL)
         return 0; // later checks report what is invalid
     int r = api_cpu_model_find(call, &model);
     if (r)
         return r;
-    json_t *resolved =
+    json_auto_t *resolved =
         json_sprintf("%s%s", cpu_model_format(&model, text), name + strlen(CPU_MODEL_COMMON));
-    return json_object_set_new(description, "cpu", resolved)
-               ? error_set(&call->err, ENOMEM, "out of memory")
-               : 0;
+    description->given |= CONFIG_CPU_MODEL;
+    return resolved ? machine_config_set_text(&description->config.cpu_model,
+                                              json_string_value(resolved), &call->err)
+                    : error_set(&call->err, ENOMEM, "out of memory");
 }

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "api/methods.h"
-#include "api/record_rules.h"
 #include "cluster/records/constraints.h"
 
 // A machine for a host that doesn't exist would wait forever.
@@ -24,16 +23,14 @@ static int check_host(struct api_call *call, const char *name)
 }
 
 // Reads the parameters of vm.create. The caller frees the record's strings, also after an error.
-static int api_create_read_request(struct api_call *call, const json_t *description,
+static int api_create_read_request(struct api_call *call,
+                                   const struct cluster_description *description,
                                    struct machine_record *machine)
 {
     const json_t *placement = json_object_get(call->params, "placement");
     const char *name = api_text(call, "name"), *host = api_text(call, "host");
     const char *restart = api_text(call, "restart");
-    const json_t *cpus = json_object_get(description, "cpus");
-    const json_t *memory = json_object_get(description, "memory");
-    if (!json_is_integer(cpus) || !json_is_integer(memory) || json_integer_value(cpus) < 1 ||
-        json_integer_value(cpus) > 1024 || json_integer_value(memory) < 1)
+    if (!(description->given & CONFIG_CPUS) || !(description->given & CONFIG_MEMORY))
         return error_set(&call->err, EINVAL,
                          "\"description\" must have \"cpus\" and \"memory\" as numbers");
     *machine = (struct machine_record){
@@ -41,10 +38,10 @@ static int api_create_read_request(struct api_call *call, const json_t *descript
         .desired = json_is_false(json_object_get(call->params, "start")) ? DESIRED_STOPPED
                                                                          : DESIRED_RUNNING,
         .no_ha = json_is_false(json_object_get(call->params, "ha")),
-        .cpus = (uint32_t)json_integer_value(cpus),
-        .memory = (uint64_t)json_integer_value(memory),
+        .cpus = description->config.cpus,
+        .memory = description->config.memory,
     };
-    int r = constraints_check(placement, description, &call->err);
+    int r = constraints_check(placement, &description->config, &call->err);
     if (r)
         return r;
     if (restart)
@@ -53,7 +50,7 @@ static int api_create_read_request(struct api_call *call, const json_t *descript
         return -call->err.code;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     snprintf(machine->host, sizeof(machine->host), "%s", host ? host : "");
-    machine->description = json_dumps(description, JSON_COMPACT);
+    machine->description = cluster_description_to_text(description);
     machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
     machine->path_policy = path_policy_update(NULL, machine, api_trust_level(call));
     return machine->description && machine->path_policy && (machine->placement || !placement)
@@ -68,17 +65,18 @@ static int check_tenant_request(struct api_call *call)
     if (!call->caller->tenant[0])
         return 0;
     if (api_text(call, "image") && (!pool || name_is_valid(pool)))
-        return record_rules_check_request(call, json_object_get(call->params, "description"));
+        return config_origin_check(ORIGIN_TENANT, json_object_get(call->params, "description"),
+                                   &call->err);
     return error_set(&call->err, EPERM,
                      "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
 }
 
 // Version 0.2.0 refuses a description with a port for ferry-guest. A machine that is created during
 // an upgrade does without the port, so that every host can run it.
-static int api_create_fit_host(void *description, const struct record *record, struct error *err)
+static int api_create_fit_host(void *config, const struct record *record, struct error *err)
 {
     if (record->value.host.facts && record->value.host.format < FORMAT_NETWORKS)
-        json_object_del(description, "guest_program");
+        ((struct machine_config *)config)->guest_program = false;
     return 0;
 }
 
@@ -87,29 +85,31 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
 {
     static const char *const for_images[] = {"pool", "disk_size", "user", "ssh_keys", "user_data"};
     const char *name = api_text(call, "name");
-    json_t *description = NULL;
+    auto_description struct cluster_description description = {0};
+    json_auto_t *described = NULL;
     int r = 0;
     if (!name_is_free(name))
         r = error_set(&call->err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
                       name);
     else if (api_text(call, "image"))
-        r = api_image_describe(call, &description);
+        r = api_image_describe(call, &described);
     else
-        description = json_incref(json_object_get(call->params, "description"));
+        described = json_incref(json_object_get(call->params, "description"));
     for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
             r = error_set(&call->err, EINVAL, "\"%s\" is for machines from an \"image\"",
                           for_images[i]);
+    if (!r && cluster_description_read(&description, described, &call->err))
+        r = error_prefix(&call->err, "\"description\"");
     if (!r)
-        r = api_cpu_model_resolve(call, description);
-    if (!r && json_object_get(description, "guest_program"))
+        r = api_cpu_model_resolve(call, &description);
+    if (!r && description.config.guest_program)
         r = record_client_visit(&call->records, RECORD_HOST, "", "", 0, api_create_fit_host,
-                                description, &call->err);
+                                &description.config, &call->err);
     if (!r) {
-        api_image_add_holders(call, description);
-        r = api_create_read_request(call, description, machine);
+        api_image_add_holders(call, description.image);
+        r = api_create_read_request(call, &description, machine);
     }
-    json_decref(description);
     return r;
 }
 

@@ -6,6 +6,7 @@
 
 #include "api/methods.h"
 #include "api/reach.h"
+#include "api/record_rules.h"
 #include "api/streams/record_device.h"
 #include "base/json_fields.h"
 #include "host/machines/device_calls.h"
@@ -21,27 +22,51 @@ struct device_change {
     bool running; // whether the machine was running when the record was last changed
 };
 
-// Fills in `now` and `next` of vm.set. `machine` is the result of vm.show.
-typedef int device_edit(struct api_call *call, struct device_change *change, const json_t *machine,
-                        json_t *now, json_t *next);
+// A machine's record, as vm.show has returned it.
+struct device_record {
+    const char *name;
+    struct cluster_description now, next;
+};
+
+typedef int device_edit(struct api_call *call, struct device_change *change,
+                        struct device_record *record);
 
 // ---- the record ----
 
+// Returns the lists of devices that an edit has changed, for vm.set.
+static json_t *device_list_changes(const struct cluster_description *edited, const json_t *stored)
+{
+    auto_description struct cluster_description before = {0};
+    cluster_description_read(&before, stored, NULL);
+    return cluster_description_changes(&edited->config,
+                                       machine_config_differences(&before.config, &edited->config) &
+                                           CONFIG_DEVICES);
+}
+
 static int device_edit_once(struct api_call *call, struct device_change *change, device_edit *edit)
 {
-    json_auto_t *machine = NULL, *result = NULL, *now = json_object(), *next = json_object();
+    json_auto_t *machine = NULL, *result = NULL;
     int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
-    if (!r && !json_object_get(machine, "description"))
+    const json_t *now = json_object_get(machine, "description"),
+                 *next = record_next_description(machine);
+    struct device_record record = {.name = json_field_text(machine, "name")};
+    if (!r && !now)
         r = error_set(&call->err, EBUSY, "the machine is being deleted");
+    if (!r && (cluster_description_read(&record.now, now, &call->err) ||
+               cluster_description_read(&record.next, next, &call->err)))
+        r = error_prefix(&call->err, "'%s'", api_text(call, "name"));
     if (!r)
-        r = edit(call, change, machine, now, next);
+        r = edit(call, change, &record);
     if (!r)
         r = api_step(call, "vm.set",
-                     json_pack("{s:s, s:O, s:O, s:O}", "name", json_field_text(machine, "uuid"),
-                               "revision", json_object_get(machine, "revision"), "now", now, "next",
-                               next),
+                     json_pack("{s:s, s:O, s:o, s:o}", "name", json_field_text(machine, "uuid"),
+                               "revision", json_object_get(machine, "revision"), "now",
+                               device_list_changes(&record.now, now), "next",
+                               device_list_changes(&record.next, next)),
                      &result);
     change->running = json_is_true(json_object_get(result, "running"));
+    cluster_description_free(&record.now);
+    cluster_description_free(&record.next);
     return r;
 }
 
@@ -55,121 +80,85 @@ static int device_edit_record(struct api_call *call, struct device_change *chang
     return r;
 }
 
-static int device_read_next(const json_t *machine, struct machine_config *config, struct error *err)
-{
-    json_auto_t *description = json_deep_copy(record_next_description(machine));
-    json_object_del(description, "image"); // only hosts understand this field
-    int r = machine_config_from_json(config, description, ORIGIN_CLUSTER, err);
-    snprintf(config->name, sizeof(config->name), "machine"); // the description has no name
-    return r;
-}
-
 // Adds the parameter `disk` or `net`, and notes the ID that it gets.
-static int device_add_to(struct api_call *call, struct device_change *change, const json_t *machine,
-                         struct machine_config *config)
+static int device_add_to(struct api_call *call, struct device_change *change,
+                         struct device_record *record)
 {
     const json_t *disk = json_object_get(call->params, "disk");
-    json_auto_t *device = json_deep_copy(disk ? disk : json_object_get(call->params, "net"));
-    json_object_del(device, "id");
-    if (!disk && config->net_count == 1 && config->nets[0].kind == NET_NONE)
+    struct machine_config *config = &record->next.config;
+    const enum config_origin origin = record_rules_origin(call);
+    auto_config struct machine_config added = {0};
+    if (disk ? machine_config_add_disk_json(&added, disk, origin, &call->err)
+             : machine_config_add_net_json(&added, json_object_get(call->params, "net"), origin,
+                                           &call->err))
+        return -call->err.code;
+    if (!disk && !machine_config_card_count(&added))
+        return error_set(&call->err, EINVAL, "the network 'none' can't be added");
+    if (!disk && !machine_config_card_count(config) && config->net_count)
         machine_config_remove_net(config, 0);
-    int r = disk ? machine_config_add_disk_json(config, device, ORIGIN_CLUSTER, &call->err)
-                 : machine_config_add_net_json(config, device, ORIGIN_CLUSTER, &call->err);
-    if (!r && strcmp(json_field_text(device, "kind"), "none") == 0)
-        r = error_set(&call->err, EINVAL, "the network 'none' can't be added");
-    if (r)
-        return r;
-    snprintf(change->id, sizeof(change->id), "%s%u", disk ? "disk" : "net",
-             disk ? config->disks[config->disk_count - 1].number
-                  : config->nets[config->net_count - 1].number);
-    return volumes_choose_names(config, json_field_text(machine, "name"), &call->err);
+    if (machine_options_add_devices(config, &added, &call->err))
+        return -call->err.code;
+    snprintf(change->id, sizeof(change->id), "%s",
+             disk ? DISK_ID(config->disks[config->disk_count - 1].number)
+                  : NET_ID(config->nets[config->net_count - 1].number));
+    return volumes_choose_names(config, record->name, &call->err);
 }
 
-static int device_edit_next(struct api_call *call, struct device_change *change,
-                            const json_t *machine, json_t *next, bool adds)
+// Checks the next description after an edit that has returned `result`.
+static int device_check_next(struct api_call *call, const struct device_record *record, int result)
 {
-    struct machine_config config;
-    if (machine_config_init(&config))
-        return error_set(&call->err, ENOMEM, "out of memory");
-    int r = device_read_next(machine, &config, &call->err);
-    if (!r)
-        r = adds ? device_add_to(call, change, machine, &config)
-                 : machine_config_remove_device(&config, change->id, &call->err);
-    if (!r)
-        r = machine_config_check(&config, &call->err);
-    json_auto_t *description = r ? NULL : machine_config_to_json(&config);
-    machine_config_free(&config);
-    if (r)
-        return error_prefix(&call->err, "'%s'", api_text(call, "name"));
-    const char *kind = record_device_kind(change->id);
-    json_t *devices = json_object_get(description, kind);
-    json_object_set(next, kind, devices ? devices : json_null());
-    return description ? 0 : error_set(&call->err, ENOMEM, "out of memory");
+    return result || machine_config_check(&record->next.config, &call->err)
+               ? error_prefix(&call->err, "'%s'", api_text(call, "name"))
+               : 0;
 }
 
 static int device_edit_add(struct api_call *call, struct device_change *change,
-                           const json_t *machine, json_t *now, json_t *next)
+                           struct device_record *record)
 {
-    return device_edit_next(call, change, machine, next, true);
+    return device_check_next(call, record, device_add_to(call, change, record));
 }
 
 // Removes the device from the next description. It may be gone already, if an earlier call failed
 // because the guest didn't release the device.
 static int device_edit_remove(struct api_call *call, struct device_change *change,
-                              const json_t *machine, json_t *now, json_t *next)
+                              struct device_record *record)
 {
-    if (record_device_find(json_object_get(machine, "description"), change->id) &&
-        !record_device_find(record_next_description(machine), change->id))
+    if (machine_config_has_device(&record->now.config, change->id) &&
+        !machine_config_has_device(&record->next.config, change->id))
         return 0;
-    return device_edit_next(call, change, machine, next, false);
+    return device_check_next(
+        call, record, machine_config_remove_device(&record->next.config, change->id, &call->err));
 }
 
 // Copies this device's state from the next description to a running machine's current description.
 static int device_edit_follow(struct api_call *call, struct device_change *change,
-                              const json_t *machine, json_t *now, json_t *next)
+                              struct device_record *record)
 {
-    const char *kind = record_device_kind(change->id);
-    json_t *added = record_device_find(record_next_description(machine), change->id);
-    json_t *devices = json_array(), *device;
-    size_t i;
-    json_array_foreach (json_object_get(json_object_get(machine, "description"), kind), i, device) {
-        if (strcmp(json_field_text(device, "id"), change->id) != 0 &&
-            strcmp(json_field_text(device, "kind"), "none") != 0)
-            json_array_append(devices, device);
-    }
-    if (added)
-        json_array_append(devices, added);
-    json_object_set_new(now, kind, devices);
-    return 0;
-}
-
-static void device_copy_limited(const char *id, const struct rate_limits *limits,
-                                const json_t *description, json_t *to)
-{
-    const char *kind = record_device_kind(id);
-    json_object_set_new(to, kind, json_deep_copy(json_object_get(description, kind)));
-    json_t *device = record_device_find(to, id);
-    json_object_del(device, "limits");
-    if (!machine_limits_are_none(limits))
-        json_object_set_new(device, "limits", machine_limits_to_json(limits));
+    struct machine_config *now = &record->now.config;
+    const struct disk_config *disk = machine_config_find_disk_id(&record->next.config, change->id);
+    const struct net_config *net = machine_config_find_net_id(&record->next.config, change->id);
+    machine_config_remove_device(now, change->id, &(struct error){0});
+    if (net && !machine_config_card_count(now) && now->net_count)
+        machine_config_remove_net(now, 0);
+    if (disk)
+        return machine_config_append_disk(now, disk, disk->number, &call->err);
+    return net ? machine_config_append_net(now, net, net->number, &call->err) : 0;
 }
 
 // Applies the request to the limits of the record. The limits in the machine's answer are ignored:
 // a guest that has taken over its process could lift its own limits for good.
 static int device_edit_limits(struct api_call *call, struct device_change *change,
-                              const json_t *machine, json_t *now, json_t *next)
+                              struct device_record *record)
 {
-    const json_t *description = json_object_get(machine, "description");
-    const json_t *stored = json_object_get(record_device_find(description, change->id), "limits");
-    struct rate_limits limits = {0};
-    int r = stored ? machine_limits_from_json(&limits, stored, &call->err) : 0;
-    if (!r)
-        r = machine_limits_from_json(&limits, json_object_get(call->params, "limits"), &call->err);
-    if (r)
-        return r;
-    device_copy_limited(change->id, &limits, description, now);
-    device_copy_limited(change->id, &limits, record_next_description(machine), next);
-    return 0;
+    struct rate_limits *now = machine_limits_of(&record->now.config, change->id);
+    struct rate_limits *next = machine_limits_of(&record->next.config, change->id);
+    struct rate_limits limits = now ? *now : (struct rate_limits){0};
+    int r = machine_limits_from_json(&limits, json_object_get(call->params, "limits"), &call->err);
+    if (now)
+        *now = limits;
+    if (next)
+        *next = limits;
+    return r;
 }
 
 static int device_follow(struct api_call *call, struct device_change *change)
@@ -237,8 +226,10 @@ int api_vm_device_remove(struct api_call *call)
     if (!r)
         r = device_edit_record(call, &change, device_edit_remove);
     // A device that was only added for the next start needs no unplugging.
-    bool waited = json_object_get(before, "next") &&
-                  !record_device_find(json_object_get(before, "description"), change.id);
+    auto_description struct cluster_description present = {0};
+    cluster_description_read(&present, json_object_get(before, "description"), NULL);
+    bool waited =
+        json_object_get(before, "next") && !machine_config_has_device(&present.config, change.id);
     if (r || !change.running || waited)
         return r;
     if (device_unplug(call, change.id))

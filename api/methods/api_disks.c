@@ -9,6 +9,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/tombstones.h"
+#include "vmm/config/cluster_description.h"
 
 struct disk_request {
     const json_t *facts; // this host's facts
@@ -37,21 +38,19 @@ static json_t *api_disks_add_use(struct disk_request *request, const struct mach
 static void api_disks_add_description(struct disk_request *request,
                                       const struct machine_entry *entry, const char *text)
 {
-    json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
+    auto_description struct cluster_description description = {0};
     const struct owner_record *owner = &entry->owner;
-    const json_t *disk;
-    size_t i;
-    request->is_incomplete |= text && !description;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        json_t *use = api_disks_add_use(request, entry, json_field_text(disk, "path"));
-        json_object_set_new(use, "writes",
-                            json_boolean(!json_is_true(json_object_get(disk, "read_only"))));
+    request->is_incomplete |= cluster_description_parse(&description, text, NULL) == -ENOMEM;
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        const char *base = disk->base ? disk->base : "";
+        json_t *use = api_disks_add_use(request, entry, disk->path);
+        json_object_set_new(use, "writes", json_boolean(!disk->read_only));
         if (text == entry->machine.description)
-            json_object_update_new(
-                use, json_pack("{s:i, s:b, s:s}", "number", (int)own_disks_number_of(disk, i),
-                               "new", !owner->ran || (i < 32 && owner->new_disks >> i & 1), "base",
-                               json_field_text(disk, "base")));
-        api_disks_add_use(request, entry, json_field_text(disk, "base"));
+            json_object_update_new(use, json_pack("{s:i, s:b, s:s}", "number", (int)disk->number,
+                                                  "new", !owner->ran || owner->new_disks >> i & 1,
+                                                  "base", base));
+        api_disks_add_use(request, entry, base);
     }
 }
 

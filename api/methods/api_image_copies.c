@@ -193,9 +193,8 @@ static int holder_search_take(void *opaque, const struct record *record, struct 
     return json_array_size(search->hosts) > NEAR_LIMIT;
 }
 
-void api_image_add_holders(struct api_call *call, json_t *description)
+void api_image_add_holders(struct api_call *call, json_t *image)
 {
-    json_t *image = json_object_get(description, "image");
     json_auto_t *hosts = json_array();
     struct holder_search search = {
         .checksum = json_string_value(json_object_get(image, "checksum")), .hosts = hosts};

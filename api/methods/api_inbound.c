@@ -15,10 +15,9 @@
 #include "cluster/records/cross_cluster.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/tombstones.h"
-#include "vmm/config/guest_hardware.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/machine_offer.h"
 
-#define DISK_LIMIT (INT64_C(1) << 50) // so that the sum of all sizes can't overflow
+#define DISK_LIMIT (UINT64_C(1) << 50) // so that the sum of all sizes can't overflow
 
 // ---- the agreement ----
 
@@ -59,65 +58,57 @@ static int inbound_refuse(struct api_call *call, const char *what)
 
 // The files are named like those of a machine from an image, so that deleting the machine removes
 // them.
-static int inbound_take_disks(struct api_call *call, const struct guest_hardware *hardware,
-                              const json_t *offered, const char *directory, json_t *description)
+static int inbound_take_disks(struct api_call *call, const struct machine_offer *offer,
+                              const char *directory, struct machine_config *config)
 {
-    json_t *disks = json_array(), *disk;
     unsigned writable = 0, read_only = 0;
-    size_t i;
-    json_object_set_new(description, "disks", disks);
-    json_array_foreach (json_object_get(offered, "disks"), i, disk) {
-        json_t *own = guest_disk_to_json(&hardware->disks[i]);
-        json_int_t size = json_integer_value(json_object_get(disk, "size"));
-        json_array_append_new(disks, own);
-        if (hardware->disks[i].read_only) {
-            json_object_set_new(own, "path", json_sprintf("%s/seed.iso", directory));
+    char path[PATH_MAX];
+    for (unsigned i = 0; i < offer->hardware.disk_count; i++) {
+        struct disk_config disk = {.path = path};
+        guest_disk_apply(&offer->hardware.disks[i], &disk);
+        if (disk.read_only) {
+            snprintf(path, sizeof(path), "%s/seed.iso", directory);
             read_only++;
-            continue;
+        } else {
+            snprintf(path, sizeof(path), "%s/disk%.0u", directory, writable++);
+            disk.size = offer->disks[i].size;
         }
-        if (size < 1 || size > DISK_LIMIT)
+        if (!disk.read_only && (!disk.size || disk.size > DISK_LIMIT))
             return inbound_refuse(call, "a disk of unknown size");
-        json_object_set_new(own, "size", json_integer(size));
-        json_object_set_new(own, "path", json_sprintf("%s/disk%.0u", directory, writable++));
+        if (machine_config_append_disk(config, &disk, disk.number, &call->err))
+            return -call->err.code;
     }
     if (read_only > 1)
         return inbound_refuse(call, "more than one read-only disk");
-    bool has_vars = json_is_string(json_object_get(offered, "firmware_vars"));
+    const bool has_vars = offer->firmware_vars.unchecked;
     if ((read_only || has_vars) && !writable)
         return inbound_refuse(call, "files, but no writable disk");
-    if (has_vars)
-        json_object_set_new(description, "firmware_vars",
-                            json_sprintf("%s/uefi-variables", directory));
-    return 0;
+    snprintf(path, sizeof(path), "%s/uefi-variables", directory);
+    return machine_config_set_text(&config->firmware_vars, has_vars ? path : NULL, &call->err);
 }
 
 // The tenant's limits decide which networks the guest can reach.
-static int inbound_take_nets(struct api_call *call, const struct guest_hardware *hardware,
-                             const json_t *offered, json_t *description)
+static int inbound_take_nets(struct api_call *call, const struct machine_offer *offer,
+                             struct machine_config *config)
 {
-    json_t *nets = json_array(), *net;
-    size_t i;
-    json_object_set_new(description, "nets", nets);
-    json_array_foreach (json_object_get(offered, "nets"), i, net) {
-        const char *kind = json_string_value(json_object_get(net, "kind"));
-        if (!kind || (strcmp(kind, "user") != 0 && strcmp(kind, "none") != 0))
+    for (unsigned i = 0; i < offer->hardware.card_count; i++) {
+        struct net_config net = {.kind = NET_USER};
+        if (offer->cards[i].kind != NET_USER)
             return inbound_refuse(call, "other networks than `user`");
-        if (json_array_size(json_object_get(net, "forward")))
+        if (offer->cards[i].forwards.unchecked)
             return inbound_refuse(call, "published ports");
-        json_t *own =
-            hardware->has_net_none ? json_object() : guest_card_to_json(&hardware->cards[i]);
-        json_object_set_new(own, "kind", json_string(kind));
-        json_array_append_new(nets, own);
+        guest_card_apply(&offer->hardware.cards[i], &net);
+        if (machine_config_append_net(config, &net, net.number, &call->err))
+            return -call->err.code;
     }
-    return 0;
+    return offer->hardware.has_net_none ? machine_config_add_net(config, "none", &call->err) : 0;
 }
 
-// Takes the offered kernel or initrd (`key`). Only its base name is used, within the directory of
+// Takes the offered kernel or initrd. Only its base name is used, within the directory of
 // the tenant's --accept-kernels.
-static int inbound_take_image(struct api_call *call, const json_t *offered, const char *key,
-                              json_t *description)
+static int inbound_take_image(struct api_call *call, struct claim claimed, char **own)
 {
-    const char *path = json_string_value(json_object_get(offered, key));
+    const char *path = claimed.unchecked;
     if (!path)
         return 0;
     auto_free char *directory = quota_text(&call->view, call->caller->tenant, QUOTA_ACCEPT_KERNELS);
@@ -128,41 +119,46 @@ static int inbound_take_image(struct api_call *call, const json_t *offered, cons
         return inbound_refuse(call, "a kernel, unless its tenant has --accept-kernels");
     if (!isalnum((unsigned char)*file) || (file > path && !strchr("/:", file[-1])))
         return inbound_refuse(call, "a kernel or initrd with special characters in its name");
-    json_object_set_new(description, key, json_sprintf("%s/%s", directory, file));
-    return 0;
+    if (asprintf(own, "%s/%s", directory, file) >= 0)
+        return 0;
+    *own = NULL;
+    return error_set(&call->err, ENOMEM, "out of memory");
 }
 
 // Builds a new description from only those fields that concern the guest.
 static int inbound_describe(struct api_call *call, struct machine_record *machine)
 {
-    auto_hardware struct guest_hardware hardware = {0};
-    const json_t *offered = json_object_get(call->params, "description");
+    auto_offer struct machine_offer offer = {0};
+    auto_description struct cluster_description description = {0};
+    struct machine_config *config = &description.config;
     auto_free char *pool = quota_text(&call->view, machine->tenant, QUOTA_ACCEPT_POOL);
-    json_auto_t *description = json_object();
     char directory[2 * NAME_LIMIT + 16];
     uint32_t number;
-    if (json_is_object(json_object_get(offered, "vsock")) ||
-        json_array_size(json_object_get(offered, "shares")))
+    if (machine_offer_read(&offer, json_object_get(call->params, "description"), ORIGIN_PEER,
+                           &call->err) ||
+        cluster_description_read(&description, NULL, &call->err))
+        return -call->err.code;
+    if (offer.hardware.vsock_cid || offer.has_shares)
         return inbound_refuse(call, "vsock or shared folders");
-    if (!pool && json_array_size(json_object_get(offered, "disks")))
+    if (!pool && offer.hardware.disk_count)
         return inbound_refuse(call, "disks, unless its tenant has --accept-pool");
     if (random_bytes(&number, sizeof(number)))
         return error_set(&call->err, EIO, "getrandom() failed");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
-    if (guest_hardware_read(&hardware, offered, ORIGIN_PEER, &call->err) ||
-        guest_hardware_put_settings(&hardware, description, &call->err) ||
-        inbound_take_disks(call, &hardware, offered, directory, description) ||
-        inbound_take_nets(call, &hardware, offered, description) ||
-        inbound_take_image(call, offered, "kernel", description) ||
-        inbound_take_image(call, offered, "initrd", description) ||
-        constraints_check(NULL, description, &call->err))
+    description.given = offer.hardware.given | CONFIG_CPUS | CONFIG_MEMORY | CONFIG_DEVICES;
+    if (guest_hardware_apply(&offer.hardware, CONFIG_GUEST_SETTINGS, config, &call->err) ||
+        inbound_take_disks(call, &offer, directory, config) ||
+        inbound_take_nets(call, &offer, config) ||
+        inbound_take_image(call, offer.kernel, &config->kernel) ||
+        inbound_take_image(call, offer.initrd, &config->initrd) ||
+        constraints_check(NULL, config, &call->err))
         return -call->err.code;
-    machine->cpus = hardware.cpus;
-    machine->memory = hardware.memory;
+    machine->cpus = config->cpus;
+    machine->memory = config->memory;
     free(machine->description);
     free(machine->path_policy);
     machine->path_policy = NULL;
-    machine->description = json_dumps(description, JSON_COMPACT);
+    machine->description = cluster_description_to_text(&description);
     machine->path_policy = path_policy_update(NULL, machine, TRUST_OPERATOR);
     return machine->description && machine->path_policy
                ? api_check_texts(call, machine)

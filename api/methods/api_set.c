@@ -13,65 +13,71 @@
 #include "cluster/records/constraints.h"
 #include "cluster/records/networks.h"
 
-static const char *const device_kinds[] = {"disks", "nets"};
-
-// Returns a copy of the devices of one kind without their limits, which can change at run time.
-static json_t *fixed_devices(const json_t *description, const char *kind)
+// Whether a description has the device with this index of `from`, in which the cards follow the
+// disks. Limits don't count, because they can change at run time.
+static bool api_set_has_device(const struct machine_config *config,
+                               const struct machine_config *from, unsigned index)
 {
-    json_t *devices = json_deep_copy(json_object_get(description, kind)), *device;
-    size_t i;
-    json_array_foreach (devices, i, device)
-        json_object_del(device, "limits");
-    return devices;
+    if (index < from->disk_count) {
+        struct disk_config disk = from->disks[index];
+        const struct disk_config *found = machine_config_find_disk(config, disk.number);
+        disk.limits = found ? found->limits : disk.limits;
+        return disk_config_equal(found, &disk);
+    }
+    struct net_config net = from->nets[index - from->disk_count];
+    const struct net_config *found = machine_config_find_net(config, net.number);
+    net.limits = found ? found->limits : net.limits;
+    return net_config_equal(found, &net);
 }
 
-// Whether each added device is in `next`, and each removed device isn't.
-static bool devices_follow(const json_t *before, const json_t *now, const json_t *next)
+static unsigned api_set_count_devices(const struct machine_config *config)
 {
-    const json_t *device;
-    size_t i;
-    bool follow = true;
-    json_array_foreach (now, i, device) {
-        follow =
-            follow && (json_list_has_value(before, device) || json_list_has_value(next, device));
-    }
-    json_array_foreach (before, i, device) {
-        follow = follow && (json_list_has_value(now, device) || !json_list_has_value(next, device));
-    }
-    return follow;
+    return config->disk_count + machine_config_card_count(config);
 }
 
-// Whether a running machine can change from `before` to `now`. *devices returns whether devices are
-// added or removed.
-static bool may_become(const json_t *before, const json_t *now, const json_t *next, bool *devices)
+// Whether a running machine can change from `before` to `now`: each added device is in `next`, and
+// each removed device isn't. *devices returns whether the list of devices changes.
+static bool may_become(const struct machine_config *before, const struct machine_config *now,
+                       const struct machine_config *next, bool *devices)
 {
-    json_auto_t *rest = json_copy((json_t *)(uintptr_t)before);
-    json_auto_t *now_rest = json_copy((json_t *)(uintptr_t)now);
-    bool may = true;
-    json_object_del(rest, "cpu_time");
-    json_object_del(now_rest, "cpu_time");
-    for (int i = 0; i < 2; i++) {
-        json_auto_t *old = fixed_devices(before, device_kinds[i]);
-        json_auto_t *new = fixed_devices(now, device_kinds[i]);
-        json_auto_t *later = fixed_devices(next, device_kinds[i]);
-        bool same = old == new || json_equal(old, new);
-        *devices = *devices || !same;
-        may = may && (same || devices_follow(old, new, later));
-        json_object_del(rest, device_kinds[i]);
-        json_object_del(now_rest, device_kinds[i]);
+    bool may = !(machine_config_differences(before, now) & ~(CONFIG_CPU_TIME | CONFIG_DEVICES));
+    for (unsigned i = 0; i < api_set_count_devices(now); i++) {
+        const bool is_added = !api_set_has_device(before, now, i);
+        may = may && (!is_added || api_set_has_device(next, now, i));
+        *devices = *devices || is_added;
     }
-    return may && json_equal(rest, now_rest);
+    for (unsigned i = 0; i < api_set_count_devices(before); i++) {
+        const bool is_removed = !api_set_has_device(now, before, i);
+        may = may && (!is_removed || !api_set_has_device(next, before, i));
+        *devices = *devices || is_removed;
+    }
+    for (unsigned i = 0; i < now->disk_count && i < before->disk_count; i++)
+        *devices = *devices || now->disks[i].number != before->disks[i].number;
+    return may;
 }
 
-static int check_now(struct api_call *call, const struct machine_entry *entry, const json_t *now)
+// Reads the present description and that of the next start. Their invalid members can be replaced.
+static int api_set_read(const struct machine_record *machine, struct cluster_description *now,
+                        struct cluster_description *next, struct error *err)
+{
+    if (cluster_description_parse(now, machine->description, NULL) == -ENOMEM ||
+        cluster_description_parse(next, machine->next ? machine->next : machine->description,
+                                  NULL) == -ENOMEM)
+        return error_set(err, ENOMEM, "out of memory");
+    return 0;
+}
+
+static int check_now(struct api_call *call, const struct machine_entry *entry,
+                     const struct cluster_description *now)
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    const char *description = machine->description ? machine->description : "{}";
-    json_auto_t *before = json_loads(description, 0, NULL);
-    json_auto_t *next = machine->next ? json_loads(machine->next, 0, NULL) : json_incref(before);
-    bool devices = false, may = may_become(before, now, next, &devices);
-    if (!may)
+    auto_description struct cluster_description before = {0}, next = {0};
+    bool devices = false;
+    if (api_set_read(machine, &before, &next, &call->err))
+        return -call->err.code;
+    const bool has_same_image = before.image == now->image || json_equal(before.image, now->image);
+    if (!may_become(&before.config, &now->config, &next.config, &devices) || !has_same_image)
         return error_set(
             &call->err, EINVAL,
             "\"now\" can change only CPU time, the limits of devices, and devices that "
@@ -83,7 +89,7 @@ static int check_now(struct api_call *call, const struct machine_entry *entry, c
     return 0;
 }
 
-// Changes the members of a description, a JSON object as text. null removes one.
+// Changes the members of placement rules, a JSON object as text. null removes one.
 static json_t *change_members(const char *text, const json_t *changes)
 {
     json_t *object = json_loads(text ? text : "{}", 0, NULL), *value;
@@ -136,19 +142,19 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
 }
 
 static int api_set_check(struct api_call *call, const struct machine_entry *entry,
-                         const json_t *now, const json_t *next)
+                         const struct cluster_description *now,
+                         const struct cluster_description *next)
 {
-    const json_t *cpus = json_object_get(next, "cpus"), *memory = json_object_get(next, "memory");
     if (entry->tombstone.mod)
         return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (api_check_revision(call, entry) || check_now(call, entry, now))
         return -call->err.code;
-    if (!json_is_integer(cpus) || json_integer_value(cpus) < 1 || json_integer_value(cpus) > 1024 ||
-        !json_is_integer(memory) || json_integer_value(memory) < 1)
+    const config_members valid = next->given & ~next->faulty;
+    if (!(valid & CONFIG_CPUS) || !(valid & CONFIG_MEMORY))
         return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
     json_auto_t *placement =
         entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
-    return constraints_check(placement, next, &call->err);
+    return constraints_check(placement, &next->config, &call->err);
 }
 
 static char *api_set_text_of(const json_t *object)
@@ -170,17 +176,22 @@ static bool equal(const char *a, const char *b)
 }
 
 // Fills in call->changed, whose texts the change borrows.
-static int change_record(struct api_call *call, const struct machine_entry *entry, json_t *now,
-                         json_t *next, struct change *change)
+static int change_record(struct api_call *call, const struct machine_entry *entry,
+                         const struct cluster_description *now,
+                         const struct cluster_description *next, struct change *change)
 {
     const struct machine_record *before = &entry->machine;
     struct machine_record *texts = call->changed;
-    bool later = !json_equal(now, next);
     api_set_free_texts(texts);
-    texts->description = api_set_text_of(now);
-    texts->next = later ? api_set_text_of(next) : NULL;
-    if (!texts->description || (later && !texts->next))
+    texts->description = cluster_description_to_text(now);
+    texts->next = cluster_description_to_text(next);
+    if (!texts->description || !texts->next)
         return error_set(&call->err, ENOMEM, "out of memory");
+    const bool later = strcmp(texts->description, texts->next) != 0;
+    if (!later) {
+        free(texts->next);
+        texts->next = NULL;
+    }
     struct machine_record after = *before;
     after.description = texts->description;
     after.next = texts->next;
@@ -188,8 +199,8 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
         path_policy_update(before, &after, api_trust_level(call));
     if (!after.path_policy)
         return error_set(&call->err, ENOMEM, "out of memory");
-    after.next_cpus = later ? (uint32_t)json_integer_value(json_object_get(next, "cpus")) : 0;
-    after.next_memory = later ? (uint64_t)json_integer_value(json_object_get(next, "memory")) : 0;
+    after.next_cpus = later ? next->config.cpus : 0;
+    after.next_memory = later ? next->config.memory : 0;
     uint32_t new_disks = machine_record_new_disks(&after, entry->owner.new_disks);
     if (entry->owner.stage == OWNER_NONE)
         machine_record_advance(&after);
@@ -207,8 +218,8 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
     bool stopped = entry->owner.stage == OWNER_NONE;
-    bool removed = stopped && usage_remove_disks(&entry->owner.usage, now, next, call->disks,
-                                                 &call->disk_usage);
+    bool removed = stopped && usage_remove_disks(&entry->owner.usage, &now->config, &next->config,
+                                                 call->disks, &call->disk_usage);
     call->usage = removed ? &call->disk_usage : NULL;
     if (stopped && (removed || new_disks != entry->owner.new_disks)) {
         struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
@@ -227,10 +238,16 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
     if (entry->owner.offline)
         return error_set(&call->err, EBUSY, "'%s' is migrating offline: change it afterwards",
                          machine->name);
-    json_auto_t *now = change_members(machine->description, json_object_get(call->params, "now"));
-    json_auto_t *next = change_members(machine->next ? machine->next : machine->description,
-                                       json_object_get(call->params, "next"));
-    int r = change_record(call, entry, now, next, change);
+    const json_t *later = json_object_get(call->params, "next");
+    const enum config_origin origin = record_rules_origin(call);
+    auto_description struct cluster_description now = {0}, next = {0};
+    if (api_set_read(machine, &now, &next, &call->err) ||
+        cluster_description_change(&now, json_object_get(call->params, "now"), origin,
+                                   &call->err) ||
+        cluster_description_change(&next, later, origin, &call->err) ||
+        (config_members_in(later) & CONFIG_CPU_MODEL && api_cpu_model_resolve(call, &next)))
+        return -call->err.code;
+    int r = change_record(call, entry, &now, &next, change);
     json_decref(call->result);
     call->result = json_pack("{s:b}", "running", entry->owner.stage != OWNER_NONE);
     return r;
@@ -238,38 +255,18 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
 
 // ---- vm.cpu ----
 
-// Returns the description with changed CPU time settings. "none" resets one.
-static json_t *change_cpu_time(const char *text, const json_t *changes)
-{
-    json_t *object = json_loads(text ? text : "{}", 0, NULL), *value;
-    json_auto_t *settings = json_copy(json_object_get(object, "cpu_time"));
-    const char *key;
-    if (!settings)
-        settings = json_object();
-    json_object_foreach ((json_t *)(uintptr_t)changes, key, value) {
-        if (json_is_string(value) && strcmp(json_string_value(value), "none") == 0)
-            json_object_del(settings, key);
-        else
-            json_object_set(settings, key, value);
-    }
-    if (json_object_size(settings))
-        json_object_set(object, "cpu_time", settings);
-    else
-        json_object_del(object, "cpu_time");
-    return object;
-}
-
 static int fill_cpu_time(struct api_call *call, struct change *change)
 {
     const json_t *changes = json_object_get(call->params, "cpu_time");
     const struct machine_entry *entry = api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    const struct machine_record *machine = &entry->machine;
-    json_auto_t *now = change_cpu_time(machine->description, changes);
-    json_auto_t *next =
-        change_cpu_time(machine->next ? machine->next : machine->description, changes);
-    return change_record(call, entry, now, next, change);
+    auto_description struct cluster_description now = {0}, next = {0};
+    if (api_set_read(&entry->machine, &now, &next, &call->err) ||
+        cpu_settings_from_json(&now.config.cpu_time, changes, &call->err) ||
+        cpu_settings_from_json(&next.config.cpu_time, changes, &call->err))
+        return -call->err.code;
+    return change_record(call, entry, &now, &next, change);
 }
 
 int api_set_cpu_time(struct api_call *call)
@@ -289,12 +286,11 @@ int api_vm_set(struct api_call *call)
     struct machine_record changed = {0};
     call->read = api_read_tenant;
     call->changed = &changed;
-    int r = record_rules_check_request(call, json_object_get(call->params, "now"));
-    json_t *next = json_object_get(call->params, "next");
+    // A tenant's forbidden request is refused whatever the state of the machine is.
+    const enum config_origin origin = record_rules_origin(call);
+    int r = config_origin_check(origin, json_object_get(call->params, "now"), &call->err);
     if (!r)
-        r = record_rules_check_request(call, next);
-    if (!r && json_object_get(next, "cpu"))
-        r = api_cpu_model_resolve(call, next);
+        r = config_origin_check(origin, json_object_get(call->params, "next"), &call->err);
     if (!r)
         r = api_change(call, api_set_fill_set);
     api_set_free_texts(&changed);
@@ -303,22 +299,24 @@ int api_vm_set(struct api_call *call)
 
 // ---- vm.ports ----
 
-// Returns the description with the new rules of `card`, or NULL if out of memory.
-static char *api_ports_change_text(const char *text, const json_t *card, const json_t *open)
+// Sets *text to the description in which `card` has new rules. Without `open`, all ports are
+// open.
+static int api_ports_change_text(char **text, const char *before, const json_t *card,
+                                 const json_t *open, struct error *err)
 {
-    json_auto_t *description = json_loads(text, 0, NULL);
-    json_t *net;
-    size_t i;
-    json_array_foreach (json_object_get(description, "nets"), i, net) {
-        json_auto_t *by_order = json_sprintf("net%zu", i);
-        const json_t *id = json_object_get(net, "id");
-        if (!json_equal(id ? id : by_order, json_object_get(card, "id")) ||
-            !json_equal(json_object_get(net, "network"), json_object_get(card, "network")))
-            continue;
-        json_object_del(net, "open");
-        json_object_set_new(net, "open", json_deep_copy(open));
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, before, NULL);
+    struct net_config *net =
+        machine_config_find_net_id(&description.config, json_field_text(card, "id"));
+    if (net && net->kind == NET_NAMED &&
+        strcmp(net->interface, json_field_text(card, "network")) == 0) {
+        net->rules.limits_ports = false;
+        net->rules.open_count = 0;
+        if (open && card_rules_set_member(&net->rules, "open", open, err))
+            return -err->code;
     }
-    return api_set_text_of(description);
+    *text = cluster_description_to_text(&description);
+    return *text ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
 static int api_ports_fill(struct api_call *call, struct change *change)
@@ -335,10 +333,11 @@ static int api_ports_fill(struct api_call *call, struct change *change)
                             entry->machine.name, api_text(call, "id"));
     struct machine_record *texts = call->changed, after = entry->machine;
     api_set_free_texts(texts);
-    after.description = texts->description = api_ports_change_text(after.description, card, open);
-    after.next = texts->next = after.next ? api_ports_change_text(after.next, card, open) : NULL;
-    if (!after.description || (entry->machine.next && !after.next))
-        return error_set(&call->err, ENOMEM, "out of memory");
+    if (api_ports_change_text(&texts->description, after.description, card, open, &call->err) ||
+        (after.next && api_ports_change_text(&texts->next, after.next, card, open, &call->err)))
+        return -call->err.code;
+    after.description = texts->description;
+    after.next = texts->next;
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
     return 0;
@@ -377,10 +376,10 @@ static int fill_rules(struct api_call *call, struct change *change)
     if (restart)
         cluster_restart_parse(restart, &after.restart);
     if (changes) {
-        const char *description = after.next ? after.next : after.description;
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, after.next ? after.next : after.description, NULL);
         json_auto_t *placement = change_members(after.placement, changes);
-        json_auto_t *machine = json_loads(description ? description : "{}", 0, NULL);
-        int r = constraints_check(placement, machine, &call->err);
+        int r = constraints_check(placement, &description.config, &call->err);
         free(call->changed->placement);
         after.placement = call->changed->placement = api_set_text_of(placement);
         if (r)

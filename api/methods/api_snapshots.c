@@ -11,6 +11,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/records/own_disks.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
 // Adds a host to the view, which has only those that the machine's owner record names.
@@ -45,10 +46,11 @@ static json_t *api_snapshots_describe(struct api_call *call, const struct machin
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
     json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    json_t *description = path_policy_describe(facts, entry->machine.path_policy,
-                                               entry->machine.description, entry->uuid, &call->err);
-    json_object_del(description, "image"); // only for cluster_disk_make()
-    return description;
+    auto_description struct cluster_description description = {0};
+    return path_policy_describe(facts, entry->machine.path_policy, entry->machine.description,
+                                entry->uuid, &description, &call->err)
+               ? NULL
+               : machine_config_to_request(&description.config, &call->err);
 }
 
 json_t *api_snapshots_make_request(struct api_call *call, const struct machine_entry *entry)
@@ -87,14 +89,13 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
 // "POOL:DIR/" or "/DIR/".
 static void api_snapshots_find_directory(const char *text, char out[PATH_MAX])
 {
-    json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
-    const json_t *disk;
-    size_t i;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
     out[0] = 0;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *path = json_field_text(disk, "path");
+    for (unsigned i = 0; i < description.config.disk_count && !out[0]; i++) {
+        const char *path = description.config.disks[i].path;
         const char *end = strrchr(path, strchr(path, '/') ? '/' : ':');
-        if (!out[0] && end && !json_is_true(json_object_get(disk, "read_only")))
+        if (end && !description.config.disks[i].read_only)
             snprintf(out, PATH_MAX, "%.*s", (int)(end + 1 - path), path);
     }
 }

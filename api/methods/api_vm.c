@@ -22,6 +22,7 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
+#include "vmm/config/cluster_description.h"
 
 enum { LIST_LIMIT = 1000 }; // rows per answer, which must fit into one line
 
@@ -313,10 +314,11 @@ static const struct machine_entry *find_deleted(struct api_call *call)
 // machine, which its tenant may not know.
 static json_t *readable_description(const char *text)
 {
-    json_t *description = json_loads(text, 0, NULL);
-    json_object_del(json_object_get(json_object_get(description, "image"), "seed"), "user_data");
-    json_object_del(cluster_copy_of(description), "location");
-    return description;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    json_object_del(json_object_get(description.image, "seed"), "user_data");
+    json_object_del(cluster_copy_of(&description), "location");
+    return cluster_description_to_json(&description);
 }
 
 int api_vm_show(struct api_call *call)

@@ -2,14 +2,12 @@
 #pragma once
 
 #include "base/control/control_client.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
-// Returns the name of the description's list that a device ID belongs to: "disks" or "nets".
-const char *record_device_kind(const char *id);
 // Returns the machine's description from its next start on.
 const json_t *record_next_description(const json_t *machine);
-// Returns the device with this ID in a description, or NULL.
-json_t *record_device_find(const json_t *description, const char *id);
+
 // On the machine's host: hotplugs a device from the next start's description into the running
 // machine. `client` is the machine's control socket. Returns 0 or -errno with a message.
 int record_device_plug(const struct runtime_dir *dir, struct control_client *client,

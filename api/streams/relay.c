@@ -108,8 +108,10 @@ static int relay_connect_ssh(struct relay *relay, json_t *request, struct error 
                                &record, err);
     if (r)
         return r;
-    int fd = ssh_server_connect(relay->machine, relay->name,
-                                json_object_get(record_next_description(record), "nets"), err);
+    auto_description struct cluster_description description = {0};
+    cluster_description_read(&description, record_next_description(record), NULL);
+    cluster_description_identify(&description, relay->name);
+    int fd = ssh_server_connect(relay->machine, &description.config, err);
     if (fd < 0 && fd != -EAGAIN)
         return fd;
     json_auto_t *result = json_pack("{s:b}", "connected", fd >= 0);

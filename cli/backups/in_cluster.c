@@ -281,18 +281,12 @@ static int backups_cluster_add_nets(const struct backup_restore *restore, json_t
                                     struct error *err)
 {
     auto_config struct machine_config config = {0};
-    if (machine_config_init(&config) ||
-        (restore->net_count && json_object_set_new(params, "nets", json_array())))
-        return error_set(err, ENOMEM, "out of memory");
-    for (unsigned i = 0; i < restore->net_count; i++) {
+    for (unsigned i = 0; i < restore->net_count; i++)
         if (machine_config_add_net(&config, restore->nets[i], err))
             return error_prefix(err, "--net");
-        json_t *card = net_config_to_json(&config.nets[i]);
-        json_object_del(card, "id"); // the backup has the card's number
-        if (!config.nets[i].forwards)
-            json_object_del(card, "forward");
-        json_array_append_new(json_object_get(params, "nets"), card);
-    }
+    if (restore->net_count &&
+        json_object_update_new(params, machine_config_part_to_json(&config, CONFIG_NETS)))
+        return error_set(err, ENOMEM, "out of memory");
     return 0;
 }
 

@@ -13,6 +13,7 @@
 #include "cli/text/output.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/machines/machine_options.h"
+#include "vmm/config/cluster_description.h"
 
 // Machines from an image may have to wait for its download.
 #define IMAGE_TIMEOUT (15 * 60 * NSEC_PER_SEC)
@@ -51,17 +52,14 @@ static int vm_create_read_file(struct create_options *o, bool disks, bool nets, 
         return error_set(err, EINVAL, "%s", why.text);
     if (!object)
         return error_set(err, EINVAL, "%s, line %d: %s", o->file, why.line, why.text);
-    if (disks)
-        json_object_del(object, "disks");
-    if (nets)
-        json_object_del(object, "nets");
+    struct machine_config *config = &o->machine.config;
+    int r = apply_object(o, object, err);
     // A description with a UUID was printed for another machine, which keeps its addresses.
-    const json_t *cards = json_object_get(object, "uuid") ? json_object_get(object, "nets") : NULL;
-    for (size_t i = 0; i < json_array_size(cards); i++) {
-        json_object_del(json_array_get(cards, i), "mac");
-        json_object_del(json_array_get(cards, i), "ip");
-    }
-    return apply_object(o, object, err);
+    for (unsigned i = 0; config_members_in(object) & CONFIG_UUID && i < config->net_count; i++)
+        machine_config_forget_addresses(&config->nets[i]);
+    return r ? r
+             : machine_config_reset(config, (disks ? CONFIG_DISKS : 0) | (nets ? CONFIG_NETS : 0),
+                                    err);
 }
 
 // ---- everything together ----
@@ -115,9 +113,6 @@ static int request_description(struct create_options *o, json_t *params, struct 
 {
     struct machine_config *config = &o->machine.config;
     struct cluster_machine usual;
-    const char *key;
-    json_t *value;
-    void *next;
     if (!o->machine.image)
         return error_set(err, EINVAL, "a tenant's machines must start from an image: say --image");
     int r = new_machine_publish(&o->machine.options, config, err);
@@ -128,15 +123,9 @@ static int request_description(struct create_options *o, json_t *params, struct 
     if (r)
         return r;
     new_machine_set_agent(&o->machine.options, config);
-    json_t *description = machine_config_to_json(config),
-           *same = machine_config_to_json(&usual.config);
-    json_object_foreach_safe (description, next, key, value) {
-        if (json_equal(value, json_object_get(same, key)))
-            json_object_del(description, key);
-    }
-    json_object_set_new(description, "guest_agent", json_boolean(config->guest_agent));
-    json_object_set_new(params, "description", description);
-    json_decref(same);
+    const config_members members =
+        machine_config_differences(config, &usual.config) | CONFIG_GUEST_AGENT;
+    json_object_set_new(params, "description", machine_config_choices_to_json(config, members));
     cluster_machine_free(&usual);
     return 0;
 }

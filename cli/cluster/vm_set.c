@@ -11,51 +11,26 @@
 #include "cli/text/output.h"
 #include "cluster/worker/cluster_machine.h"
 #include "host/pools/volumes.h"
+#include "vmm/config/cluster_description.h"
 
 enum { TRIES = 10 }; // other clients may change the machine at the same time
 
 // ---- the record ----
 
-// Applies the options to the description of the next start.
-static int vm_set_edit(const struct set_options *o, const char *name, const json_t *stored,
-                       struct machine_config *config, struct error *err)
-{
-    json_auto_t *description = json_deep_copy(stored);
-    json_object_del(description, "image"); // only the hosts understand this key
-    int r = machine_config_from_json(config, description, ORIGIN_CLUSTER, err);
-    snprintf(config->name, sizeof(config->name), "machine"); // the description has no name
-    if (!r)
-        r = set_options_edit(o, config, err);
-    if (!r)
-        r = volumes_choose_names(config, name, err);
-    return r ? r : machine_config_check(config, err);
-}
-
-// Returns the members of the stored description that change, or NULL with a message. A member that
-// is left out, because it has its default, becomes null.
+// Returns the members of the next start's description that the options change, or NULL with a
+// message.
 static json_t *make_changes(const struct set_options *o, const char *name, const json_t *stored,
                             struct error *err)
 {
-    const bool devices = set_options_change_devices(o);
-    const struct {
-        const char *key;
-        bool changes;
-    } members[] = {{"memory", o->memory}, {"cpus", o->cpus}, {"cpu", o->cpu_model},
-                   {"disks", devices},    {"nets", devices}, {"screen", o->screen || o->no_screen}};
-    struct machine_config config;
-    if (machine_config_init(&config)) {
-        error_set(err, ENOMEM, "out of memory");
+    auto_description struct cluster_description before = {0}, after = {0};
+    if (cluster_description_read(&before, stored, err) ||
+        cluster_description_read(&after, stored, err) || set_options_edit(o, &after.config, err) ||
+        volumes_choose_names(&after.config, name, err) || machine_config_check(&after.config, err))
         return NULL;
-    }
-    int r = vm_set_edit(o, name, stored, &config, err);
-    json_auto_t *description = r ? NULL : machine_config_to_json(&config);
-    json_t *changes = r ? NULL : json_object();
-    for (size_t i = 0; i < sizeof(members) / sizeof(members[0]) && changes; i++) {
-        json_t *value = json_object_get(description, members[i].key);
-        if (members[i].changes)
-            json_object_set_new(changes, members[i].key, value ? json_incref(value) : json_null());
-    }
-    machine_config_free(&config);
+    json_t *changes = cluster_description_changes(
+        &after.config, machine_config_differences(&before.config, &after.config));
+    if (!changes)
+        error_set(err, ENOMEM, "out of memory");
     return changes;
 }
 

@@ -13,6 +13,7 @@
 #include "cli/text/output.h"
 #include "host/images/seed.h"
 #include "host/machines/ssh_server.h"
+#include "vmm/config/cluster_description.h"
 
 // ---- options of ssh ----
 
@@ -64,7 +65,7 @@ int vm_ssh_find_way(const struct common_options *common, const char *name, const
     if (r)
         return r;
     const char *uuid = output_text_of(machine, "uuid");
-    const json_t *image = json_object_get(json_object_get(machine, "description"), "image");
+    const json_t *image = cluster_description_image_in(json_object_get(machine, "description"));
     bool chosen = user != NULL;
     if (!user)
         user = json_string_value(json_object_get(json_object_get(image, "seed"), "user"));

@@ -19,6 +19,7 @@
 #include "devices/net/net_mac.h"
 #include "host/networks/network.h"
 #include "host/networks/network_rules.h"
+#include "vmm/config/cluster_description.h"
 
 enum { LINES_SIZE = 1024 };
 
@@ -98,42 +99,28 @@ void host_networks_guard_filters(const struct sleeper *sleeper, int *watch)
 
 // ---- names ----
 
-// Whether `text` has the form of a MAC address.
-static bool is_mac(const char *text)
-{
-    for (int i = 0; i < NET_MAC_TEXT_SIZE - 1; i++)
-        if (i % 3 == 2 ? text[i] != ':' : !isxdigit((unsigned char)text[i]))
-            return false;
-    return text[NET_MAC_TEXT_SIZE - 1] == 0;
-}
-
 // Writes a line for each of the machine's cards in this network, and returns their length. The
 // description comes from an untrusted client, and dnsmasq parses these lines.
 static size_t describe_cards(const struct machine_entry *entry, const char *network,
                              char lines[LINES_SIZE])
 {
-    json_t *description = json_loads(entry->machine.description, 0, NULL), *card;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
+    cluster_description_identify(&description, entry->uuid);
     char name[NAME_LIMIT + 1];
-    size_t i, length = 0;
+    size_t length = 0;
     network_write_host_name(name_is_valid(entry->machine.name) ? entry->machine.name : "", name);
-    json_array_foreach (json_object_get(description, "nets"), i, card) {
-        const char *of = json_string_value(json_object_get(card, "network"));
-        const char *id = json_string_value(json_object_get(card, "id"));
-        const char *given = json_string_value(json_object_get(card, "mac"));
+    for (unsigned i = 0; *name && i < description.config.net_count; i++) {
+        const struct net_config *net = &description.config.nets[i];
         char text[NET_MAC_TEXT_SIZE];
         uint8_t mac[6];
-        bool valid = *name && (!given || is_mac(given));
-        if (!of || strcmp(of, network) != 0 || !valid || length + 100 > LINES_SIZE)
+        if (net->kind != NET_NAMED || strcmp(net->interface, network) != 0 ||
+            length + 100 > LINES_SIZE)
             continue;
-        // The machine's process derives its MAC addresses from its name, which is the UUID.
-        net_mac_derive(
-            entry->uuid,
-            id ? (unsigned)strtoul(id + strcspn(id, "0123456789"), NULL, 10) : (unsigned)i, mac);
-        net_mac_format(mac, text);
+        machine_config_net_mac(&description.config, i, mac);
         length += (size_t)snprintf(lines + length, LINES_SIZE - length, "%s,%s\n",
-                                   given ? given : text, name);
+                                   net_mac_format(mac, text), name);
     }
-    json_decref(description);
     return length;
 }
 

@@ -86,12 +86,9 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines, 
         return;
     json_auto_t *named =
         json_pack("{s:s, s:O}", "host", pools->host, "pools", json_object_get(facts, "pools"));
-    auto_free char *text = json_dumps(named, JSON_COMPACT);
     pools->started_at = now;
     pools->is_stale = false;
-    const struct local_start start = {.uuid = "", .description = text};
-    if (text && local_start_helper(machines, &start, "space", &pools->pid, &pools->output,
-                                   &pools->errors, &err))
+    if (local_start_helper("space", named, &pools->pid, &pools->output, &pools->errors, &err))
         log_warning("the free space of the pools isn't known: %s", err.message);
 }
 

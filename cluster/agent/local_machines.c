@@ -371,18 +371,21 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
 // ---- starting ----
 
 // path_policy_describe(), with the limits of the machine's tenant.
-static json_t *own_description(const struct local_machines *machines,
-                               const struct local_start *start, struct error *err)
+static int local_describe(const struct local_machines *machines, const struct local_start *start,
+                          struct cluster_description *description, struct error *err)
 {
     if (start->obstacle.code) {
         *err = start->obstacle;
-        return NULL;
+        return -err->code;
     }
-    json_t *object = path_policy_describe(machines->facts, start->path_policy, start->description,
-                                          start->uuid, err);
-    if (object)
-        path_policy_limit_networks(object, start->networks);
-    return object;
+    int r = path_policy_describe(machines->facts, start->path_policy, start->description,
+                                 start->uuid, description, err);
+    if (!r)
+        r = path_policy_limit_networks(&description->config, start->networks, err);
+    // An offline machine binds no ports, which other machines may be using by now.
+    if (!r && start->offline)
+        r = machine_config_reset(&description->config, CONFIG_NETS | CONFIG_VSOCK, err);
+    return r;
 }
 
 // Returns a descriptor with the document, for a program's standard input. Takes ownership of
@@ -507,18 +510,17 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
              machines->host ? machines->host : machines->boot_id);
     char *const argv[] = {machines->program, spawn->uuid, machines->dir.path,
                           (char *)"--lease", label,       NULL};
-    json_t *description = own_description(machines, start, err);
-    const json_t *copy = cluster_copy_of(description);
+    auto_description struct cluster_description own = {0};
+    json_t *description = local_describe(machines, start, &own, err)
+                              ? NULL
+                              : machine_config_to_request(&own.config, err);
+    const json_t *copy = cluster_copy_of(&own);
     if (start->restore && start->restore[0] &&
         strcmp(start->restore, json_field_text(copy, "state")) == 0)
         json_object_update_new(origin, json_pack("{s:b, s:O*}", "is_clone", true, "load_whole",
                                                  json_object_get(copy, "preload")));
-    json_object_del(description, "image"); // only for cluster_disk_make()
-    if (start->offline) { // don't bind ports, which other machines may be using by now
-        json_object_del(description, "nets");
-        json_object_del(description, "vsock");
+    if (start->offline)
         json_object_set_new(origin, "offline", json_true());
-    }
     json_t *document =
         description ? json_pack("{s:s, s:o, s:o, s:o}", "runtime_dir", machines->dir.path,
                                 "expected", disk_expectation_to_json(&start->expected),
@@ -567,14 +569,11 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 // because ferryd relays the connections, and accepts only the total disk size that was offered.
 static json_t *local_inbound_receiver(const struct local_machines *machines, const char *text)
 {
-    json_auto_t *description = json_loads(text, 0, NULL);
-    const json_t *disk;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
     json_int_t bytes = 0;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        json_int_t size = json_integer_value(json_object_get(disk, "size"));
-        bytes += size ? size : INBOUND_READ_ONLY_LIMIT;
-    }
+    for (unsigned i = 0; i < description.config.disk_count; i++)
+        bytes += (json_int_t)description.config.disks[i].size ?: INBOUND_READ_ONLY_LIMIT;
     return json_pack("{s:s+, s:I}", "listen", "tcp://127.0.0.1:", machines->ports, "disk_bytes",
                      bytes);
 }
@@ -599,12 +598,11 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
     return r;
 }
 
-int local_start_helper(struct local_machines *machines, const struct local_start *start,
-                       const char *task, pid_t *pid, int *output, int *errors, struct error *err)
+int local_start_helper(const char *task, json_t *request, pid_t *pid, int *output, int *errors,
+                       struct error *err)
 {
     char *const argv[] = {(char *)PROGRAM_SELF, (char *)WORKER_PROGRAM, (char *)task, NULL};
-    json_t *description = own_description(machines, start, err);
-    int input = description ? write_document(description, err) : -err->code;
+    int input = write_document(json_incref(request), err);
     int r = input < 0 ? input
                       : local_start_program(argv, input, -1, getpid(), pid, output, errors, err);
     if (input < 0 || !r)
@@ -665,7 +663,10 @@ int local_start_snapshot_sender(struct local_machines *machines, const struct lo
     auto_close int output = -1, errors = -1;
     int ends[2], status;
     pid_t worker;
-    json_t *description = own_description(machines, start, err);
+    auto_description struct cluster_description own = {0};
+    json_t *description = local_describe(machines, start, &own, err)
+                              ? NULL
+                              : machine_config_to_request(&own.config, err);
     int input = description ? write_document(description, err) : -err->code;
     if (input < 0)
         return input;

@@ -16,6 +16,7 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/other_cluster.h"
 #include "cluster/records/usage.h"
+#include "vmm/config/cluster_description.h"
 
 enum {
     RELAYS = 4, // control, data, questions, and one connection that is closing
@@ -77,20 +78,22 @@ static bool outbound_is_refused(const struct error *err)
 // Returns the offer. It includes the disks' sizes, which the other cluster needs for its quotas.
 static json_t *outbound_describe(const struct machine_entry *entry)
 {
-    json_t *description = json_loads(entry->machine.description, 0, NULL), *disk;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
     const char *sizes = entry->owner.usage.disks;
-    size_t i;
-    json_object_del(description, "image");
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+    json_decrefp(&description.image);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        struct disk_config *disk = &description.config.disks[i];
         char *end;
-        json_object_set_new(disk, "size", json_integer(strtoul(sizes, &end, 10) << 20));
+        const uint64_t size = strtoull(sizes, &end, 10) << 20;
+        disk->size = disk->read_only ? 0 : size;
         sizes = end;
     }
     return json_pack("{s:s, s:s, s:s, s:I, s:I, s:s, s:o}", "name", entry->machine.name, "uuid",
                      entry->uuid, "migration", entry->owner.migration.id, "epoch",
                      (json_int_t)entry->owner.epoch, "order", (json_int_t)entry->owner.mod,
                      "restart", cluster_restart_name(entry->machine.restart), "description",
-                     description);
+                     cluster_description_to_json(&description));
 }
 
 // Returns the other cluster's state of the offer, or NULL with a message.

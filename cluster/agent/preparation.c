@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/path_policy.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_snapshots.h"
@@ -19,26 +20,34 @@
 
 #define FILL_AGAIN_NS (2 * NSEC_PER_SEC)
 
-// Returns the description of the next start, with "volumes" if some must be made, and "restore" if
-// a snapshot replaces its disks.
-static json_t *preparation_describe(const struct local_machines *machines,
-                                    const struct machine_entry *entry)
+// What the worker makes before the machine's next start.
+struct preparation_task {
+    struct cluster_description description; // without its image if the disks exist
+    json_t *volumes;
+    const char *restore; // the snapshot that replaces the disks, or NULL
+    struct error fault;  // of the description
+};
+
+static void preparation_task_free(struct preparation_task *task)
+{
+    cluster_description_free(&task->description);
+    json_decref(task->volumes);
+}
+#define auto_task __attribute__((cleanup(preparation_task_free)))
+
+static void preparation_plan(struct preparation_task *task, const struct local_machines *machines,
+                             const struct machine_entry *entry)
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    json_t *description = json_loads(machine->next ? machine->next : machine->description, 0, NULL);
+    cluster_description_parse(&task->description,
+                              machine->next ? machine->next : machine->description, &task->fault);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
-    json_auto_t *volumes = facts_list_volumes(machines->facts, description,
-                                              own_disks_may_be_created(owner) ? disks : 0);
-    json_object_del(description, "volumes"); // clients must not choose the volumes' paths
-    if (json_array_size(volumes))
-        json_object_set(description, "volumes", volumes);
-    json_object_del(description, "restore");
-    if (cluster_restore_is_named(machine->restore))
-        json_object_set_new(description, "restore", json_string(machine->restore));
+    task->volumes = facts_list_volumes(machines->facts, &task->description.config,
+                                       own_disks_may_be_created(owner) ? disks : 0);
+    task->restore = cluster_restore_is_named(machine->restore) ? machine->restore : NULL;
     if (owner->ran || !own_disks_may_be_created(owner))
-        json_object_del(description, "image");
-    return description;
+        json_decrefp(&task->description.image);
 }
 
 bool preparation_is_needed(struct preparation *preparation, const struct local_machines *machines,
@@ -48,13 +57,11 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
         return false;
     if (preparation->mod == entry->machine.mod && preparation->done)
         return false;
-    json_auto_t *description = preparation_describe(machines, entry);
-    bool restores = json_object_get(description, "restore");
-    bool needed = restores || json_object_get(description, "image") ||
-                  json_object_get(description, "volumes");
-    if (restores && preparation->mod != entry->machine.mod)
+    auto_task struct preparation_task task = {0};
+    preparation_plan(&task, machines, entry);
+    if (task.restore && preparation->mod != entry->machine.mod)
         preparation->done = false; // the result was for an older record
-    return needed;
+    return task.restore || task.description.image || json_array_size(task.volumes);
 }
 
 static bool preparation_is_early(const char *line)
@@ -62,25 +69,30 @@ static bool preparation_is_early(const char *line)
     return strncmp(line, EARLY_START_LINE, strlen(EARLY_START_LINE)) == 0;
 }
 
-// Takes ownership of the description.
 static int preparation_start_worker(struct preparation *preparation,
                                     struct local_machines *machines,
-                                    const struct machine_entry *entry, json_t *description,
-                                    struct error *err)
+                                    const struct machine_entry *entry,
+                                    struct preparation_task *task, struct error *err)
 {
-    json_object_del(description, "cluster"); // clients must not choose the paths of keys
+    struct cluster_description *description = &task->description;
+    if (task->fault.code)
+        return error_set(err, task->fault.code, "%s", task->fault.message);
+    cluster_description_identify(description, entry->uuid);
     json_object_set_new(cluster_copy_of(description), "runtime_dir",
                         json_string(machines->dir.path));
-    if (machines->cluster)
-        json_object_set_new(description, "cluster", json_deep_copy(machines->cluster));
-    auto_free char *text = json_dumps(description, JSON_COMPACT);
-    const struct local_start start = {
-        .uuid = entry->uuid, .description = text, .path_policy = entry->machine.path_policy};
-    int r = text ? local_start_helper(machines, &start, "make", &preparation->pid,
-                                      &preparation->output, &preparation->errors, err)
-                 : error_set(err, ENOMEM, "out of memory");
-    json_decref(description);
-    return r;
+    if (path_policy_resolve_description(machines->facts, entry->machine.path_policy, description,
+                                        err))
+        return -err->code;
+    json_auto_t *request = machine_config_to_request(&description->config, err);
+    if (!request)
+        return -err->code;
+    if (json_object_update_new(request,
+                               json_pack("{s:O*, s:O*, s:s*, s:o*}", "image", description->image,
+                                         "volumes", task->volumes, "restore", task->restore,
+                                         "cluster", json_deep_copy(machines->cluster))))
+        return error_set(err, ENOMEM, "out of memory");
+    return local_start_helper("make", request, &preparation->pid, &preparation->output,
+                              &preparation->errors, err);
 }
 
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
@@ -91,8 +103,9 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
         preparation_stop(preparation);
     if (preparation->pid)
         return 0;
-    int r = preparation_start_worker(preparation, machines, entry,
-                                     preparation_describe(machines, entry), err);
+    auto_task struct preparation_task task = {0};
+    preparation_plan(&task, machines, entry);
+    int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
     preparation->done = preparation->fills = false;
     snprintf(preparation->text, sizeof(preparation->text), "%.*s", RECORD_TEXT_SIZE - 1,
@@ -110,13 +123,12 @@ void preparation_follow(struct preparation *preparation, struct local_machines *
     if (!report->disk_incomplete)
         return;
     if (!preparation->pid && now >= preparation->fill_again_ns && entry->machine.description) {
-        json_t *description = json_loads(entry->machine.description, 0, NULL);
-        json_object_del(description, "volumes");
-        json_object_del(description, "restore");
-        json_object_set_new(json_object_get(description, "image"), "only_fills", json_true());
+        auto_task struct preparation_task task = {0};
+        cluster_description_parse(&task.description, entry->machine.description, &task.fault);
+        json_object_set_new(task.description.image, "only_fills", json_true());
         preparation->fills = true;
         preparation->fill_again_ns = now + FILL_AGAIN_NS;
-        if (preparation_start_worker(preparation, machines, entry, description, &err))
+        if (preparation_start_worker(preparation, machines, entry, &task, &err))
             snprintf(preparation->text, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
                      err.message);
     }
@@ -163,11 +175,10 @@ static json_t *describe_removal(const struct local_machines *machines, const cha
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err)
 {
-    auto_free char *text = json_dumps(removal, JSON_COMPACT);
-    const struct local_start start = {.uuid = uuid, .description = text};
-    int r = text ? local_start_helper(machines, &start, "remove", &preparation->pid,
-                                      &preparation->output, &preparation->errors, err)
-                 : error_set(err, ENOMEM, "out of memory");
+    int r = json_object_set_new(removal, "uuid", json_string(uuid))
+                ? error_set(err, ENOMEM, "out of memory")
+                : local_start_helper("remove", removal, &preparation->pid, &preparation->output,
+                                     &preparation->errors, err);
     json_decref(removal);
     return r;
 }

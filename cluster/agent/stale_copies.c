@@ -4,6 +4,7 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
+#include "vmm/config/cluster_description.h"
 
 // A read can be stale, and this host may have become the disks' holder. Only a committed
 // transaction proves that it hasn't.
@@ -23,18 +24,17 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
                               const struct machine_entry *entry,
                               const struct disk_expectation *expected, struct error *err)
 {
-    json_auto_t *description = json_loads(entry->machine.description, 0, NULL);
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
     json_auto_t *copies = json_array();
-    const json_t *disk;
-    char path[PATH_MAX];
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *name = json_string_value(json_object_get(disk, "path"));
-        if (!json_is_true(json_object_get(disk, "read_only")) &&
-            facts_pool_has_copies(facts_find_pool(machines->facts, name)) &&
-            facts_resolve(machines->facts, name, path, NULL) == 0)
-            json_array_append_new(copies, json_pack("{s:s, s:i}", "path", path, "number",
-                                                    (int)own_disks_number_of(disk, i)));
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        char path[PATH_MAX];
+        if (!disk->read_only &&
+            facts_pool_has_copies(facts_find_pool(machines->facts, disk->path)) &&
+            facts_resolve(machines->facts, disk->path, path, NULL) == 0)
+            json_array_append_new(
+                copies, json_pack("{s:s, s:i}", "path", path, "number", (int)disk->number));
     }
     json_t *task =
         json_pack("{s:O, s:o}", "copies", copies, "expected", disk_expectation_to_json(expected));

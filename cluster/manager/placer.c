@@ -175,21 +175,18 @@ static struct placement_space *add_copy(struct placement_machine *machine,
 // counts. Lists no copies if any disk can't be copied.
 static void placer_list_copies(struct placement_machine *machine,
                                struct placement_space copies[COPIES_LIMIT], const json_t *facts,
-                               const json_t *description, const char *sizes)
+                               const struct machine_config *config, const char *sizes)
 {
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const json_t *pool =
-            facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        const json_t *pool = facts_find_pool(facts, disk->path);
         char *end;
         uint64_t mib = strtoul(sizes, &end, 10);
         sizes = end;
         if (!json_is_false(json_object_get(pool, "shared")))
             continue;
         // A read-only overlay has no epoch file, so its old copies couldn't be replaced.
-        bool is_fixed =
-            json_object_get(disk, "base") && json_is_true(json_object_get(disk, "read_only"));
+        bool is_fixed = disk->base && disk->read_only;
         struct placement_space *copy =
             facts_pool_has_copies(pool) && !is_fixed
                 ? add_copy(machine, copies, json_string_value(json_object_get(pool, "name")))
@@ -227,7 +224,8 @@ static void placer_find_disks(struct placement_machine *machine,
         return;
     machine->disks_on = home;
     if (may_copy && host && host->host.format >= FORMAT_COPIES)
-        placer_list_copies(machine, copies, facts, constraints->description, owner->usage.disks);
+        placer_list_copies(machine, copies, facts, &constraints->description.config,
+                           owner->usage.disks);
 }
 
 // A machine that boots only needs what its model names, and takes any TSC frequency. A machine that
@@ -251,7 +249,7 @@ static void placer_follow_template(struct placement_machine *machine,
                                    const struct machine_entry *entry,
                                    const struct constraints *constraints)
 {
-    const json_t *copy = entry->owner.ran ? NULL : cluster_copy_of(constraints->description);
+    const json_t *copy = entry->owner.ran ? NULL : cluster_copy_of(&constraints->description);
     const struct host_entry *host =
         copy ? record_view_host(view, json_field_text(copy, "host")) : NULL;
     if (!host || !host->host.facts)

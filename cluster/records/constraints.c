@@ -71,10 +71,9 @@ static int constraints_check_keys(const json_t *placement, struct error *err)
     return 0;
 }
 
-static int check_path(const json_t *holder, const char *key, struct error *err)
+static int check_path(const char *path, struct error *err)
 {
     char out[PATH_MAX];
-    const char *path = json_string_value(json_object_get(holder, key));
     size_t length = path ? pool_name_length(path) : 0;
     if (!length)
         return 0;
@@ -83,16 +82,24 @@ static int check_path(const json_t *holder, const char *key, struct error *err)
 }
 
 // Checks the CPU model as `ferry run` does. A machine with an invalid one would never find a host.
-static int constraints_check_cpu(const json_t *description, struct error *err)
+static int constraints_check_machine(const struct machine_config *config, struct error *err)
 {
-    const json_t *value = json_object_get(description, "cpu");
     struct cpu_model model;
-    return value
-               ? cpu_model_parse(json_is_string(value) ? json_string_value(value) : "", &model, err)
-               : 0;
+    if (cpu_model_parse(config->cpu_model, &model, err) || check_path(config->kernel, err) ||
+        check_path(config->initrd, err) || check_path(config->firmware_vars, err))
+        return -err->code;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (disk->is_qcow2)
+            return disk_config_refuse_qcow2(disk->path, "a cluster", err);
+        if (check_path(disk->path, err) || check_path(disk->base, err))
+            return -err->code;
+    }
+    return 0;
 }
 
-int constraints_check(const json_t *placement, const json_t *description, struct error *err)
+int constraints_check(const json_t *placement, const struct machine_config *config,
+                      struct error *err)
 {
     const json_t *rules = json_object_get(placement, "rules"), *one;
     struct placement_rule rule;
@@ -109,23 +116,13 @@ int constraints_check(const json_t *placement, const json_t *description, struct
         if (read_rule(one, &rule, err))
             return -err->code;
     }
-    if (constraints_check_cpu(description, err) || check_path(description, "kernel", err) ||
-        check_path(description, "initrd", err) || check_path(description, "firmware_vars", err))
-        return -err->code;
-    json_array_foreach (json_object_get(description, "disks"), i, one) {
-        if (strcmp(json_field_text(one, "format"), "qcow2") == 0)
-            return disk_config_refuse_qcow2(json_field_text(one, "path"), "a cluster", err);
-        if (check_path(one, "path", err) || check_path(one, "base", err))
-            return -err->code;
-    }
-    return 0;
+    return config ? constraints_check_machine(config, err) : 0;
 }
 
 // ---- reading ----
 
-static void add_pool_of(struct constraints *constraints, const json_t *holder, const char *key)
+static void add_pool_of(struct constraints *constraints, const char *path)
 {
-    const char *path = json_string_value(json_object_get(holder, key));
     size_t length = path ? pool_name_length(path) : 0;
     if (length)
         json_array_append_new(constraints->pool_names, json_stringn(path, length));
@@ -133,36 +130,32 @@ static void add_pool_of(struct constraints *constraints, const json_t *holder, c
 
 static void take_pools(struct constraints *constraints)
 {
-    const json_t *disk;
-    size_t i;
+    const struct machine_config *config = &constraints->description.config;
     json_array_extend(constraints->pool_names, json_object_get(constraints->placement, "pools"));
-    add_pool_of(constraints, constraints->description, "kernel");
-    add_pool_of(constraints, constraints->description, "initrd");
-    add_pool_of(constraints, constraints->description, "firmware_vars");
-    json_array_foreach (json_object_get(constraints->description, "disks"), i, disk) {
-        add_pool_of(constraints, disk, "path");
-        add_pool_of(constraints, disk, "base");
+    add_pool_of(constraints, config->kernel);
+    add_pool_of(constraints, config->initrd);
+    add_pool_of(constraints, config->firmware_vars);
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        add_pool_of(constraints, config->disks[i].path);
+        add_pool_of(constraints, config->disks[i].base);
     }
 }
 
 // Besides the nets that the user asks for, the host needs the named networks of the cards.
 static void take_nets(struct constraints *constraints)
 {
-    json_t *card;
-    size_t i;
+    const struct machine_config *config = &constraints->description.config;
     json_array_extend(constraints->net_names, json_object_get(constraints->placement, "nets"));
-    json_array_foreach (json_object_get(constraints->description, "nets"), i, card) {
-        json_t *network = json_object_get(card, "network");
-        if (json_is_string(network))
-            json_array_append(constraints->net_names, network);
-    }
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_NAMED)
+            json_array_append_new(constraints->net_names, json_string(config->nets[i].interface));
 }
 
 // A model that is missing or invalid counts as "host".
-static struct cpu_model constraints_read_model(const json_t *text)
+static struct cpu_model constraints_read_model(const char *text)
 {
     struct cpu_model model;
-    if (!json_is_string(text) || cpu_model_parse(json_string_value(text), &model, NULL))
+    if (!text || cpu_model_parse(text, &model, NULL))
         model = (struct cpu_model){.level = CPU_MODEL_HOST_LEVEL};
     return model;
 }
@@ -177,7 +170,7 @@ static struct placement_processor constraints_processor_of(const struct cpu_mode
 
 struct cpu_model constraints_host_model(const json_t *facts)
 {
-    return constraints_read_model(json_object_get(facts, "cpu_model"));
+    return constraints_read_model(json_field_text(facts, "cpu_model"));
 }
 
 // A host's model leaves out the features that don't suit migrations. Its list has all of them, and
@@ -201,8 +194,7 @@ struct placement_processor constraints_host_processor(const json_t *facts)
 
 static void take_cpu(struct constraints *constraints)
 {
-    struct cpu_model model =
-        constraints_read_model(json_object_get(constraints->description, "cpu"));
+    struct cpu_model model = constraints_read_model(constraints->description.config.cpu_model);
     constraints->host_cpu = model.level > CPU_V4;
     constraints->processor = constraints_processor_of(&model);
 }
@@ -238,11 +230,11 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
     size_t i;
     *constraints = (struct constraints){
         .placement = placement ? json_loads(placement, 0, NULL) : NULL,
-        .description = description ? json_loads(description, 0, NULL) : NULL,
         .pool_names = json_array(),
         .net_names = json_array(),
         .own_words = json_array(),
     };
+    cluster_description_parse(&constraints->description, description, NULL);
     take_pools(constraints);
     take_nets(constraints);
     take_cpu(constraints);
@@ -250,9 +242,8 @@ int constraints_read(struct constraints *constraints, const char *tenant, const 
     if (!constraints->pool_names || !constraints->net_names ||
         word_list_take(&constraints->labels, json_object_get(words, "labels")) ||
         word_list_take(&constraints->host_labels, json_object_get(words, "host_labels")) ||
-        word_list_take(
-            &constraints->near,
-            json_object_get(json_object_get(constraints->description, "image"), "near")) ||
+        word_list_take(&constraints->near,
+                       json_object_get(constraints->description.image, "near")) ||
         word_list_take(&constraints->nets, constraints->net_names) ||
         word_list_take(&constraints->pools, constraints->pool_names)) {
         constraints_free(constraints);
@@ -277,7 +268,7 @@ void constraints_free(struct constraints *constraints)
     word_list_free(&constraints->nets);
     word_list_free(&constraints->near);
     json_decref(constraints->placement);
-    json_decref(constraints->description);
+    cluster_description_free(&constraints->description);
     json_decref(constraints->pool_names);
     json_decref(constraints->net_names);
     json_decref(constraints->own_words);

@@ -9,14 +9,17 @@
 
 #include "cluster/placement/placement.h"
 #include "cluster/records/facts.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_model.h"
 
-// Validates the constraints that a client has sent. `placement` and `description` may be NULL.
-int constraints_check(const json_t *placement, const json_t *description, struct error *err);
+// Validates the constraints that a client has sent. `placement` and `config` may be NULL.
+int constraints_check(const json_t *placement, const struct machine_config *config,
+                      struct error *err);
 
 // Parsed constraints, as input for placement. The struct owns everything in it.
 struct constraints {
-    json_t *placement, *description;
+    json_t *placement;
+    struct cluster_description description;
     json_t *pool_names, *net_names, *own_words;
     struct word_list labels, host_labels, pools, nets;
     struct word_list near; // hosts that had the machine's image when the machine was created

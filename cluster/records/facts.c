@@ -9,6 +9,7 @@
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "host/pools/pools.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_host.h"
 
 // ---- words ----
@@ -267,31 +268,23 @@ bool facts_pool_has_copies(const json_t *pool)
     return json_is_false(json_object_get(pool, "shared")) && !json_object_get(pool, "type");
 }
 
-uint32_t facts_list_local(const json_t *facts, const char *description)
+uint32_t facts_list_local(const json_t *facts, const char *text)
 {
-    json_t *machine = description ? json_loads(description, 0, NULL) : NULL, *disk;
     uint32_t disks = 0;
-    size_t i;
-    json_array_foreach (json_object_get(machine, "disks"), i, disk) {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        if (i < 32 && facts_pool_has_copies(facts_find_pool(facts, path)))
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++)
+        if (facts_pool_has_copies(facts_find_pool(facts, description.config.disks[i].path)))
             disks |= UINT32_C(1) << i;
-    }
-    json_decref(machine);
     return disks;
 }
 
-bool facts_has_local_snapshots(const json_t *facts, const char *description)
+bool facts_has_local_snapshots(const json_t *facts, const char *text)
 {
-    json_auto_t *machine = json_loads(description, 0, NULL);
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(machine, "disks"), i, disk) {
-        if (!json_is_true(json_object_get(disk, "read_only")))
-            return facts_pool_has_copies(
-                facts_find_pool(facts, json_string_value(json_object_get(disk, "path"))));
-    }
-    return false;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    return facts_pool_has_copies(
+        facts_find_pool(facts, machine_config_first_disk(&description.config)));
 }
 
 // ---- volumes ----
@@ -309,26 +302,23 @@ const json_t *facts_find_pool(const json_t *facts, const char *path)
 }
 
 // A user-named file in a directory pool isn't a volume: the machine creates it when it starts.
-static bool facts_is_volume(const json_t *pool, const json_t *disk)
+static bool facts_is_volume(const json_t *pool, const struct disk_config *disk)
 {
-    const char *path = json_string_value(json_object_get(disk, "path"));
-    return pool && json_integer_value(json_object_get(disk, "size")) > 0 &&
-           !json_object_get(disk, "base") &&
+    return pool && disk->size && !disk->base &&
            (json_object_get(pool, "type") ||
-            pool_volume_is_generated(path + pool_name_length(path) + 1));
+            pool_volume_is_generated(disk->path + pool_name_length(disk->path) + 1));
 }
 
-json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint32_t disks)
+json_t *facts_list_volumes(const json_t *facts, const struct machine_config *config, uint32_t disks)
 {
-    json_t *volumes = json_array(), *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        const json_t *pool = facts_find_pool(facts, path);
-        if (i < 32 && (disks >> i & 1) && facts_is_volume(pool, disk))
-            json_array_append_new(volumes, json_pack("{s:O, s:s, s:O}", "pool", pool, "name",
-                                                     path + pool_name_length(path) + 1, "size",
-                                                     json_object_get(disk, "size")));
+    json_t *volumes = json_array();
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        const json_t *pool = facts_find_pool(facts, disk->path);
+        if (disks >> i & 1 && facts_is_volume(pool, disk))
+            json_array_append_new(volumes, json_pack("{s:O, s:s, s:I}", "pool", pool, "name",
+                                                     disk->path + pool_name_length(disk->path) + 1,
+                                                     "size", (json_int_t)disk->size));
     }
     return volumes;
 }

@@ -53,9 +53,11 @@ const json_t *facts_find_pool(const json_t *facts, const char *path);
 // directory. `pool` may be NULL.
 bool facts_pool_has_copies(const json_t *pool);
 // Returns one bit for each disk of the description (JSON text, or NULL) in such a pool.
-uint32_t facts_list_local(const json_t *facts, const char *description);
+uint32_t facts_list_local(const json_t *facts, const char *text);
 // Whether the first writable disk is in such a pool. The machine's snapshots lie beside that disk.
-bool facts_has_local_snapshots(const json_t *facts, const char *description);
+bool facts_has_local_snapshots(const json_t *facts, const char *text);
+struct machine_config;
 // Lists the volumes that must be made before the machine's start, as {pool, name, size}. `disks`
 // has one bit for each disk that the machine hasn't used yet. Returns a new array.
-json_t *facts_list_volumes(const json_t *facts, const json_t *description, uint32_t disks);
+json_t *facts_list_volumes(const json_t *facts, const struct machine_config *config,
+                           uint32_t disks);

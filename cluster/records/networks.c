@@ -5,7 +5,7 @@
 #include "base/json_fields.h"
 #include "devices/net/net_mac.h"
 #include "host/networks/subnet.h"
-#include "vmm/config/machine_config.h"
+#include "vmm/config/cluster_description.h"
 
 static json_t *networks_describe_card(const struct machine_config *config, unsigned index,
                                       const char *name)
@@ -15,7 +15,7 @@ static json_t *networks_describe_card(const struct machine_config *config, unsig
     uint8_t mac[6];
     machine_config_net_mac(config, index, mac);
     json_t *card = json_pack("{s:s, s:s, s:o, s:s, s:s}", "name", name, "uuid", config->name, "id",
-                             json_sprintf("net%u", net->number), "network", net->interface, "mac",
+                             json_string(NET_ID(net->number)), "network", net->interface, "mac",
                              net_mac_format(mac, text));
     card_rules_to_json(&net->rules, card);
     return card;
@@ -26,19 +26,18 @@ static int networks_add_cards(json_t *cards, const char *uuid, const char *name,
 {
     if (!text || !strstr(text, "\"network\""))
         return 0;
-    auto_config struct machine_config config = {0};
-    json_auto_t *description = json_loads(text, 0, NULL);
-    // A machine's process has its UUID as name, and derives MAC addresses from that.
-    json_auto_t *part =
-        json_pack("{s:s, s:O*}", "name", uuid, "nets", json_object_get(description, "nets"));
-    int r = !description || !part || machine_config_init(&config)
-                ? error_set(err, ENOMEM, "out of memory")
-                : machine_config_from_json(&config, part, ORIGIN_CLUSTER, err);
-    for (unsigned i = 0; !r && i < config.net_count; i++)
-        if (config.nets[i].kind == NET_NAMED &&
-            json_array_append_new(cards, networks_describe_card(&config, i, name)))
-            r = error_set(err, ENOMEM, "out of memory");
-    return r;
+    auto_description struct cluster_description description = {0};
+    const struct machine_config *config = &description.config;
+    struct error why = {0};
+    if (cluster_description_parse(&description, text, &why) == -ENOMEM ||
+        description.faulty & CONFIG_NETS)
+        return error_set(err, why.code, "%s", why.message);
+    cluster_description_identify(&description, uuid);
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_NAMED &&
+            json_array_append_new(cards, networks_describe_card(config, i, name)))
+            return error_set(err, ENOMEM, "out of memory");
+    return 0;
 }
 
 json_t *networks_described_cards(const char *uuid, const struct machine_record *machine,

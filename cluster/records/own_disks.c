@@ -7,20 +7,20 @@
 #include "base/json_fields.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "vmm/config/cluster_description.h"
 
-bool own_disks_exist(const json_t *facts, const char *description)
+bool own_disks_exist(const json_t *facts, const char *text)
 {
     json_auto_t *local = facts_pool_names(facts, true);
-    json_auto_t *machine =
-        description && json_array_size(local) ? json_loads(description, 0, NULL) : NULL;
-    const json_t *disk;
-    bool found = false;
-    size_t i;
-    json_array_foreach (json_object_get(machine, "disks"), i, disk) {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        found |= json_is_false(json_object_get(facts_find_pool(facts, path), "shared"));
-    }
-    return found;
+    if (!json_array_size(local))
+        return false;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++)
+        if (json_is_false(json_object_get(facts_find_pool(facts, description.config.disks[i].path),
+                                          "shared")))
+            return true;
+    return false;
 }
 
 const char *own_disks_holder(const struct owner_record *owner)
@@ -137,10 +137,4 @@ struct disk_record own_disks_restore_record(const struct disk_record *saved)
             record.known_until[i] = saved->known_until[i - 1];
     }
     return record;
-}
-
-unsigned own_disks_number_of(const json_t *disk, size_t index)
-{
-    const char *id = json_field_text(disk, "id");
-    return (unsigned)(strncmp(id, "disk", 4) == 0 ? strtoul(id + 4, NULL, 10) : index);
 }

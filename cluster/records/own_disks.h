@@ -11,7 +11,7 @@
 #include "host/disks/disk_evidence.h"
 
 // Whether the description (JSON text, or NULL) has such disks on the host with these facts.
-bool own_disks_exist(const json_t *facts, const char *description);
+bool own_disks_exist(const json_t *facts, const char *text);
 // Returns the name of the holder. If the record names none, it is the machine's last host.
 const char *own_disks_holder(const struct owner_record *owner);
 // Makes a host the holder. NULL: the machine has no such disks.
@@ -45,5 +45,3 @@ struct disk_expectation own_disks_expect(const struct record_view *view,
 bool own_disks_may_be_created(const struct owner_record *owner);
 // Returns what a cluster that is restored from a backup keeps of this record.
 struct disk_record own_disks_restore_record(const struct disk_record *saved);
-// Returns the number in the ID of the disk at this index of a description.
-unsigned own_disks_number_of(const json_t *disk, size_t index);

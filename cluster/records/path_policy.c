@@ -5,7 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/records.h"
@@ -30,92 +32,87 @@ enum use { USE_READ, USE_WRITE, USE_TAP, USE_SOCKET, USE_REACH };
 static const char *const use_names[] = {"read", "write", "tap", "socket", "reach"};
 enum { KEY_SIZE = PATH_MAX + 8 };
 
-// Called for a path, interface or address in a description, which is the member `key` of `object`.
-typedef int visit_name(void *opaque, json_t *object, const char *key, enum use use);
+// Called for a path, interface or address in a description. May replace the string.
+typedef int visit_name(void *opaque, char **name, enum use use);
 
-static int path_policy_visit_one(visit_name *visit, void *opaque, json_t *object, const char *key,
-                                 enum use use)
+struct visitor {
+    visit_name *visit;
+    void *opaque;
+    int result; // of the first call that has failed; no call follows it
+};
+
+static void path_policy_visit_one(struct visitor *visitor, char **name, enum use use)
 {
-    const char *name = json_string_value(json_object_get(object, key));
-    return name && *name ? visit(opaque, object, key, use) : 0;
+    if (!visitor->result && *name && **name)
+        visitor->result = visitor->visit(visitor->opaque, name, use);
 }
 
 // The addresses that a guest reaches only with an administrator's permission (vmm/net_reach.h).
-static int visit_reach(visit_name *visit, void *opaque, const json_t *net)
+static void path_policy_visit_reach(struct visitor *visitor, const char *list)
 {
-    json_t *entry;
-    size_t i;
-    int r = 0;
-    json_array_foreach (json_object_get(net, "allow"), i, entry) {
-        const char *text = json_string_value(entry);
+    for (const char *at = list; at && *at;) {
+        const size_t length = strcspn(at, ",");
+        auto_free char *entry = strndup(at, length);
         struct net_reach reach = {0};
-        struct error ignored;
-        if (r || !text ||
-            (net_reach_add(&reach, text, &ignored) == 0 && net_reach_is_usual(&reach)))
-            continue;
-        json_auto_t *object = json_pack("{s:O}", "allow", entry);
-        r = path_policy_visit_one(visit, opaque, object, "allow", USE_REACH);
+        at += length + (at[length] == ',');
+        if (!entry)
+            visitor->result = -ENOMEM;
+        else if (net_reach_add(&reach, entry, &(struct error){0}) || !net_reach_is_usual(&reach))
+            path_policy_visit_one(visitor, &entry, USE_REACH);
     }
-    return r;
 }
 
-static int visit_devices(const json_t *description, visit_name *visit, void *opaque)
+static void path_policy_visit_devices(struct visitor *visitor,
+                                      struct cluster_description *description)
 {
-    json_t *device;
-    size_t i;
-    int r = 0;
+    struct machine_config *config = &description->config;
     // The last disk of a machine from an image is its seed. It needs write access even if the guest
     // only reads it, because cluster_disk_make() writes it.
-    size_t seed = json_object_get(description, "image") && !cluster_copy_of(description)
-                      ? json_array_size(json_object_get(description, "disks")) - 1
-                      : SIZE_MAX;
-    json_array_foreach (json_object_get(description, "disks"), i, device) {
-        bool read_only = json_is_true(json_object_get(device, "read_only")) && i != seed;
-        if (!r)
-            r = path_policy_visit_one(visit, opaque, device, "path",
-                                      read_only ? USE_READ : USE_WRITE);
-        if (!r)
-            r = path_policy_visit_one(visit, opaque, device, "base", USE_READ);
+    const bool has_seed = description->image && !cluster_copy_of(description);
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        const bool is_written = !disk->read_only || (has_seed && i + 1 == config->disk_count);
+        path_policy_visit_one(visitor, &disk->path, is_written ? USE_WRITE : USE_READ);
+        path_policy_visit_one(visitor, &disk->base, USE_READ);
     }
-    json_array_foreach (json_object_get(description, "nets"), i, device) {
-        if (!r)
-            r = path_policy_visit_one(visit, opaque, device, "interface", USE_TAP);
-        if (!r)
-            r = path_policy_visit_one(visit, opaque, device, "path", USE_SOCKET);
-        if (!r)
-            r = visit_reach(visit, opaque, device);
+    for (unsigned i = 0; i < config->net_count; i++) {
+        struct net_config *net = &config->nets[i];
+        if (net->kind == NET_TAP || net->kind == NET_SOCKET)
+            path_policy_visit_one(visitor, &net->interface,
+                                  net->kind == NET_TAP ? USE_TAP : USE_SOCKET);
+        path_policy_visit_reach(visitor, net->allow);
     }
-    json_array_foreach (json_object_get(description, "shares"), i, device) {
-        if (!r)
-            r = path_policy_visit_one(visit, opaque, device, "path", USE_WRITE);
-    }
-    return r;
+    for (unsigned i = 0; i < config->share_count; i++)
+        path_policy_visit_one(visitor, &config->shares[i].path, USE_WRITE);
 }
 
-// The files that a clone or a restored machine is made of (cluster/worker/cluster_copy.h).
-static int path_policy_visit_copy(json_t *copy, visit_name *visit, void *opaque)
+static void path_policy_visit_member(struct visitor *visitor, json_t *object, const char *key,
+                                     enum use use)
 {
-    const json_t *files = json_object_get(copy, "files");
-    int r = path_policy_visit_one(visit, opaque, copy, "directory", USE_WRITE);
-    for (size_t i = 0; i < json_array_size(files) && !r; i++)
-        r = path_policy_visit_one(visit, opaque, json_array_get(files, i), "path", USE_READ);
-    return r;
+    if (!*json_field_text(object, key))
+        return;
+    auto_free char *name = strdup(json_field_text(object, key));
+    path_policy_visit_one(visitor, &name, use);
+    if (!visitor->result && json_object_set_new(object, key, json_string(name)) != 0)
+        visitor->result = -ENOMEM;
 }
 
 // Calls `visit` for all names, until it returns non-zero.
-static int visit_names(json_t *description, visit_name *visit, void *opaque)
+static int visit_names(struct cluster_description *description, visit_name *visit, void *opaque)
 {
-    int r = path_policy_visit_one(visit, opaque, description, "kernel", USE_READ);
-    if (!r)
-        r = path_policy_visit_one(visit, opaque, description, "initrd", USE_READ);
-    if (!r)
-        r = path_policy_visit_one(visit, opaque, description, "firmware_vars", USE_WRITE);
-    if (!r)
-        r = path_policy_visit_one(visit, opaque, json_object_get(description, "vsock"), "socket",
-                                  USE_SOCKET);
-    if (!r)
-        r = path_policy_visit_copy(cluster_copy_of(description), visit, opaque);
-    return r ? r : visit_devices(description, visit, opaque);
+    struct visitor visitor = {.visit = visit, .opaque = opaque};
+    struct machine_config *config = &description->config;
+    path_policy_visit_one(&visitor, &config->kernel, USE_READ);
+    path_policy_visit_one(&visitor, &config->initrd, USE_READ);
+    path_policy_visit_one(&visitor, &config->firmware_vars, USE_WRITE);
+    path_policy_visit_one(&visitor, &config->vsock.socket, USE_SOCKET);
+    // The files that a clone or a restored machine is made of (cluster/worker/cluster_copy.h).
+    json_t *copy = cluster_copy_of(description), *files = json_object_get(copy, "files");
+    path_policy_visit_member(&visitor, copy, "directory", USE_WRITE);
+    for (size_t i = 0; i < json_array_size(files); i++)
+        path_policy_visit_member(&visitor, json_array_get(files, i), "path", USE_READ);
+    path_policy_visit_devices(&visitor, description);
+    return visitor.result;
 }
 
 // ---- the trust levels in a record ----
@@ -164,9 +161,9 @@ static void path_policy_collect(struct collection *all, enum use use, const char
         path_policy_collect(all, USE_READ, name);
 }
 
-static int collect_name(void *opaque, json_t *object, const char *key, enum use use)
+static int collect_name(void *opaque, char **name, enum use use)
 {
-    path_policy_collect(opaque, use, json_string_value(json_object_get(object, key)));
+    path_policy_collect(opaque, use, *name);
     return 0;
 }
 
@@ -177,8 +174,9 @@ static json_t *list_names(const struct machine_record *record)
     struct collection all = {.path_policy = path_policy, .names = json_object()};
     const char *texts[] = {record ? record->description : NULL, record ? record->next : NULL};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
-        json_auto_t *description = path_policy_load(texts[i]);
-        visit_names(description, collect_name, &all);
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, texts[i], NULL);
+        visit_names(&description, collect_name, &all);
     }
     if (record && record->restore[0])
         path_policy_collect(&all, USE_READ, record->restore);
@@ -204,8 +202,33 @@ char *path_policy_update(const struct machine_record *before, const struct machi
     return text;
 }
 
+// Whether the policy has a level that the one before lacks. A description that this version can't
+// read completely may hide the path that such a level is meant for.
+static bool path_policy_has_grown(const struct machine_record *before,
+                                  const struct machine_record *after)
+{
+    json_auto_t *old = path_policy_load(before ? before->path_policy : "{}");
+    json_auto_t *levels = path_policy_load(after->path_policy);
+    const char *key;
+    json_t *value;
+    json_object_foreach (old ? levels : NULL, key, value)
+        if (trust_level_find(json_string_value(value)) >
+            trust_level_find(json_string_value(json_object_get(old, key))))
+            return true;
+    return false;
+}
+
+static bool path_policy_is_readable(const struct machine_record *record)
+{
+    auto_description struct cluster_description description = {0};
+    return cluster_description_parse(&description, record->description, NULL) == 0 &&
+           cluster_description_parse(&description, record->next, NULL) == 0;
+}
+
 bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after)
 {
+    if (!path_policy_is_readable(after) && path_policy_has_grown(before, after))
+        return false;
     json_t *old = list_names(before), *names = list_names(after), *value;
     const char *key;
     bool kept = true;
@@ -377,26 +400,18 @@ struct resolution {
     struct error *err;
 };
 
-static int resolve_member(void *opaque, json_t *object, const char *key, enum use use)
+static int resolve_member(void *opaque, char **name, enum use use)
 {
     const struct resolution *resolution = opaque;
-    const char *name = json_string_value(json_object_get(object, key));
     char path[PATH_MAX];
     int r =
-        resolve_name(resolution->facts, resolution->path_policy, use, name, path, resolution->err);
-    if (!r && strcmp(path, name) != 0 && json_object_set_new(object, key, json_string(path)) != 0)
-        r = error_set(resolution->err, ENOMEM, "out of memory");
-    return r;
+        resolve_name(resolution->facts, resolution->path_policy, use, *name, path, resolution->err);
+    return r ? r : machine_config_set_text(name, path, resolution->err);
 }
 
-static int check_member(void *opaque, json_t *object, const char *key, enum use use)
+static int check_member(void *opaque, char **name, enum use use)
 {
-    const struct resolution *resolution = opaque;
-    const char *name = json_string_value(json_object_get(object, key));
-    char path[PATH_MAX];
-    return use != USE_REACH
-               ? 0
-               : resolve_name(NULL, resolution->path_policy, use, name, path, resolution->err);
+    return use == USE_REACH ? resolve_member(opaque, name, use) : 0;
 }
 
 int path_policy_check_reach(const struct machine_record *record, struct error *err)
@@ -406,61 +421,47 @@ int path_policy_check_reach(const struct machine_record *record, struct error *e
                                     .err = err};
     int r = 0;
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]) && !r; i++) {
-        json_auto_t *description = path_policy_load(texts[i]);
-        r = visit_names(description, check_member, &resolution);
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, texts[i], NULL);
+        r = visit_names(&description, check_member, &resolution);
     }
     json_decref((json_t *)(uintptr_t)resolution.path_policy);
-    return r;
+    return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
 int path_policy_resolve_description(const json_t *facts, const char *path_policy,
-                                    json_t *description, struct error *err)
+                                    struct cluster_description *description, struct error *err)
 {
-    json_t *disk;
     json_auto_t *all = path_policy_load(path_policy);
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const json_t *pool =
-            facts_find_pool(facts, json_string_value(json_object_get(disk, "path")));
-        // Only this function may set a disk's "local" flag.
-        json_object_set_new(disk, "local",
-                            json_boolean(pool && !json_is_true(json_object_get(pool, "shared"))));
+    for (unsigned i = 0; i < description->config.disk_count; i++) {
+        struct disk_config *disk = &description->config.disks[i];
+        const json_t *pool = facts_find_pool(facts, disk->path);
+        disk->is_local = pool && !json_is_true(json_object_get(pool, "shared"));
         // The pool has already created this volume (facts_list_volumes()). Remove the size, so that
         // the machine doesn't try to create the disk itself.
         if (pool && json_object_get(pool, "type"))
-            json_object_del(disk, "size");
+            disk->size = 0;
     }
     struct resolution resolution = {.facts = facts, .path_policy = all, .err = err};
-    return visit_names(description, resolve_member, &resolution);
+    int r = visit_names(description, resolve_member, &resolution);
+    return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
-json_t *path_policy_describe(const json_t *facts, const char *path_policy, const char *description,
-                             const char *uuid, struct error *err)
+int path_policy_describe(const json_t *facts, const char *path_policy, const char *text,
+                         const char *uuid, struct cluster_description *description,
+                         struct error *err)
 {
-    json_auto_t *object = json_loads(description, 0, NULL);
-    if (!object || json_object_set_new(object, "name", json_string(uuid)) != 0 ||
-        json_object_set_new(object, "uuid", json_string(uuid)) != 0) {
-        error_set(err, EINVAL, "the machine's description can't be read");
-        return NULL;
-    }
-    return path_policy_resolve_description(facts, path_policy, object, err) ? NULL
-                                                                            : json_incref(object);
+    int r = cluster_description_parse(description, text, err);
+    cluster_description_identify(description, uuid);
+    return r ? r : path_policy_resolve_description(facts, path_policy, description, err);
 }
 
-void path_policy_limit_networks(json_t *description, const char *networks)
+int path_policy_limit_networks(struct machine_config *config, const char *networks,
+                               struct error *err)
 {
-    json_t *net;
-    size_t i;
-    json_array_foreach (json_object_get(description, "nets"), i, net) {
-        const char *kind = json_string_value(json_object_get(net, "kind"));
-        if (!networks || !kind || strcmp(kind, "user") != 0)
-            continue;
-        json_t *allow = json_array();
-        for (const char *at = networks; *at;) {
-            size_t length = strcspn(at, ",");
-            json_array_append_new(allow, json_stringn(at, length));
-            at += length + (at[length] == ',');
-        }
-        json_object_set_new(net, "allow", allow);
-    }
+    int r = 0;
+    for (unsigned i = 0; networks && i < config->net_count && !r; i++)
+        if (config->nets[i].kind == NET_USER)
+            r = machine_config_set_text(&config->nets[i].allow, *networks ? networks : NULL, err);
+    return r;
 }

@@ -20,6 +20,8 @@
 
 #include "base/error.h"
 
+struct cluster_description;
+struct machine_config;
 struct machine_record;
 
 enum trust_level { TRUST_OPERATOR, TRUST_ADMIN, TRUST_LOCAL };
@@ -42,16 +44,18 @@ int path_policy_resolve(const json_t *facts, const char *path_policy, const char
                         char out[PATH_MAX], struct error *err);
 // Resolves all paths in a description, and checks its taps and sockets.
 int path_policy_resolve_description(const json_t *facts, const char *path_policy,
-                                    json_t *description, struct error *err);
-// Parses a description, resolves its paths for this host, and sets its name to the UUID, by which
-// the processes of a cluster are named. Returns a new object, or NULL with a message.
-json_t *path_policy_describe(const json_t *facts, const char *path_policy, const char *description,
-                             const char *uuid, struct error *err);
+                                    struct cluster_description *description, struct error *err);
+// Parses a record's description, resolves its paths for this host, and names it by the UUID, as the
+// processes of a cluster are named. Returns 0 or -errno with a message.
+int path_policy_describe(const json_t *facts, const char *path_policy, const char *text,
+                         const char *uuid, struct cluster_description *description,
+                         struct error *err);
 // Fails if a guest may reach addresses that only an administrator can allow, and no administrator
 // has allowed them.
 int path_policy_check_reach(const struct machine_record *record, struct error *err);
 // Overrides the networks that the guest may reach with its tenant's limit. NULL: there is no limit.
-void path_policy_limit_networks(json_t *description, const char *networks);
+int path_policy_limit_networks(struct machine_config *config, const char *networks,
+                               struct error *err);
 // Adds the value of --host-dir ROLE=/DIRECTORY[,ro] to the facts.
 int path_policy_add_directory(json_t *facts, const char *text, struct error *err);
 // Keeps clients away from a secret file, such as a private key: removes the offered directories

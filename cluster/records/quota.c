@@ -112,21 +112,18 @@ static void quota_add(json_t *use, const char *key, uint64_t amount)
 
 // Returns the size of all disks that a machine can write, as far as its description states the
 // sizes, and of the other files that were copied for it. Sets `unknown` if a size is missing.
-static uint64_t disk_size(const json_t *description, bool *unknown)
+static uint64_t disk_size(const struct cluster_description *description, bool *unknown)
 {
     // The first disk of a machine from an image is made for it, with this size.
-    const json_t *image =
-        cluster_copy_of(description) ? NULL : json_object_get(description, "image");
-    const json_t *disk;
+    const json_t *image = cluster_copy_of(description) ? NULL : description->image;
     uint64_t sum = json_field_number(cluster_copy_of(description), "extra_size");
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        if (json_is_true(json_object_get(disk, "read_only")))
+    for (unsigned i = 0; i < description->config.disk_count; i++) {
+        const struct disk_config *disk = &description->config.disks[i];
+        if (disk->read_only)
             continue;
-        json_int_t size = json_integer_value(i == 0 && image ? json_object_get(image, "disk_size")
-                                                             : json_object_get(disk, "size"));
-        *unknown = *unknown || size < 1;
-        sum += size > 0 ? (uint64_t)size : 0;
+        const uint64_t size = i == 0 && image ? json_field_number(image, "disk_size") : disk->size;
+        *unknown = *unknown || !size;
+        sum += size;
     }
     return sum;
 }
@@ -155,9 +152,10 @@ static bool quota_add_machine(json_t *use, const struct machine_record *machine,
     bool unknown = false;
     if (exists) {
         const char *text = machine->next ? machine->next : machine->description;
-        json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
+        auto_description struct cluster_description description = {0};
+        cluster_description_parse(&description, text, NULL);
         quota_add(use, "machines", 1);
-        quota_add(use, "disk", disk_size(description, &unknown));
+        quota_add(use, "disk", disk_size(&description, &unknown));
     }
     if (runs) {
         quota_add(use, "cpus", larger(machine->cpus, machine->next_cpus));

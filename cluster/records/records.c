@@ -1,6 +1,6 @@
 #include "cluster/records/records.h"
+#include "vmm/config/cluster_description.h"
 
-#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -93,16 +93,13 @@ void machine_record_advance(struct machine_record *machine)
 
 // Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so
 // it counts as new when it becomes writable.
-static bool has_run_with(const json_t *description, uint32_t new_disks, const json_t *next)
+static bool has_run_with(const struct machine_config *now, uint32_t new_disks,
+                         const struct disk_config *next)
 {
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        if (json_equal(json_object_get(disk, "path"), json_object_get(next, "path")) &&
-            json_is_true(json_object_get(disk, "read_only")) <=
-                json_is_true(json_object_get(next, "read_only")))
+    for (unsigned i = 0; i < now->disk_count; i++)
+        if (strcmp(now->disks[i].path, next->path) == 0 &&
+            now->disks[i].read_only <= next->read_only)
             return !(new_disks >> i & 1);
-    }
     return false;
 }
 
@@ -110,16 +107,15 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
 {
     if (!machine->next)
         return new_disks;
-    json_auto_t *now = json_loads(machine->description ? machine->description : "{}", 0, NULL);
-    json_auto_t *next = json_loads(machine->next, 0, NULL);
-    const json_t *disk;
+    auto_description struct cluster_description now = {0}, next = {0};
     uint32_t found = 0;
-    size_t i;
     // If out of memory, no disk counts as new: then a start may fail, but makes no empty disk.
-    json_array_foreach (now ? json_object_get(next, "disks") : NULL, i, disk) {
-        if (i < 32 && !has_run_with(now, new_disks, disk))
+    if (cluster_description_parse(&now, machine->description, NULL) == -ENOMEM)
+        return 0;
+    cluster_description_parse(&next, machine->next, NULL);
+    for (unsigned i = 0; i < next.config.disk_count; i++)
+        if (!has_run_with(&now.config, new_disks, &next.config.disks[i]))
             found |= UINT32_C(1) << i;
-    }
     return found;
 }
 

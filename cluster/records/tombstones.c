@@ -1,6 +1,5 @@
 #include "cluster/records/tombstones.h"
 
-#include <jansson.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -25,50 +24,44 @@ static void add_location(char out[RECORD_FILES_SIZE], const char *path, size_t l
 // another cluster has such a directory, too.
 static void find_own_files(const char *text, bool has_arrived, char out[RECORD_FILES_SIZE])
 {
-    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
-    bool from_image = json_object_get(description, "image");
-    size_t i;
-    const char *directory = json_field_text(cluster_copy_of(description), "directory");
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    const char *directory = json_field_text(cluster_copy_of(&description), "directory");
     if (directory[0])
         add_location(out, directory, strlen(directory));
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        const char *last = path ? strrchr(path, '/') : NULL;
-        size_t pool = path ? pool_name_length(path) : 0;
-        if ((from_image || has_arrived) && last && strcmp(last, "/disk") == 0)
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const char *path = description.config.disks[i].path, *last = strrchr(path, '/');
+        size_t pool = pool_name_length(path);
+        if ((description.image || has_arrived) && last && strcmp(last, "/disk") == 0)
             add_location(out, path, (size_t)(last - path));
         else if (pool && pool_volume_is_generated(path + pool + 1))
             add_location(out, path, pool + 1);
     }
-    json_decref(description);
 }
 
 // Lists all writable disks, so that the disks that are kept can be released for other machines.
 static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
 {
-    json_t *description = text ? json_loads(text, 0, NULL) : NULL, *disk;
-    char line[RECORD_FILES_SIZE];
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *path = json_string_value(json_object_get(disk, "path"));
-        int n = path && !json_is_true(json_object_get(disk, "read_only"))
-                    ? snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", path)
-                    : 0;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        char line[RECORD_FILES_SIZE];
+        int n = disk->read_only ? 0 : snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", disk->path);
         if (n > 0 && (size_t)n < sizeof(line))
             add_location(out, line, (size_t)n);
     }
-    json_decref(description);
 }
 
 // Lists the description's volumes by their keys, because whole paths wouldn't fit into the record.
 static void tombstone_list_volumes(struct tombstone_record *tombstone, const char *text)
 {
-    json_auto_t *description = text ? json_loads(text, 0, NULL) : NULL;
-    const json_t *disk;
-    size_t i, used = 0;
+    size_t used = 0;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
     strcpy(tombstone->volumes, "none"); // no volume has this key
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const char *key = pool_volume_key(json_field_text(disk, "path"));
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const char *key = pool_volume_key(description.config.disks[i].path);
         if (key && used < sizeof(tombstone->volumes))
             used += (size_t)snprintf(tombstone->volumes + used, sizeof(tombstone->volumes) - used,
                                      "%s%s", used ? " " : "", key);
@@ -125,14 +118,14 @@ bool tombstone_is_named_for(const char *path, const char *name)
 static bool tombstone_deletes_disk_in(const char *text, const struct machine_record *deleted,
                                       bool is_own)
 {
-    json_auto_t *description =
-        text && strstr(text, deleted->name) ? json_loads(text, 0, NULL) : NULL;
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        bool counts = is_own || json_is_true(json_object_get(disk, "read_only"));
-        if ((counts && tombstone_is_named_for(json_field_text(disk, "path"), deleted->name)) ||
-            tombstone_is_named_for(json_field_text(disk, "base"), deleted->name))
+    if (!text || !strstr(text, deleted->name))
+        return false;
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    for (unsigned i = 0; i < description.config.disk_count; i++) {
+        const struct disk_config *disk = &description.config.disks[i];
+        if (((is_own || disk->read_only) && tombstone_is_named_for(disk->path, deleted->name)) ||
+            (disk->base && tombstone_is_named_for(disk->base, deleted->name)))
             return true;
     }
     return false;

@@ -1,4 +1,5 @@
 #include "cluster/records/usage.h"
+#include "vmm/config/machine_config.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -116,28 +117,27 @@ void usage_follow(const struct record_view *view, struct change *change,
 }
 
 // Returns the size of the disk with this path, in MiB, or 0 if there is none.
-static uint64_t usage_size_of(const json_t *description, const char *sizes, const json_t *path)
+static uint64_t usage_size_of(const struct machine_config *config, const char *sizes,
+                              const char *path)
 {
-    const json_t *disk;
-    size_t i;
     char *rest = (char *)(uintptr_t)sizes;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
+    for (unsigned i = 0; i < config->disk_count; i++) {
         uint64_t size = strtoull(rest, &rest, 10);
-        if (json_equal(json_object_get(disk, "path"), path))
+        if (strcmp(config->disks[i].path, path) == 0)
             return size;
     }
     return 0;
 }
 
-bool usage_remove_disks(const struct usage *usage, const json_t *before, const json_t *after,
-                        char disks[DISK_SIZES_SIZE], struct usage_report *report)
+bool usage_remove_disks(const struct usage *usage, const struct machine_config *before,
+                        const struct machine_config *after, char disks[DISK_SIZES_SIZE],
+                        struct usage_report *report)
 {
-    const json_t *disk;
-    size_t i, used = 0;
+    size_t used = 0;
     uint64_t sum = 0;
     disks[0] = 0;
-    json_array_foreach (json_object_get(after, "disks"), i, disk) {
-        uint64_t size = usage_size_of(before, usage->disks, json_object_get(disk, "path"));
+    for (unsigned i = 0; i < after->disk_count; i++) {
+        uint64_t size = usage_size_of(before, usage->disks, after->disks[i].path);
         sum += size;
         if (used < DISK_SIZES_SIZE)
             used +=

@@ -36,10 +36,12 @@ struct usage_report {
     bool has_new_disks; // the disks were changed while it is stopped
 };
 
+struct machine_config;
 // Computes the remaining disk sizes of a stopped machine whose description changes. Returns false
 // if its disks have the same sizes as before, or if these aren't known.
-bool usage_remove_disks(const struct usage *usage, const json_t *before, const json_t *after,
-                        char disks[DISK_SIZES_SIZE], struct usage_report *report);
+bool usage_remove_disks(const struct usage *usage, const struct machine_config *before,
+                        const struct machine_config *after, char disks[DISK_SIZES_SIZE],
+                        struct usage_report *report);
 
 // Completes a change that writes or removes an owner record, or writes a tombstone. Call it last,
 // with the view that the change is based on. `report` may be NULL. Adds up to one record.

@@ -16,17 +16,10 @@
 #include <jansson.h>
 
 #include "base/error.h"
+#include "vmm/config/cluster_description.h"
 
 #define CLUSTER_COPY_SEED      "seed.iso"
 #define CLUSTER_COPY_VARIABLES "uefi-variables"
-
-struct machine_config;
-
-// Returns NULL for other machines. `description` may be NULL.
-static inline json_t *cluster_copy_of(const json_t *description)
-{
-    return json_object_get(json_object_get(description, "image"), "copy");
-}
 
 // Makes the files that don't exist yet, and writes lines about its progress to standard output.
 // Returns 0, or -errno with a message. If a source can't be read, no file is left.

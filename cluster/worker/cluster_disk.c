@@ -27,7 +27,7 @@
 
 struct preparation {
     struct machine_config config;
-    json_t *image, *volumes, *cluster; // of the description; may be NULL
+    json_t *image, *volumes, *cluster; // of the request; may be NULL
     const json_t *copy;                // the image's "copy", or NULL
     cluster_image_source *source;
     struct image_store store;
@@ -191,7 +191,7 @@ static int cluster_disk_read_description(struct preparation *p, json_t *object, 
     p->image = json_incref(json_object_get(object, "image"));
     p->volumes = json_incref(json_object_get(object, "volumes"));
     p->cluster = json_incref(json_object_get(object, "cluster"));
-    p->copy = cluster_copy_of(object);
+    p->copy = json_object_get(p->image, "copy");
     p->only_fills = json_is_true(json_object_get(p->image, "only_fills"));
     json_object_del(object, "cluster");
     json_object_del(object, "image");
@@ -275,13 +275,13 @@ static int cluster_disk_make_copy(struct preparation *p, struct error *err)
     return make_seed(p, seed, err);
 }
 
-int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err)
+int cluster_disk_make(json_t *request, cluster_image_source *source, struct error *err)
 {
     struct preparation p = {.source = source};
-    json_auto_t *restore = json_incref(json_object_get(description, "restore"));
-    json_object_del(description, "restore");
+    json_auto_t *restore = json_incref(json_object_get(request, "restore"));
+    json_object_del(request, "restore");
     int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
-                                           : cluster_disk_read_description(&p, description, err);
+                                           : cluster_disk_read_description(&p, request, err);
     if (!r)
         r = volumes_make(p.volumes, &p.config.uuid, stdout, err);
     if (!r && p.image)

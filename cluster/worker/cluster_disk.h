@@ -19,12 +19,12 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
                                  const struct image_pull_options *options, struct image *image,
                                  struct error *err);
 
-// Creates a machine's files. `description` is the machine's description, plus the "volumes" to
-// create in pools and the snapshot to "restore" (cluster_snapshots.h). The description is modified.
-// Writes a line to standard output for each step. If the description has "cluster", its image comes
+// Creates a machine's files. `request` is the machine's description, plus the "volumes" to
+// create in pools and the snapshot to "restore" (cluster_snapshots.h). The request is modified.
+// Writes a line to standard output for each step. If the request has "cluster", its image comes
 // from `source`. If its "image" has "only_fills", this only completes a disk. Returns 0 or -errno
 // with a message.
-int cluster_disk_make(json_t *description, cluster_image_source *source, struct error *err);
+int cluster_disk_make(json_t *request, cluster_image_source *source, struct error *err);
 // Chooses the path under which this host writes a new file, and removes any file that a killed
 // process left there. Returns -EBUSY with a message if another process of this host writes it.
 int cluster_disk_begin_file(const char *path, char unfinished[PATH_MAX], struct error *err);

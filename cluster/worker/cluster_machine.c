@@ -10,6 +10,7 @@
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
 #include "host/pools/volumes.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_model.h"
 
 // Bytes. All hosts of the cluster keep each description in memory.
@@ -325,7 +326,7 @@ int cluster_machine_read(struct cluster_machine *machine, const json_t *descript
                          struct error *err)
 {
     // By default, machines from an image have a guest agent.
-    bool chooses = !machine->image || json_object_get(description, "guest_agent");
+    bool chooses = !machine->image || config_members_in(description) & CONFIG_GUEST_AGENT;
     int r = machine_config_from_json(&machine->config, description, ORIGIN_CLUSTER, err);
     if (!r && chooses)
         machine->options.agent = machine->config.guest_agent ? AGENT_ON : AGENT_OFF;
@@ -374,16 +375,16 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
     int r = volumes_choose_names(config, name, err);
     if (!r)
         r = cluster_machine_complete(machine, &image, err);
-    json_t *description = r ? NULL : machine_config_to_json(config);
-    if (!r && !description)
-        error_set(err, ENOMEM, "out of memory");
-    json_object_del(description, "name");
-    json_object_del(description, "uuid");
-    if (strcmp(config->cpu_model, CPU_MODEL_COMMON) ==
-        0) // the default; ferryd 0.2.0 lacks the name
-        json_object_del(description, "cpu");
-    if (description && image)
-        json_object_set(description, "image", image);
+    // The common CPU model is the default, and ferryd 0.2.0 lacks its name.
+    const bool is_common = strcmp(config->cpu_model, CPU_MODEL_COMMON) == 0;
+    auto_description struct cluster_description description = {0};
+    if (!r)
+        r = cluster_description_make(&description, config, image, err);
     json_decref(image);
-    return description;
+    if (!r && is_common)
+        r = cluster_description_omit(&description, CONFIG_CPU_MODEL, err);
+    json_t *object = r ? NULL : cluster_description_to_json(&description);
+    if (!r && !object)
+        error_set(err, ENOMEM, "out of memory");
+    return object;
 }

@@ -503,7 +503,6 @@ int cluster_snapshots_send(json_t *description, struct error *err)
     struct snapshot_dir location;
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    json_object_del(description, "image"); // only for cluster_disk_make()
     int r = machine_config_from_json(&config, description, ORIGIN_HOST, err);
     if (!r && program_fork_detached() == 0) {
         managed_disks_read_identities(&config);

@@ -123,7 +123,7 @@ static int ssh_server_find_own_port(struct control_client *machine, struct error
     return r;
 }
 
-int ssh_server_connect(struct control_client *machine, const char *name, const json_t *nets,
+int ssh_server_connect(struct control_client *machine, const struct machine_config *record,
                        struct error *err)
 {
     auto_config struct machine_config config = {0};
@@ -132,10 +132,7 @@ int ssh_server_connect(struct control_client *machine, const char *name, const j
     server.sin_port = htons((uint16_t)port);
     if (port)
         return port < 0 ? port : ssh_server_connect_server(&server);
-    json_auto_t *description = json_pack("{s:s, s:O*}", "name", name, "nets", nets);
-    int r = machine_config_init(&config)
-                ? error_set(err, ENOMEM, "out of memory")
-                : machine_config_from_json(&config, description, ORIGIN_HOST, err);
+    int r = machine_config_copy(&config, record, err);
     if (r)
         return r;
     // Only use named networks: a forwarded port in the record may belong to another service here.

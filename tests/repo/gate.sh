@@ -13,7 +13,9 @@ says "and is no description" 1 "*guest_hardware*" compiles 'machine_config_to_js
 says "a claim is no path" 1 "*struct claim*" compiles 'config->kernel = offer->disks[0].path'
 
 files_with() { grep -rlE --include='*.c' "$1" api cli cluster ferry-machine ferryd host migrate vmm | LC_ALL=C sort; }
-says "only these files read claims" 0 "ferry-machine/machine_launch.c
+says "only these files read claims" 0 "api/backups/restore.c
+api/methods/api_inbound.c
+ferry-machine/machine_launch.c
 host/machines/incoming_files.c
 host/machines/running_machine.c
 host/machines/ssh_server.c

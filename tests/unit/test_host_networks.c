@@ -18,7 +18,8 @@ static struct named_machines named;
 
 static void set_machine(unsigned index, const char *name, uint64_t revision)
 {
-    static char description[] = "{\"nets\":[{\"network\":\"lan\",\"mac\":\"02:00:00:00:00:01\"}]}";
+    static char description[] =
+        "{\"nets\":[{\"kind\":\"named\",\"network\":\"lan\",\"mac\":\"02:00:00:00:00:01\"}]}";
     machines[index].machine = (struct machine_record){.mod = revision, .description = description};
     strcpy(machines[index].machine.name, name);
 }

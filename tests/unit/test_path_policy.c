@@ -7,6 +7,7 @@
 #include "cluster/records/path_policy.h"
 #include "cluster/records/records.h"
 #include "tests/unit/run_suite.h"
+#include "vmm/config/cluster_description.h"
 
 static json_t *make_facts(void)
 {
@@ -89,16 +90,15 @@ START_TEST(hosts_offer)
     snprintf(text, sizeof(text), "{%s}", cases[_i].member);
     struct machine_record machine = {.description = text};
     char *path_policy = path_policy_update(NULL, &machine, trust_level_called(cases[_i].who));
-    json_t *description = json_loads(text, 0, NULL);
-    ck_assert_ptr_nonnull(description);
-    int r = path_policy_resolve_description(facts, path_policy, description, &err);
+    auto_description struct cluster_description description = {0};
+    ck_assert_msg(cluster_description_parse(&description, text, &err) == 0, "%s", err.message);
+    int r = path_policy_resolve_description(facts, path_policy, &description, &err);
     ck_assert_msg((r == 0) == (cases[_i].expected != NULL), "%s: %s", text, err.message);
-    char *resolved = json_dumps(description, 0);
+    char *resolved = cluster_description_to_text(&description);
     if (cases[_i].expected)
         ck_assert_msg(strstr(resolved, cases[_i].expected) != NULL, "%s: %s", text, resolved);
     free(resolved);
     free(path_policy);
-    json_decref(description);
     json_decref(facts);
 }
 END_TEST

@@ -8,6 +8,7 @@
 #include "cluster/records/common_clock.h"
 #include "cluster/records/usage.h"
 #include "tests/unit/run_suite.h"
+#include "vmm/config/machine_config.h"
 
 #define UUID     "6a0e4d6e-3a51-4a5a-9a7f-2b7c3c1d5e01"
 #define HOUR     UINT64_C(3600000)
@@ -120,8 +121,10 @@ START_TEST(test_a_removed_disk_ends)
 {
     struct fixture f;
     const struct usage_report two = {.knows_disks = true, .disk_mib = 3072, .disks = "1024 2048"};
-    json_t *before = json_pack("{s:[{s:s}, {s:s}]}", "disks", "path", "/a", "path", "/b");
-    json_t *after = json_pack("{s:[{s:s}]}", "disks", "path", "/b");
+    const struct machine_config *before = &(struct machine_config){
+        .disks = {{.path = (char *)"/a"}, {.path = (char *)"/b"}}, .disk_count = 2};
+    const struct machine_config *after =
+        &(struct machine_config){.disks = {{.path = (char *)"/b"}}, .disk_count = 1};
     struct usage_report report;
     struct change change;
     char left[DISK_SIZES_SIZE];
@@ -137,8 +140,6 @@ START_TEST(test_a_removed_disk_ends)
     struct usage_month_record sum = sum_of(&f, "2026-11", NOVEMBER + 10 * HOUR);
     ck_assert_uint_eq(sum.disk, (2 * 3072 + 8 * 2048) * HOUR);
     ck_assert_uint_eq(sum.machine, HOUR);
-    json_decref(before);
-    json_decref(after);
     record_view_free(&f.view);
 }
 END_TEST

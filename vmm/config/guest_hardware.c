@@ -11,25 +11,13 @@
 static const char *const guest_disk_members[] = {"id", "slot", "read_only", "sector_size", NULL};
 static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", NULL};
 
-// Returns a new object, or NULL without memory.
-static json_t *guest_hardware_pick(const json_t *object, const char *const *names)
-{
-    json_auto_t *picked = json_object();
-    for (; *names; names++) {
-        const json_t *value = json_object_get(object, *names);
-        if (value && json_object_set_new(picked, *names, json_deep_copy(value)) != 0)
-            return NULL;
-    }
-    return json_incref(picked);
-}
-
 // The values are checked by the code that checks a user's description. For that, they go into a
 // trial description, in which placeholders stand for the host's part.
 
 static int guest_hardware_try_disk(struct machine_config *trial, const json_t *disk,
                                    struct error *err)
 {
-    json_auto_t *picked = guest_hardware_pick(disk, guest_disk_members);
+    json_auto_t *picked = config_pick_keys(disk, guest_disk_members);
     json_object_set_new(picked, "path", json_sprintf("%u", trial->disk_count));
     return machine_config_add_disk_json(trial, picked, ORIGIN_HOST, err);
 }
@@ -41,7 +29,7 @@ static int guest_hardware_try_card(struct machine_config *trial, const json_t *c
     bool has_offloads = strcmp(kind, "tap") == 0 || strcmp(kind, "named") == 0;
     if (strcmp(kind, "none") == 0)
         return machine_config_add_net(trial, "none", err);
-    json_auto_t *picked = guest_hardware_pick(card, guest_card_members);
+    json_auto_t *picked = config_pick_keys(card, guest_card_members);
     json_object_set_new(picked, "kind", json_string(has_offloads ? "tap" : "user"));
     if (has_offloads)
         json_object_set_new(picked, "interface", json_sprintf("%u", trial->net_count));
@@ -115,7 +103,7 @@ int guest_hardware_read(struct guest_hardware *hardware, const json_t *descripti
                         enum config_origin origin, struct error *err)
 {
     auto_config struct machine_config trial = {0};
-    json_auto_t *settings = config_pick_members(description, CONFIG_GUEST_SETTINGS);
+    json_auto_t *settings = config_members_pick(description, CONFIG_GUEST_SETTINGS);
     *hardware = (struct guest_hardware){.settings = json_deep_copy(settings),
                                         .given = config_members_in(settings),
                                         .has_kernel = *json_field_text(description, "kernel"),
@@ -151,7 +139,7 @@ void guest_hardware_free(struct guest_hardware *hardware)
 int guest_hardware_put_settings(const struct guest_hardware *hardware, json_t *description,
                                 struct error *err)
 {
-    json_auto_t *old = config_pick_members(description, CONFIG_GUEST_SETTINGS);
+    json_auto_t *old = config_members_pick(description, CONFIG_GUEST_SETTINGS);
     const char *key;
     json_t *value;
     json_object_foreach (old, key, value)
@@ -182,7 +170,7 @@ json_t *guest_card_to_json(const struct guest_card *card)
 int guest_hardware_apply(const struct guest_hardware *hardware, config_members members,
                          struct machine_config *config, struct error *err)
 {
-    json_auto_t *settings = config_pick_members(hardware->settings, members);
+    json_auto_t *settings = config_members_pick(hardware->settings, members);
     int r = machine_config_reset(config, members & CONFIG_GUEST_SETTINGS, err);
     return r ? r : config_read_members(config, settings, err);
 }

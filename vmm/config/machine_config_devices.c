@@ -383,18 +383,18 @@ int machine_config_add_net_json(struct machine_config *config, const json_t *obj
                                             : config_origin_refuse(origin, "nets", err);
 }
 
-// A card in a named network, or a bare "user" or "none", which publishes no ports on the host.
+// A card in a named network, or a "user" or "none" card that publishes no ports on the host.
 static bool config_net_is_plain(const json_t *net)
 {
-    static const char *const allowed[] = {"kind", "id", "network", "queues", "ip", "open"};
+    static const char *const named[] = {"kind", "id", "network", "queues", "ip", "open", NULL};
+    static const char *const others[] = {"kind", "id", NULL};
     const char *kind = json_field_text(net, "kind");
-    size_t count = 0;
-    if (strcmp(kind, "user") == 0 || strcmp(kind, "none") == 0)
-        return json_object_size(net) == 1;
-    for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
-        count += json_object_get(net, allowed[i]) != NULL;
-    return strcmp(kind, "named") == 0 && count == json_object_size(net) &&
-           json_object_get(net, "network");
+    const bool is_named = strcmp(kind, "named") == 0 && json_object_get(net, "network");
+    const json_t *ports = json_object_get(net, "forward");
+    const bool has_empty_list = !is_named && json_is_array(ports) && !json_array_size(ports);
+    json_auto_t *allowed = config_pick_keys(net, is_named ? named : others);
+    return (is_named || strcmp(kind, "user") == 0 || strcmp(kind, "none") == 0) &&
+           json_object_size(allowed) + has_empty_list == json_object_size(net);
 }
 
 bool config_nets_are_plain(const json_t *nets)

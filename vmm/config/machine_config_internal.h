@@ -4,7 +4,7 @@
 
 #include <limits.h>
 
-#include "vmm/config/machine_config.h"
+#include "vmm/config/cluster_description.h"
 
 enum { NUMBER_LIMIT = 100, SLOT_LIMIT = 32 };
 
@@ -60,5 +60,13 @@ int config_read_text(char **member, bool nullable, const json_t *value, struct e
 int config_read_size(uint64_t *size, const json_t *value, struct error *err);
 // The parser behind the gate. Only a description that is thrown away may get foreign members.
 int config_read_members(struct machine_config *config, const json_t *object, struct error *err);
-// Returns a new object with these members of a description, or NULL without memory.
-json_t *config_pick_members(const json_t *object, config_members members);
+// Like config_members_pick(), by keys, whose list ends with NULL.
+json_t *config_pick_keys(const json_t *object, const char *const *keys);
+// Returns the member with this key, or 0.
+config_members config_member_of(const char *key);
+int config_read_member(struct machine_config *config, const char *key, const json_t *value,
+                       struct error *err);
+// Returns a new object, or NULL. Members that are left out for older versions are null
+// `with_nulls`.
+json_t *config_write_members(const struct machine_config *config, config_members members,
+                             bool with_nulls);

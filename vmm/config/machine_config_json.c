@@ -367,17 +367,34 @@ static json_t *field_to_json(const struct machine_config *config, const struct c
     return field->write(config);
 }
 
-json_t *machine_config_part_to_json(const struct machine_config *config, config_members members)
+json_t *config_write_members(const struct machine_config *config, config_members members,
+                             bool with_nulls)
 {
     json_auto_t *object = json_object();
     for (const struct config_field *field = config_fields; field < CONFIG_FIELDS_END; field++) {
         if (!(members & field->member))
             continue;
         json_auto_t *value = field_to_json(config, field);
-        if (!(field->newer && json_is_null(value)) && json_object_set(object, field->key, value))
+        const bool is_left_out = field->newer && json_is_null(value) && !with_nulls;
+        if (!is_left_out && json_object_set(object, field->key, value) != 0)
             return NULL;
     }
     return json_incref(object);
+}
+
+json_t *machine_config_part_to_json(const struct machine_config *config, config_members members)
+{
+    return config_write_members(config, members, false);
+}
+
+json_t *machine_config_choices_to_json(const struct machine_config *config, config_members members)
+{
+    json_t *object = machine_config_part_to_json(config, members);
+    for (const struct config_field *field = config_fields; field < CONFIG_FIELDS_END; field++)
+        if (members & field->member && field->kind == FIELD_BOOL &&
+            !json_object_get(object, field->key))
+            json_object_set_new(object, field->key, json_false());
+    return object;
 }
 
 json_t *machine_config_to_json(const struct machine_config *config)
@@ -461,6 +478,21 @@ static const struct config_field *config_find_field(const char *key)
     return NULL;
 }
 
+config_members config_member_of(const char *key)
+{
+    const struct config_field *field = config_find_field(key);
+    return field ? field->member : 0;
+}
+
+int config_read_member(struct machine_config *config, const char *key, const json_t *value,
+                       struct error *err)
+{
+    const struct config_field *field = config_find_field(key);
+    if (!field)
+        return config_unknown_key(err, key);
+    return field_from_json(config, field, value, err) ? error_prefix(err, "%s", key) : 0;
+}
+
 int config_read_members(struct machine_config *config, const json_t *object, struct error *err)
 {
     if (!json_is_object(object))
@@ -468,11 +500,9 @@ int config_read_members(struct machine_config *config, const json_t *object, str
     const char *key;
     json_t *value;
     json_object_foreach ((json_t *)object, key, value) {
-        const struct config_field *field = config_find_field(key);
-        if (!field)
-            return config_unknown_key(err, key);
-        if (field_from_json(config, field, value, err) != 0)
-            return error_prefix(err, "%s", key);
+        int r = config_read_member(config, key, value, err);
+        if (r)
+            return r;
     }
     return 0;
 }
@@ -504,8 +534,7 @@ int config_origin_check(enum config_origin origin, const json_t *object, struct 
     if (config_origin_is_trusted(origin))
         return 0;
     json_object_foreach ((json_t *)object, key, value) {
-        const struct config_field *field = config_find_field(key);
-        const config_members member = field ? field->member : 0;
+        const config_members member = config_member_of(key);
         const bool is_plain = is_tenant && member == CONFIG_NETS && config_nets_are_plain(value);
         if (!(member & allowed) && !is_plain)
             return config_origin_refuse(origin, key, err);
@@ -560,12 +589,23 @@ config_members config_members_in(const json_t *object)
     return members;
 }
 
-json_t *config_pick_members(const json_t *object, config_members members)
+json_t *config_members_pick(const json_t *object, config_members members)
 {
     json_auto_t *picked = json_object();
     for (const struct config_field *field = config_fields; field < CONFIG_FIELDS_END; field++) {
         json_t *value = members & field->member ? json_object_get(object, field->key) : NULL;
         if (value && json_object_set(picked, field->key, value) != 0)
+            return NULL;
+    }
+    return json_incref(picked);
+}
+
+json_t *config_pick_keys(const json_t *object, const char *const *keys)
+{
+    json_auto_t *picked = json_object();
+    for (; *keys; keys++) {
+        json_t *value = json_object_get(object, *keys);
+        if (value && json_object_set(picked, *keys, value) != 0)
             return NULL;
     }
     return json_incref(picked);

@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/units.h"
+#include "vmm/config/machine_config.h"
 
 static int check_burst(uint64_t ns, struct error *err)
 {
@@ -119,4 +120,13 @@ json_t *machine_limits_to_json(const struct rate_limits *limits)
         json_object_set_new(object, keys[i].json,
                             json_integer((json_int_t)*member_of((struct rate_limits *)limits, i)));
     return object;
+}
+
+struct rate_limits *machine_limits_of(struct machine_config *config, const char *id)
+{
+    struct disk_config *disk = machine_config_find_disk_id(config, id);
+    struct net_config *net = machine_config_find_net_id(config, id);
+    if (disk)
+        return &disk->limits;
+    return net ? &net->limits : NULL;
 }

@@ -1,5 +1,6 @@
 #include "vmm/config/machine_offer.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,6 +8,8 @@
 #include "base/text/text_list.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/helpers/port_forward.h"
+#include "vmm/net_reach.h"
 
 // The label of a kernel or initrd that has come with the machine. No file can have such a path.
 #define RECEIVED "/dev/null/received-"
@@ -24,6 +27,8 @@ static int machine_offer_take_claims(struct machine_offer *offer,
                                      const struct machine_config *config, struct error *err)
 {
     bool is_complete = claim_set(&offer->name, config->name) &&
+                       claim_set(&offer->kernel, config->kernel) &&
+                       claim_set(&offer->initrd, config->initrd) &&
                        claim_set(&offer->firmware_vars, config->firmware_vars) &&
                        claim_set(&offer->vsock, config->vsock.socket);
     for (unsigned i = 0; i < offer->hardware.disk_count && is_complete; i++)
@@ -34,6 +39,8 @@ static int machine_offer_take_claims(struct machine_offer *offer,
         struct offered_card *card = &offer->cards[i];
         card->kind = net->kind;
         card->listens = net->listens;
+        card->claimed_rules = net->rules;
+        card->limits = net->limits;
         is_complete = claim_set(&card->interface, net->interface) &&
                       claim_set(&card->forwards, net->forwards) &&
                       claim_set(&card->allow, net->allow);
@@ -44,13 +51,20 @@ static int machine_offer_take_claims(struct machine_offer *offer,
 int machine_offer_read(struct machine_offer *offer, const json_t *description,
                        enum config_origin origin, struct error *err)
 {
-    auto_config struct machine_config claimed;
+    const config_members placed = CONFIG_GUEST_SETTINGS | CONFIG_DEVICES | CONFIG_NAME |
+                                  CONFIG_UUID | CONFIG_KERNEL | CONFIG_INITRD |
+                                  CONFIG_FIRMWARE_VARS;
+    const bool is_whole = origin == ORIGIN_STREAM || origin == ORIGIN_PROCESS;
+    auto_config struct machine_config claimed = {0}, defaults = {0};
+    json_auto_t *members = json_copy((json_t *)description);
     char dropped[MACHINE_OFFER_DROPPED_SIZE];
     *offer = (struct machine_offer){0};
-    if (machine_config_init(&claimed) != 0)
+    if (machine_config_init(&claimed) != 0 || machine_config_init(&defaults) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = config_read_members(&claimed, description, err);
-    if (!r)
+    if (!is_whole)
+        json_object_del(members, "image");
+    int r = config_read_members(&claimed, members, err);
+    if (!r && is_whole)
         r = machine_config_check(&claimed, err);
     if (!r)
         r = guest_hardware_read(&offer->hardware, description, origin, err);
@@ -59,14 +73,22 @@ int machine_offer_read(struct machine_offer *offer, const json_t *description,
     offer->uuid = claimed.uuid;
     offer->has_shares = claimed.share_count;
     offer->has_host_settings = machine_offer_list_dropped(&claimed, dropped);
-    for (unsigned i = 0; i < claimed.disk_count; i++)
-        offer->disks[i].identity = claimed.disks[i].identity;
+    offer->dropped = machine_config_differences(&claimed, &defaults) & ~placed;
+    for (unsigned i = 0; i < claimed.disk_count; i++) {
+        const struct disk_config *disk = &claimed.disks[i];
+        offer->disks[i] = (struct offered_disk){.identity = disk->identity,
+                                                .size = disk->size,
+                                                .cache = disk->cache,
+                                                .limits = disk->limits};
+    }
     return machine_offer_take_claims(offer, &claimed, err);
 }
 
 void machine_offer_free(struct machine_offer *offer)
 {
     free(offer->name.unchecked);
+    free(offer->kernel.unchecked);
+    free(offer->initrd.unchecked);
     free(offer->firmware_vars.unchecked);
     free(offer->vsock.unchecked);
     for (unsigned i = 0; i < offer->hardware.disk_count; i++) {
@@ -118,6 +140,72 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
     }
     return r || !hardware->has_net_none ? r : machine_config_add_net(config, "none", err);
 }
+
+// ---- the claims of cards ----
+
+// Returns the card with all that it claims, and with borrowed strings.
+static struct net_config machine_offer_claimed_card(const struct machine_offer *offer,
+                                                    unsigned index)
+{
+    const struct offered_card *card = &offer->cards[index];
+    struct net_config net = {.kind = card->kind,
+                             .listens = card->listens,
+                             .interface = card->interface.unchecked,
+                             .forwards = card->forwards.unchecked,
+                             .allow = card->allow.unchecked,
+                             .rules = card->claimed_rules,
+                             .limits = card->limits};
+    guest_card_apply(&offer->hardware.cards[index], &net);
+    return net;
+}
+
+bool machine_offer_plain_card(const struct machine_offer *offer, unsigned index,
+                              struct net_config *net)
+{
+    const struct net_config claimed = machine_offer_claimed_card(offer, index);
+    struct net_reach reach;
+    const bool reaches_the_usual =
+        net_reach_parse(&reach, claimed.allow, &(struct error){0}) == 0 &&
+        net_reach_is_usual(&reach);
+    if (claimed.kind != NET_NAMED && !(claimed.kind == NET_USER && reaches_the_usual))
+        return false;
+    *net = claimed;
+    net->forwards = NULL;
+    net->rules.is_router = false;
+    return true;
+}
+
+bool machine_offer_card_is_plain(const struct machine_offer *offer, unsigned index)
+{
+    struct net_config plain;
+    return machine_offer_plain_card(offer, index, &plain) &&
+           machine_offer_card_is(offer, index, &plain);
+}
+
+bool machine_offer_card_is(const struct machine_offer *offer, unsigned index,
+                           const struct net_config *net)
+{
+    const struct net_config claimed = machine_offer_claimed_card(offer, index);
+    return net && net->kind == claimed.kind && net->listens == claimed.listens &&
+           strcmp(net->interface ?: "", claimed.interface ?: "") == 0 &&
+           (net->rules.is_router || !claimed.rules.is_router) &&
+           port_forwards_cover(net->forwards, claimed.forwards) &&
+           port_forwards_cover(net->allow, claimed.allow);
+}
+
+const char *machine_offer_format_card(const struct machine_offer *offer, unsigned index, char *out,
+                                      size_t size)
+{
+    const struct net_config claimed = machine_offer_claimed_card(offer, index);
+    net_config_format(&claimed, out, size);
+    // Users paste the text into a shell.
+    for (char *c = out; *c; c++)
+        if (!isalnum((unsigned char)*c) && !strchr("/._-+:,=@%", *c))
+            *c = '?';
+    return out;
+}
+
+// ---- a trusted record ----
 
 static bool machine_offer_has_disks_of(const struct machine_offer *offer,
                                        const struct machine_config *record)

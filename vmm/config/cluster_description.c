@@ -1,0 +1,193 @@
+#include "vmm/config/cluster_description.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "vmm/config/machine_config_internal.h"
+
+void cluster_description_free(struct cluster_description *description)
+{
+    machine_config_free(&description->config);
+    json_decrefp(&description->image);
+    json_decrefp(&description->stored);
+    description->given = description->faulty = 0;
+}
+
+json_t *cluster_description_image_in(const json_t *object)
+{
+    return json_object_get(object, "image");
+}
+
+// ---- reading ----
+
+// Reads the devices with only the members that say which files and networks they need.
+static void cluster_description_salvage(struct machine_config *config, config_members member,
+                                        const json_t *devices)
+{
+    static const char *const keys[] = {"id",   "path",    "base",      "read_only", "size",
+                                       "kind", "network", "interface", "mac",       NULL};
+    struct error ignored = {0};
+    machine_config_reset(config, member, &ignored);
+    for (size_t i = 0; i < json_array_size(devices); i++) {
+        json_auto_t *device = config_pick_keys(json_array_get(devices, i), keys);
+        if (member == CONFIG_DISKS)
+            machine_config_add_disk_json(config, device, ORIGIN_CLUSTER, &ignored);
+        else
+            machine_config_add_net_json(config, device, ORIGIN_CLUSTER, &ignored);
+    }
+}
+
+// Reads the members of `object` one by one, and returns the first error.
+static int cluster_description_read_members(struct cluster_description *description,
+                                            const json_t *object, struct error *err)
+{
+    struct machine_config *config = &description->config;
+    const char *key;
+    json_t *value;
+    int first = 0;
+    json_object_foreach ((json_t *)object, key, value) {
+        const config_members member = config_member_of(key);
+        struct error why = {0};
+        if (strcmp(key, "image") == 0 || config_read_member(config, key, value, &why) == 0)
+            continue;
+        description->faulty |= member;
+        if (member & CONFIG_DEVICES)
+            cluster_description_salvage(config, member, value);
+        if (!first)
+            first = error_set(err, EINVAL, "%s", why.message);
+    }
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].is_local = false;
+    return first;
+}
+
+// Takes ownership of `stored`, which is NULL if memory is exhausted.
+static int cluster_description_take(struct cluster_description *description, json_t *stored,
+                                    struct error *err)
+{
+    cluster_description_free(description);
+    description->stored = stored;
+    if (machine_config_init(&description->config) != 0 || !stored)
+        return error_set(err, ENOMEM, "the machine's description can't be read");
+    strcpy(description->config.name, "machine");
+    if (!json_is_object(stored))
+        return error_set(err, EINVAL, "a machine description must be an object");
+    description->image = json_incref(cluster_description_image_in(stored));
+    description->given = config_members_in(stored);
+    return cluster_description_read_members(description, stored, err);
+}
+
+int cluster_description_read(struct cluster_description *description, const json_t *object,
+                             struct error *err)
+{
+    return cluster_description_take(description, object ? json_deep_copy(object) : json_object(),
+                                    err);
+}
+
+int cluster_description_parse(struct cluster_description *description, const char *text,
+                              struct error *err)
+{
+    return cluster_description_take(description, text ? json_loads(text, 0, NULL) : json_object(),
+                                    err);
+}
+
+int cluster_description_make(struct cluster_description *description,
+                             const struct machine_config *config, json_t *image, struct error *err)
+{
+    json_t *stored = machine_config_part_to_json(config, CONFIG_ALL & ~(CONFIG_NAME | CONFIG_UUID));
+    if (image && json_object_set(stored, "image", image) != 0)
+        json_decrefp(&stored);
+    return cluster_description_take(description, stored, err);
+}
+
+// ---- changing ----
+
+int cluster_description_change(struct cluster_description *description, const json_t *changes,
+                               enum config_origin origin, struct error *err)
+{
+    auto_description struct cluster_description trial = {0};
+    json_auto_t *whole = cluster_description_to_json(description), *news = json_object();
+    const char *key;
+    json_t *value;
+    int r = whole && news ? 0 : -1;
+    json_object_foreach ((json_t *)changes, key, value) {
+        if (json_is_null(value))
+            json_object_del(whole, key);
+        else
+            r |= json_object_set(news, key, value);
+    }
+    if (r || json_object_update(whole, news) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    if (config_origin_check(origin, changes, err) || cluster_description_read(&trial, news, err))
+        return -err->code;
+    // Other members may have been invalid before.
+    if (cluster_description_read(description, whole, NULL) == -ENOMEM)
+        return error_set(err, ENOMEM, "out of memory");
+    return 0;
+}
+
+int cluster_description_omit(struct cluster_description *description, config_members members,
+                             struct error *err)
+{
+    json_auto_t *omitted = config_members_pick(description->stored, members);
+    const char *key;
+    json_t *value;
+    json_object_foreach (omitted, key, value)
+        json_object_del(description->stored, key);
+    description->given &= ~members;
+    return omitted ? machine_config_reset(&description->config, members, err)
+                   : error_set(err, ENOMEM, "out of memory");
+}
+
+json_t *cluster_description_changes(const struct machine_config *config, config_members members)
+{
+    return config_write_members(config, members, true);
+}
+
+void cluster_description_identify(struct cluster_description *description, const char *uuid)
+{
+    snprintf(description->config.name, sizeof(description->config.name), "%s", uuid);
+    uuid_parse(uuid, &description->config.uuid);
+}
+
+// ---- writing ----
+
+json_t *cluster_description_to_json(const struct cluster_description *description)
+{
+    auto_description struct cluster_description before = {0};
+    if (cluster_description_take(&before, json_copy(description->stored), NULL) == -ENOMEM)
+        return NULL;
+    const config_members changed =
+        machine_config_differences(&before.config, &description->config) |
+        (description->given & ~before.given);
+    json_auto_t *changes =
+        cluster_description_changes(&description->config, changed & ~(CONFIG_NAME | CONFIG_UUID));
+    const char *key;
+    json_t *value;
+    int r = changes ? 0 : -1;
+    json_object_foreach (changes, key, value) {
+        if (json_is_null(value))
+            json_object_del(before.stored, key);
+        else
+            r |= json_object_set(before.stored, key, value);
+    }
+    if (description->image)
+        r |= json_object_set(before.stored, "image", description->image);
+    else
+        json_object_del(before.stored, "image");
+    return r ? NULL : json_incref(before.stored);
+}
+
+char *cluster_description_to_text(const struct cluster_description *description)
+{
+    json_auto_t *object = cluster_description_to_json(description);
+    return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // the same encoding as in records
+}
+
+const char *machine_config_first_disk(const struct machine_config *config)
+{
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only)
+            return config->disks[i].path;
+    return "";
+}
