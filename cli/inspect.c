@@ -6,6 +6,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
+#include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 
@@ -20,16 +21,6 @@ static const struct option_spec options[] = {
     OPTIONS_COMMON,
     {0},
 };
-
-// The process chooses the slots of devices, and a disk's size only matters until the image has been
-// resized.
-static void inspect_forget_details(struct machine_config *config)
-{
-    for (unsigned i = 0; i < config->disk_count; i++)
-        config->disks[i].size = config->disks[i].slot = 0;
-    for (unsigned i = 0; i < config->net_count; i++)
-        config->nets[i].slot = 0;
-}
 
 static int inspect_saved(const char *runtime_dir, const char *name, struct error *err)
 {
@@ -55,8 +46,8 @@ static void note_changes(const struct common_options *common, const char *name,
     if (machine_config_init(&next) != 0 ||
         saved_machine_read(common->runtime_dir, name, &next, NULL) != 0)
         return;
-    inspect_forget_details(present);
-    inspect_forget_details(&next);
+    next_start_forget_details(present);
+    next_start_forget_details(&next);
     if (*config_members_format(machine_config_differences(present, &next) & ~chosen, text,
                                sizeof(text)))
         fprintf(stderr, "note: '%s' changes with its next start: %s (`ferry inspect --next %s`)\n",

@@ -14,7 +14,7 @@
 #include "cli/console.h"
 #include "cli/guest/run_command.h"
 #include "cli/guest/stop_signals.h"
-#include "cli/options/cpu_options.h"
+#include "cli/options/description_options.h"
 #include "cli/options/lease_option.h"
 #include "cli/report/machine_report.h"
 #include "cli/snapshots/snapshots.h"
@@ -101,31 +101,9 @@ static int run_set_restart(void *values, const char *text, struct error *err)
 
 static const struct option_spec run_options[] = {
     TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),
-    OPTIONS_MACHINE(struct run_options, config),
-    OPTIONS_NEW_MACHINE(struct run_options, config, new_machine.options),
-    CPU_OPTIONS(struct run_options, cpu_time),
-    MEMBER_CALL_OPTION("io-affinity", "CPUS", host_tuning_set_io_affinity, struct run_options,
-                       config.tuning, "host CPUs for the I/O threads of the devices, such as 2-3"),
-    MEMBER_CALL_OPTION(
-        "numa-node", "N", host_tuning_set_numa_node, struct run_options, config.tuning,
-        "use only the memory of this NUMA node, and without --cpu-... options only its CPUs"),
-    FLAG_OPTION("prealloc", struct run_options, config.tuning.prealloc,
-                "allocate all RAM at the start, and keep it"),
-    FLAG_OPTION("hugepages", struct run_options, config.tuning.hugepages,
-                "take the RAM from the host's reserved huge pages of 2 MiB", .implies = "prealloc"),
-    FLAG_OPTION(
-        "balloon", struct run_options, config.balloon,
-        "add a balloon: `ferry balloon` can take memory back, and the host gets free pages"),
-    FLAG_OPTION("no-screen", struct run_options, new_machine.options.no_screen,
-                "don't add the screen that a machine gets for an ISO image", .excludes = "screen"),
-    MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", machine_config_set_vsock, struct run_options,
-                       config,
-                       "connections between guest and host: clients on the host connect to PATH "
-                       "and send \"CONNECT PORT\"; port P of the host is the socket PATH_P"),
-    MEMBER_CALL_OPTION("share", "DIR[:/PATH][,ro]", machine_config_add_share, struct run_options,
-                       config,
-                       "share a folder of this host with the guest, which mounts it at PATH "
-                       "(/mnt/share0); ro: the guest can't write; can be repeated"),
+    OPTIONS_DESCRIPTION(struct run_options, config, new_machine.options, cpu_time,
+                        machine_option_add_net),
+    OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,
                 "restart the machine when it ends, except after `ferry stop`; with N: at most N "
                 "times in a row (no)",
@@ -145,16 +123,6 @@ static const struct option_spec run_options[] = {
                    "kill the machine this long after its start, with the exit status 124",
                    .max = INT64_MAX),
     OPTIONS_RUN_COMMAND(struct run_options, command),
-    CHOICE_OPTION("on-reboot", "restart|exit", machine_on_reboot_names, struct run_options,
-                  config.on_reboot, "what happens when the guest reboots (restart)"),
-    CHOICE_OPTION("on-triple-fault", "crash|reset", machine_on_triple_fault_names,
-                  struct run_options, config.on_triple_fault,
-                  "what happens at a triple fault (crash)"),
-    CHOICE_OPTION(
-        "on-panic", "crash|reset|pause|ignore", machine_on_panic_names, struct run_options,
-        config.on_panic,
-        "what happens when the guest's kernel panics, if it has a pvpanic driver (crash)"),
-    OPTIONS_MACHINE_SPECIAL(struct run_options, config),
     OPTION_LEASE(struct run_options, lease),
     OPTION_SANDBOX(struct run_options, sandbox),
     OPTIONS_FORMAT,

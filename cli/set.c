@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "cli/access/machine_access.h"
 #include "cli/cluster/vm.h"
@@ -40,27 +41,6 @@ struct change {
 
 // ---- options ----
 
-static int set_add_cpus(void *values, const char *text, struct error *err)
-{
-    return machine_config_parse_cpus(text, &((struct set_options *)values)->cpus, err);
-}
-
-static int set_add_cpu_model(void *values, const char *text, struct error *err)
-{
-    struct set_options *o = values;
-    o->cpu_model = text;
-    return machine_option_set_cpu(&o->added, text, err); // checks the model
-}
-
-static int add_removal(void *values, const char *text, struct error *err)
-{
-    struct set_options *o = values;
-    if (o->removal_count == SET_REMOVALS_LIMIT)
-        return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
-    o->removals[o->removal_count++] = text;
-    return 0;
-}
-
 // Also accepts "never", which is the cluster's word for "no".
 static int set_read_restart(const char *text, int *restart, unsigned *limit, struct error *err)
 {
@@ -81,29 +61,12 @@ static int cli_set_restart(void *values, const char *text, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    MEMORY_OPTION(
-        "memory", "SIZE", struct set_options, memory,
-        "RAM; at the next start, or at once if the size is reduced and the machine has a balloon",
-        .letter = 'm'),
-    CALL_OPTION("cpus", "N", set_add_cpus, "virtual CPUs, 1 to 64; at the next start",
-                .letter = 'c'),
-    CALL_OPTION("cpu", "MODEL", set_add_cpu_model,
-                "the CPU model, as for `ferry run`; at the next start"),
-    KEY_OPTION("cpu-weight", "[N=]WEIGHT", cpu_option_add, "weight", struct set_options, cpu_time,
-               "share of CPU time, 1 to 10000, of each vCPU or of vCPU N; at once"),
-    KEY_OPTION("cpu-cap", "[N=]PERCENT", cpu_option_add, "cap", struct set_options, cpu_time,
-               "limit of CPU time for all vCPUs together or for vCPU N, or none; at once"),
-    MEMBER_CALL_OPTION("disk", "FILE[,size=SIZE][,...]", machine_option_add_disk,
-                       struct set_options, added,
-                       "add a disk, as for `ferry run`; can be repeated"),
-    MEMBER_CALL_OPTION("net", "KIND[,...]", machine_option_add_net, struct set_options, added,
-                       "add a network, as for `ferry run`; can be repeated", .letter = 'n'),
-    FLAG_OPTION("screen", struct set_options, screen,
-                "add a screen, a keyboard and a pointer; at the next start"),
-    FLAG_OPTION("no-screen", struct set_options, no_screen,
-                "remove the screen, the keyboard and the pointer; at the next start"),
-    CALL_OPTION("remove", "ID", add_removal,
-                "remove a disk or a network, such as disk1 (see `ferry inspect`); can be repeated"),
+    OPTIONS_DESCRIPTION(struct set_options, added, options, cpu_time, set_options_add_net),
+    CALL_OPTION("unpublish", "[ADDRESS:]PORT[/udp]", set_options_close_port,
+                "stop forwarding this port of the host; can be repeated"),
+    CALL_OPTION("remove", "WHAT", set_options_add_removal,
+                "remove a disk or a network card, such as disk1 (see `ferry inspect`), a shared "
+                "folder, or what an option has added, such as vsock or balloon; can be repeated"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", cli_set_restart,
                 "the restart policy, as for `ferry run`; from the next start on. In a cluster: "
                 "always, on-failure or never, at once",
@@ -140,7 +103,7 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
 // A balloon can take memory from the guest, but not give it more than it had at its start.
 static int set_change_memory(struct change *change, struct error *err)
 {
-    uint64_t wanted = change->set->memory;
+    uint64_t wanted = change->set->added.memory;
     auto_offer struct machine_offer live = {0};
     int r = change->client ? running_machine_ask(change->client, &live, err) : 0;
     bool now = live.hardware.balloon && wanted <= live.hardware.memory;
@@ -169,7 +132,7 @@ struct set_device {
     const struct machine_config *config;
     bool is_disk;
     unsigned index;
-    char id[16];
+    char id[DEVICE_ID_SIZE];
 };
 
 static struct set_device set_device_at(const struct machine_config *config, bool is_disk,
@@ -258,7 +221,7 @@ static void set_report_devices(const struct change *change)
 static int set_apply(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
-    int r = o->memory ? set_change_memory(change, err) : 0;
+    int r = set_options_have(o, "memory") ? set_change_memory(change, err) : 0;
     if (!r)
         set_options_report_hardware(o, change->report, change->name);
     if (!r && change->restart != UNCHANGED)
@@ -271,6 +234,32 @@ static int set_apply(struct change *change, struct error *err)
 }
 
 // ---- the command ----
+
+static int set_check_files(const struct set_options *o, struct error *err)
+{
+    const char *const images[] = {o->added.kernel, o->added.initrd};
+    for (size_t i = 0; i < sizeof(images) / sizeof(images[0]); i++)
+        if (images[i] && access(images[i], R_OK) != 0)
+            return error_set_errno(err, errno, "reading '%s'", images[i]);
+    int r = machine_files_check_devices(&o->added, err);
+    return r ? r : machine_files_check_devices(&o->cards, err);
+}
+
+// A guest's seed only has the folders of its first boot.
+static void set_note_mounts(const struct change *change)
+{
+    for (unsigned i = 0; i < change->config.share_count; i++) {
+        const struct share_config *share = &change->config.shares[i];
+        bool is_new = true;
+        for (unsigned k = 0; k < change->before.share_count; k++)
+            is_new = is_new && strcmp(change->before.shares[k].tag, share->tag) != 0;
+        if (is_new)
+            fprintf(stderr,
+                    "note: the guest mounts '%s' with this line in its /etc/fstab: %s %s virtiofs "
+                    "nofail 0 0\n",
+                    share->path, share->tag, share->mount);
+    }
+}
 
 // Tries the changes on a copy of the description, before a disk is created or enlarged.
 static int set_check(struct change *change, struct error *err)
@@ -288,7 +277,7 @@ static int set_check(struct change *change, struct error *err)
         r = machine_config_check(&trial, err);
     machine_config_free(&trial);
     if (!r)
-        r = machine_files_check_devices(&change->set->added, err);
+        r = set_check_files(change->set, err);
     if (!r && runtime_dir_is_alive(change->dir, change->name) == 1)
         r = machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
                                    err);
@@ -364,6 +353,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
     int r = machine_config_init(&change.config) != 0 || machine_config_init(&change.before) != 0
                 ? error_set(err, ENOMEM, "out of memory")
                 : machine_options_make_absolute(&o->added, err);
+    if (!r)
+        r = machine_options_make_absolute(&o->cards, err);
     if (!r && o->restart)
         r = set_read_restart(o->restart, &change.restart, &change.restart_limit, err);
     if (!r)
@@ -380,6 +371,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
         if (o->common.format == OUTPUT_JSON)
             output_json(change.report);
         json_decref(change.report);
+        if (!r)
+            set_note_mounts(&change);
         if (!r && change.restart != UNCHANGED)
             start_note_boot((enum restart_policy)change.restart);
     }
@@ -396,35 +389,53 @@ static int set_in_cluster(const char *name, void *opaque, struct error *err)
 
 static int set_run(const struct subcommand *command, int argc, char **argv)
 {
-    struct set_options o = {0};
+    struct set_options o = {.command = command};
     char **names;
     if (machine_config_init(&o.added) != 0)
         return STATUS_FAILED;
     int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
     if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
         status = options_usage_error(command, "nothing to change: give an option");
-    if (status == OPTIONS_GO && o.screen && o.no_screen)
-        status = options_usage_error(command, "give --screen or --no-screen, not both");
+
     if (status == OPTIONS_GO)
         status = machine_access_each(command, &o.common, names, set_one, set_in_cluster, &o);
     json_decref(o.cpu_time);
     json_decref(o.placement.constraints);
     machine_config_free(&o.added);
+    machine_config_free(&o.cards);
     return status;
 }
 
+#define FIRST_BOOT "only the first boot of a machine uses it"
+
+// The options of `ferry run` that a machine doesn't keep.
+static const struct option_hint set_hints[] = {
+    {"--name", "a machine keeps its name: `ferry clone` makes one with another name"},
+    {"--disk-size", "use `ferry device resize NAME disk0 SIZE`"},
+    {"--user", FIRST_BOOT},
+    {"--ssh-key", FIRST_BOOT},
+    {"--user-data", FIRST_BOOT},
+    {"--rm", "use `ferry rm` when the machine has ended"},
+    {0},
+};
+
 const struct subcommand command_set = {
     .name = "set",
-    .hints = other_machine_options,
+    .hints = set_hints,
+    .more_hints = other_machine_options,
     .arguments = "NAME",
     .summary = "changes a machine, at once or at its next start",
-    .details =
-        "The command says for each change when it takes effect. `ferry inspect` shows the running "
-        "machine,\n"
-        "and the changed description when the machine has ended. In a cluster it shows both. "
-        "Placement rules\n"
-        "apply at once, and replace those of the same option. A running machine isn't migrated.",
+    .details = "Only the given settings change, and the defaults in parentheses are those of "
+               "`ferry run`. New and\n"
+               "removed disks and cards, CPU time, and less memory with a balloon apply at once. "
+               "All else waits\n"
+               "for the next start, which `ferry inspect --next` shows. --net net0=KIND,... "
+               "connects an existing\n"
+               "card to something else, and keeps its MAC address. Placement rules apply at once, "
+               "and replace\n"
+               "those of the same option. A running machine isn't migrated.",
     .examples = "ferry set web --memory 4G --cpus 2\n"
+                "ferry set web -p 8080:80 --share ~/site:/srv\n"
                 "ferry set web --restart always\n",
     .options = options,
     .run = set_run,

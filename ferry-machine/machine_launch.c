@@ -173,16 +173,17 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     return status;
 }
 
-// Reads the description that the SSH user has sent, and checks that the migration stream matches
-// it.
-static int machine_launch_read_request(const json_t *requested, struct machine_offer *offer,
-                                       struct machine_config *record, struct error *err)
+// Copies the requested description to `record`, and checks that the migration stream matches it.
+static int machine_launch_read_request(const struct start_request *request,
+                                       struct machine_offer *offer, struct machine_config *record,
+                                       struct error *err)
 {
-    if (machine_config_init(record) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    if (machine_config_from_json(record, requested, ORIGIN_SSH, err) != 0)
-        return error_prefix(err, "the description that `ferry migrate` has sent");
-    return machine_offer_confirm(offer, record, err);
+    int r = machine_config_copy(record, request->requested, err);
+    if (r || config_origin_is_trusted(request->origin))
+        return r ? r : machine_offer_confirm(offer, record, err);
+    return uuid_equal(&offer->uuid, &record->uuid)
+               ? 0
+               : error_set(err, EPERM, "the source sends another machine than it has announced");
 }
 
 // A name that the source alone has chosen must not belong to another machine. Users would mistake
@@ -260,12 +261,12 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     struct machine_offer *offer = request->incoming ? migration_target_offer(request->incoming)
                                                     : snapshot_offer(request->snapshot);
     auto_config struct machine_config known = {0};
-    bool is_requested = json_is_object(request->requested);
-    if (request->requested && !is_requested && offer->has_host_settings)
+    bool is_requested = request->requested;
+    if (request->origin && !is_requested && offer->has_host_settings)
         return error_set(err, EPERM,
                          "the machine would lose its restart policy or limits, because the source "
                          "has sent no record of them: update ferry there, or use `ferry receive`");
-    int r = is_requested ? machine_launch_read_request(request->requested, offer, &known, err) : 0;
+    int r = is_requested ? machine_launch_read_request(request, offer, &known, err) : 0;
     if (!r && request->incoming && request->lease)
         r = machine_launch_check_copies(request, config, err);
     if (r)
@@ -292,7 +293,7 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
                                   request->runtime_dir, err);
     if (!r)
         r = grants_apply(request->grants, offer, record, config, origin, command, err);
-    if (!r && !request->own_images && !request->requested)
+    if (!r && !request->own_images && !request->origin)
         r = machine_launch_check_options(&request->grants->devices, config, err);
     return r ? r : start_request_manage(config, request->lease, err);
 }

@@ -220,6 +220,7 @@ static int machine_program_receive(const struct parsed_request *parsed, const js
                                 .keep = machine_program_flag(settings, "keep"),
                                 .detach = machine_program_flag(settings, "detach"),
                                 .stdio = machine_program_flag(settings, "stdio"),
+                                .is_for_peer = machine_program_flag(settings, "is_for_peer"),
                                 .request = parsed->request};
     return parsed->request.command ? receiver_command_run(&receiver, err)
                                    : machine_program_listen(&receiver, parsed->answer, err);

@@ -112,8 +112,8 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     if (saving->is_next)
         return machine_saving_write_incoming(saving, err);
     // A migration over SSH carries along the changes that were made on the other host.
-    bool is_same = !json_is_object(saving->request->requested) && !incoming_files->login &&
-                   !saving->request->offline;
+    bool is_same =
+        !saving->request->requested && !incoming_files->login && !saving->request->offline;
     return r || is_same ? r : machine_saving_write_incoming(saving, err);
 }
 

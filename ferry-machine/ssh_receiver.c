@@ -19,6 +19,7 @@
 #include "base/process/run_program.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/machine_options.h"
+#include "host/machines/peer_request.h"
 #include "migrate/channel.h"
 
 enum { REQUEST_LIMIT = 1 << 20, ANSWER_VERSION = 1 };
@@ -61,7 +62,8 @@ struct ssh_receiver_options {
     char endpoint[96], paths[3][32];
     int fds[3];
     char new_disks[PATH_MAX];
-    bool direct; // other hosts may reach the address
+    bool direct;                      // other hosts may reach the address
+    struct peer_request descriptions; // also those of a user who has logged in
 };
 
 // Stores a string from the request in a file.
@@ -95,23 +97,42 @@ static bool ssh_receiver_find_address(char *endpoint, size_t size)
 }
 
 // The user has logged in, so the machine may use all that the request names.
+static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_receiver_options *o,
+                                      const json_t *request, struct error *err)
+{
+    const json_t *description = json_object_get(request, "description");
+    const json_t *next_start = json_object_get(request, "next_start");
+    const json_t *devices = json_object_get(request, "devices");
+    const char *directory = json_field_text(request, "new_disks");
+    struct machine_config *granted = &receiver->request.grants->devices;
+    if (*directory) // the plan reports a directory that is missing
+        receiver->new_disks = realpath(directory, o->new_disks) ? o->new_disks : directory;
+    if ((description &&
+         machine_config_read(&o->descriptions.requested, description, ORIGIN_SSH, err)) ||
+        (next_start &&
+         machine_config_read(&o->descriptions.next_start, next_start, ORIGIN_SSH, err)))
+        return error_prefix(err, "the description that `ferry migrate` has sent");
+    if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
+        return error_prefix(err, "the devices that `ferry migrate` has sent");
+    return machine_options_make_absolute(granted, err);
+}
+
 static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_receiver_options *o,
                                       const json_t *request, struct error *err)
 {
     const json_t *description = json_object_get(request, "description");
-    const json_t *devices = json_object_get(request, "devices");
-    const char *directory = json_field_text(request, "new_disks");
-    struct machine_config *granted = &receiver->request.grants->devices;
+    const json_t *next_start = json_object_get(request, "next_start");
+    struct start_request *start = &receiver->request;
     receiver->login = json_object_get(request, "login");
     receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
-    receiver->request.requested = description ? description : json_null();
-    receiver->request.next_start = json_object_get(request, "next_start");
-    receiver->has_migrate_options = devices != NULL;
-    if (*directory) // the plan reports a directory that is missing
-        receiver->new_disks = realpath(directory, o->new_disks) ? o->new_disks : directory;
-    if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
-        return error_prefix(err, "the devices that `ferry migrate` has sent");
-    return machine_options_make_absolute(granted, err);
+    receiver->has_migrate_options = json_object_get(request, "devices") != NULL;
+    start->origin = receiver->is_for_peer ? ORIGIN_PEER : ORIGIN_SSH;
+    start->requested = description ? &o->descriptions.requested : NULL;
+    start->next_start = description && next_start ? &o->descriptions.next_start : NULL;
+    return config_origin_is_trusted(start->origin)
+               ? ssh_receiver_trust_request(receiver, o, request, err)
+               : peer_request_admit(&o->descriptions, description, next_start, start->runtime_dir,
+                                    start->name, &start->grants->devices, err);
 }
 
 static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_options *o,
@@ -138,13 +159,23 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
 }
 
 // The answer begins a new line, because the login may have printed something without a line feed.
-static int ssh_receiver_answer(struct receiver *receiver, const json_t *preview, bool direct)
+static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
+                               const struct ssh_receiver_options *o)
 {
+    const json_t *preview = json_object_get(request, "preview");
+    json_t *plan = preview && receiver->request.requested
+                       ? incoming_check_preview(&receiver->request,
+                                                json_object_get(request, "description"), preview)
+                       : NULL;
+    if (*o->descriptions.dropped)
+        json_array_append_new(
+            json_object_get(plan, "notes"),
+            json_sprintf("these settings stay behind, because the source can't choose them: %s",
+                         o->descriptions.dropped));
     char address[sizeof(receiver->params.listen.text)];
     channel_address_format(&receiver->params.listen, address, sizeof(address));
-    json_auto_t *answer = json_pack(
-        "{s:s, s:b, s:i, s:o*}", "to", address, "direct", direct, "version", ANSWER_VERSION, "plan",
-        preview ? incoming_check_preview(&receiver->request, preview) : NULL);
+    json_auto_t *answer = json_pack("{s:s, s:b, s:i, s:o*}", "to", address, "direct", o->direct,
+                                    "version", ANSWER_VERSION, "plan", plan);
     auto_free char *text = json_dumps(answer, 0);
     json_auto_t *line = text ? json_sprintf("\n%s\n", text) : NULL;
     return line
@@ -152,12 +183,12 @@ static int ssh_receiver_answer(struct receiver *receiver, const json_t *preview,
                : -ENOMEM;
 }
 
-static int ssh_receiver_serve_login(struct receiver *receiver, const json_t *request, bool direct,
-                                    struct error *err)
+static int ssh_receiver_serve_login(struct receiver *receiver, const json_t *request,
+                                    const struct ssh_receiver_options *o, struct error *err)
 {
     const struct channel_address *own = &receiver->params.listen;
     signal(SIGPIPE, SIG_IGN);
-    int r = ssh_receiver_answer(receiver, json_object_get(request, "preview"), direct);
+    int r = ssh_receiver_answer(receiver, request, o);
     if (!r)
         r = stream_tunnel_connect(STDIN_FILENO, STDOUT_FILENO,
                                   (const struct sockaddr *)&own->address, own->length);
@@ -186,7 +217,7 @@ int receive_by_ssh(struct receiver *receiver, struct error *err)
         return receiver_run(receiver, err);
     }
     close(receiver->listen_fd);
-    int r = ssh_receiver_serve_login(receiver, request, options.direct, err);
+    int r = ssh_receiver_serve_login(receiver, request, &options, err);
     close(waits[1]);
     if (receiver->request.offline)
         waitpid(child, NULL, 0); // the source waits for this

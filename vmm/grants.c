@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_nbd.h"
+#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/net_reach.h"
@@ -63,19 +64,7 @@ int grants_add_disk(void *to, const char *text, struct error *err)
 
 int grants_add_net(void *to, const char *text, struct error *err)
 {
-    struct grants *grants = to;
-    struct machine_config *devices = &grants->devices;
-    unsigned number;
-    const char *rest = take_id(text, "net", &number, err);
-    if (!rest)
-        return -EINVAL;
-    for (unsigned i = 0; i < devices->net_count; i++)
-        if (devices->nets[i].number == number)
-            machine_config_remove_net(devices, i);
-    int r = machine_config_add_net(devices, rest, err);
-    if (r == 0)
-        devices->nets[devices->net_count - 1].number = number;
-    return r;
+    return machine_config_set_net(&((struct grants *)to)->devices, text, err);
 }
 
 static int set_path(char **member, const char *path, struct error *err)

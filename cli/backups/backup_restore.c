@@ -94,9 +94,8 @@ static int backups_restore(const struct subcommand *command, void *values, struc
     const struct backup_options *o = values;
     json_auto_t *summary = NULL;
     char outcome[PATH_MAX];
-    uint64_t disk = 0;
-    if (o->disk &&
-        (strncmp(o->disk, "disk", 4) != 0 || units_parse_number(o->disk + 4, UINT16_MAX, &disk)))
+    const int disk = o->disk ? disk_id_parse(o->disk) : 0;
+    if (disk < 0)
         return options_usage_error(command, "--disk takes the ID of a disk, such as disk0");
     if (o->output &&
         options_check_form(command, o->common.given, "with --output",

@@ -117,7 +117,7 @@ static void report_changes(const struct set_options *o, const char *name, bool r
     json_auto_t *list = json_array();
     if (o->restart || set_options_rule(o))
         set_options_report(o, list, name, true, "placement rules");
-    if (o->memory)
+    if (set_options_have(o, "memory"))
         set_options_report_memory(o, list, name, false);
     set_options_report_hardware(o, list, name);
     for (unsigned i = 0; i < o->removal_count; i++)
@@ -135,7 +135,9 @@ static void report_changes(const struct set_options *o, const char *name, bool r
 int vm_set(struct set_options *o, const char *name, struct error *err)
 {
     bool running = false;
-    int r = cluster_machine_check_files(&o->added, err);
+    int r = machine_config_check_no_shares(&o->added, "a cluster can't run the machine", err);
+    if (!r)
+        r = cluster_machine_check_files(&o->added, err);
     if (!r && (o->restart || set_options_rule(o)))
         r = vm_set_rules(o, name, err);
     if (!r && !set_options_are_empty(o))

@@ -5,19 +5,22 @@
 
 #include "cli/cluster/placement_options.h"
 #include "cli/options.h"
-#include "host/machines/machine_options.h"
+#include "cli/options/description_options.h"
 #include "vmm/config/machine_config.h"
 
 enum { SET_REMOVALS_LIMIT = MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT };
 
 struct set_options {
     struct common_options common;
-    struct machine_config added; // disks and networks
-    uint64_t memory;             // 0: unchanged
-    unsigned cpus;               // 0: unchanged
-    const char *cpu_model;       // NULL: unchanged
-    bool screen, no_screen;
-    json_t *cpu_time; // NULL: unchanged
+    const struct subcommand *command;
+    struct machine_config added;        // the values of the options: new devices, and settings
+    struct new_machine_options options; // new ports, --agent and --no-screen
+    struct machine_config cards;        // cards whose connection changes, by their numbers
+    json_t *cpu_time;                   // NULL: unchanged
+    const char *closed_ports[PORT_FORWARDS_LIMIT];
+    unsigned closed_count;
+    const char *cleared[SET_REMOVALS_LIMIT]; // what --remove names besides disks and cards
+    unsigned cleared_count;
     const char *removals[SET_REMOVALS_LIMIT];
     unsigned removal_count;
     const char *restart; // as the user has given it; NULL: unchanged
@@ -26,12 +29,17 @@ struct set_options {
     bool any_host, no_rules;
 };
 
-bool set_options_change_devices(const struct set_options *o);
+// Whether the command line has this option.
+bool set_options_have(const struct set_options *o, const char *name);
+// The callbacks of --net, whose value is `added`, and of --remove and --unpublish.
+int set_options_add_net(void *added, const char *text, struct error *err);
+int set_options_add_removal(void *values, const char *text, struct error *err);
+int set_options_close_port(void *values, const char *text, struct error *err);
 // Whether the description stays as it is, apart from the restart policy.
 bool set_options_are_empty(const struct set_options *o);
 // Whether the options change placement rules.
 bool set_options_rule(const struct set_options *o);
-// Changes memory, CPUs, screen, disks and networks of a description. New devices are appended.
+// Changes a description, except for its CPU time and its restart policy. New devices are appended.
 int set_options_edit(const struct set_options *o, struct machine_config *config, struct error *err);
 // Says what has changed and when that takes effect: prints it, or with --format json adds it to
 // `list`.
@@ -40,5 +48,5 @@ __attribute__((format(printf, 5, 6))) void set_options_report(const struct set_o
                                                               bool now, const char *format, ...);
 void set_options_report_memory(const struct set_options *o, json_t *list, const char *name,
                                bool now);
-// Reports CPUs and the screen, if they change.
+// Reports all that always waits for the next start.
 void set_options_report_hardware(const struct set_options *o, json_t *list, const char *name);

@@ -12,6 +12,7 @@
 #include "host/machines/removal_proof.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
+#include "vmm/config/claimed_options.h"
 #include "vmm/config/guest_hardware.h"
 
 struct restoring {
@@ -239,7 +240,7 @@ static int restoring_describe(struct restoring *s, struct error *err)
     const struct guest_hardware *hardware = &s->hardware;
     struct machine_config *config = &s->config;
     snprintf(config->name, sizeof(config->name), "%s", s->restore->name);
-    int r = machine_config_from_json(config, hardware->settings, ORIGIN_BACKUP, err);
+    int r = guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err);
     if (!r && hardware->has_kernel)
         r = restoring_name_file(s, "kernel", &config->kernel, err);
     if (!r && hardware->has_initrd)
@@ -377,6 +378,12 @@ int backup_restore_machine(struct backup *backup, struct backup_restore *restore
         backup_observer_note(
             &backup->observer,
             "settings of the host aren't taken from a backup (see `ferry set`): %.300s", settings);
+    char options[CLAIMED_OPTIONS_SIZE];
+    if (!r && !restore->is_trial &&
+        *claimed_options_format(json_object_get(backup->record, "description"), options))
+        backup_observer_note(&backup->observer,
+                             "if you trust the backup, this applies them: ferry set %s %s",
+                             restore->name, options);
     guest_hardware_free(&s.hardware);
     machine_config_free(&s.config);
     return r;
@@ -391,11 +398,11 @@ static int restoring_exchange_disk(struct machine_config *config, void *opaque, 
     const struct disk_config *found = machine_config_find_disk(config, added->disks[0].number);
     const unsigned index = found ? (unsigned)(found - config->disks) : config->disk_count;
     const struct machine_config before = *config; // for its numbers only
-    json_auto_t *object = disk_config_to_json(&added->disks[0]);
-    json_object_del(object, "slot");
+    struct disk_config restored = added->disks[0];
+    restored.slot = 0;
     if (found)
         machine_config_remove_disk(config, index);
-    int r = machine_config_add_disk_json(config, object, ORIGIN_BACKUP, err);
+    int r = machine_config_append_disk(config, &restored, restored.number, err);
     if (r || !found)
         return r;
     struct disk_config disk = config->disks[config->disk_count - 1];

@@ -362,16 +362,15 @@ static int preview_complete(struct preview *p, struct error *err)
     return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 
-static int preview_run(struct preview *p, const json_t *preview, struct error *err)
+static int preview_run(struct preview *p, const json_t *description, const json_t *preview,
+                       struct error *err)
 {
     static int (*const checks[])(struct preview *, struct error *) = {
         preview_check_name,      preview_check_memory,    preview_check_tuning,
         preview_check_processor, preview_check_directory, preview_check_disks};
     struct machine_config *config = &p->description.config;
-    if (machine_config_init(&p->source) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    if (machine_config_from_json(&p->source, p->request->requested, ORIGIN_SSH, err) ||
-        migrate_description_preview(&p->description, p->request->requested, preview, err))
+    if (machine_config_copy(&p->source, p->request->requested, err) ||
+        migrate_description_preview(&p->description, description, preview, err))
         return error_prefix(err, "the description that `ferry migrate` has sent");
     memcpy(config->name, p->source.name, sizeof(config->name));
     if (p->request->name)
@@ -396,14 +395,15 @@ static json_t *preview_list_disks(const struct preview *p)
                              : way == INCOMING_NEW ? "copy"
                                                    : "replace";
         json_array_append_new(disks, json_pack("{s:o, s:s, s:s, s:I}", "id",
-                                               json_sprintf("disk%u", disk->number), "action",
-                                               action, "path", disk->path, "data_bytes",
+                                               json_string(DISK_ID(disk->number)), "action", action,
+                                               "path", disk->path, "data_bytes",
                                                (json_int_t)p->description.disks[i].data));
     }
     return disks;
 }
 
-json_t *incoming_check_preview(struct start_request *request, const json_t *preview)
+json_t *incoming_check_preview(struct start_request *request, const json_t *description,
+                               const json_t *preview)
 {
     json_auto_t *stack = incoming_check_network_stack();
     struct error err = {0};
@@ -413,14 +413,13 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *prev
                         .addressing = json_object_get(preview, "addressing"),
                         .obstacles = json_array(),
                         .notes = json_array()};
-    if (preview_run(&p, preview, &err) != 0)
+    if (preview_run(&p, description, preview, &err) != 0)
         incoming_check_append(p.obstacles, &err);
     json_t *plan = json_pack("{s:o, s:o}", "obstacles", p.obstacles, "notes", p.notes);
     if (plan && !json_array_size(p.obstacles)) {
-        json_auto_t *description = machine_config_to_json(&p.description.config);
         json_object_set_new(plan, "disks", preview_list_disks(&p));
-        json_object_set(plan, "nets", json_object_get(description, "nets"));
-        json_object_set(plan, "vsock", json_object_get(description, "vsock"));
+        json_object_update_new(
+            plan, machine_config_part_to_json(&p.description.config, CONFIG_NETS | CONFIG_VSOCK));
     }
     migrate_description_free(&p.description);
     machine_config_free(&p.source);

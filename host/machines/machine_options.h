@@ -29,7 +29,8 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
                                 struct error *err);
 
 // `type` is the struct with the command's values, and `config` its member of struct machine_config.
-#define OPTIONS_MACHINE(type, config)                                                              \
+#define OPTIONS_MACHINE(type, config) OPTIONS_MACHINE_WITH(type, config, machine_option_add_net)
+#define OPTIONS_MACHINE_WITH(type, config, add_net)                                                \
     MEMBER_CALL_OPTION(                                                                            \
         "kernel", "FILE", machine_option_set_kernel, type, config,                                 \
         "boot this kernel instead of the disk: bzImage, or ELF with a PVH note, or multiboot",     \
@@ -60,7 +61,7 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "second), burst=TIME (how much unused allowance may accumulate: 100ms). Can be "       \
             "repeated"),                                                                           \
         MEMBER_CALL_OPTION(                                                                        \
-            "net", "KIND[,...][,LIMIT]...", machine_option_add_net, type, config,                  \
+            "net", "KIND[,...][,LIMIT]...", add_net, type, config,                                 \
             "a network card: NAME[,queues=N], a network that `ferry net create` has made; "        \
             "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] through passt, "  \
             "without privileges; socket=PATH[,listen] to another machine; or none. Each may have " \

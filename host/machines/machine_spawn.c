@@ -66,39 +66,10 @@ static void spawn_set_texts(struct spawn_document *d, json_t *object, const char
     spawn_set(d, object, key, list);
 }
 
-static void spawn_check_description(struct spawn_document *d, const struct machine_config *config)
-{
-    const char *const texts[] = {config->kernel, config->initrd, config->append,
-                                 config->firmware_vars, config->vsock.socket};
-    for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
-        spawn_check_text(d, texts[i]);
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        spawn_check_text(d, config->disks[i].path);
-        spawn_check_text(d, config->disks[i].base);
-        for (unsigned k = 0; k < DISK_BACKING_LIMIT; k++)
-            spawn_check_text(d, config->disks[i].backing[k]);
-    }
-    for (unsigned i = 0; i < config->net_count; i++)
-        spawn_check_text(d, config->nets[i].interface);
-    for (unsigned i = 0; i < config->share_count; i++) {
-        spawn_check_text(d, config->shares[i].path);
-        spawn_check_text(d, config->shares[i].mount);
-    }
-    for (unsigned i = 0; i < config->oem_string_count; i++)
-        spawn_check_text(d, config->oem_strings[i]);
-}
-
 static void spawn_set_description(struct spawn_document *d, const struct machine_config *config)
 {
-    spawn_check_description(d, config);
-    json_t *description = machine_config_to_json(config);
-    if (!*config->name)
-        json_object_del(description, "name");
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (config->disks[i].is_local) // saved descriptions omit this flag
-            spawn_set(d, json_array_get(json_object_get(description, "disks"), i), "local",
-                      json_true());
-    spawn_set(d, d->object, "description", description);
+    if (!d->err.code)
+        spawn_set(d, d->object, "description", machine_config_to_request(config, &d->err));
 }
 
 static void spawn_set_grants(struct spawn_document *d, const struct grants *grants)
@@ -341,6 +312,7 @@ int machine_spawn_receiver(const struct receiver *receiver, struct error *err)
         {"keep", json_boolean(receiver->keep)},
         {"detach", json_boolean(receiver->detach)},
         {"stdio", json_boolean(receiver->stdio)},
+        {"is_for_peer", json_boolean(receiver->is_for_peer)},
         {0}});
     spawn_set_text(&d, settings, "listen", receiver->listen);
     spawn_set_text(&d, settings, "token", receiver->token);

@@ -1,141 +1,160 @@
 #include "host/machines/next_start.h"
 
-#include "base/json_fields.h"
-#include "base/text/text_list.h"
+#include <string.h>
+
+#include "vmm/config/card_changes.h"
 
 // The target chooses these members. All others migrate, also those that are added in future.
-#define MACHINE_HOST_KEYS                                                                          \
-    "name uuid kernel initrd firmware firmware_vars vsock temporary disks nets"
-#define DISK_HOST_KEYS "id uuid history path base no_links read_only"
-#define CARD_HOST_KEYS "kind interface network path listen forward allow queues"
+#define HOST_MEMBERS                                                                               \
+    (CONFIG_NAME | CONFIG_UUID | CONFIG_KERNEL | CONFIG_INITRD | CONFIG_FIRMWARE |                 \
+     CONFIG_FIRMWARE_VARS | CONFIG_TEMPORARY | CONFIG_DEVICES)
 
-static bool next_start_differs(const json_t *a, const json_t *b, const char *key)
+static void next_start_merge_limits(struct rate_limits *next, const struct rate_limits *now,
+                                    const struct rate_limits *later)
 {
-    const json_t *first = json_object_get(a, key), *second = json_object_get(b, key);
-    return first != second && !json_equal(first, second);
+    if (memcmp(now, later, sizeof(*now)) != 0)
+        *next = *later;
 }
 
-// Returns a new object that has the keys of both.
-static json_t *next_start_join_keys(const json_t *a, const json_t *b)
+static void next_start_merge_disk(struct disk_config *next, const struct disk_config *now,
+                                  const struct disk_config *later)
 {
-    json_t *keys = json_copy((json_t *)a);
-    json_object_update(keys, (json_t *)b);
-    return keys;
+    if (now->slot != later->slot)
+        next->slot = later->slot;
+    if (now->size != later->size)
+        next->size = later->size;
+    if (now->cache != later->cache)
+        next->cache = later->cache;
+    if (now->sector_size != later->sector_size)
+        next->sector_size = later->sector_size;
+    if (now->reconnect_delay.limited != later->reconnect_delay.limited ||
+        now->reconnect_delay.ns != later->reconnect_delay.ns)
+        next->reconnect_delay = later->reconnect_delay;
+    next_start_merge_limits(&next->limits, &now->limits, &later->limits);
 }
 
-static void next_start_merge_members(json_t *next, const json_t *running, const json_t *saved,
-                                     const char *host_keys)
+// A read-only file can be attached twice, so the disk with the same number comes first.
+static const struct disk_config *next_start_find_disk(const struct machine_config *saved,
+                                                      const struct disk_config *now)
 {
-    json_auto_t *keys = next_start_join_keys(running, saved);
-    const char *key;
-    json_t *value;
-    json_object_foreach (keys, key, value) {
-        if (text_list_has(host_keys, ' ', key) || !next_start_differs(running, saved, key))
-            continue;
-        json_object_del(next, key);
-        json_object_set_new(next, key, json_deep_copy(json_object_get(saved, key)));
-    }
-}
-
-static json_t *next_start_find_device(const json_t *description, const char *list,
-                                      const json_t *device)
-{
-    return json_list_find(json_object_get(description, list), "id", json_field_text(device, "id"));
-}
-
-json_t *next_start_find_disk(const json_t *description, const json_t *disk)
-{
-    return json_list_find(json_object_get(description, "disks"), "path",
-                          json_field_text(disk, "path"));
+    const struct disk_config *same = machine_config_find_disk(saved, now->number);
+    return same && strcmp(same->path, now->path) == 0 ? same
+                                                      : machine_config_find_path(saved, now->path);
 }
 
 // The target saves exactly the disks that arrive, because its inventory is derived from the
 // description. Returns whether `saved` has each of them.
-static bool next_start_merge_disks(json_t *next, const json_t *running, const json_t *saved)
+static bool next_start_merge_disks(struct machine_config *next,
+                                   const struct machine_config *running,
+                                   const struct machine_config *saved)
 {
-    json_t *disks = json_object_get(next, "disks"), *boot = json_object_get(next, "boot"), *disk;
     bool has_all = true;
-    size_t i;
-    json_array_foreach (disks, i, disk) {
-        const json_t *now = next_start_find_device(running, "disks", disk);
-        const json_t *later = next_start_find_disk(saved, now);
-        if (later && !next_start_differs(now, later, "read_only"))
-            next_start_merge_members(disk, now, later, DISK_HOST_KEYS);
+    unsigned kept = 0;
+    for (unsigned i = 0; i < next->disk_count; i++) {
+        const struct disk_config *now = machine_config_find_disk(running, next->disks[i].number);
+        const struct disk_config *later = now ? next_start_find_disk(saved, now) : NULL;
+        if (later && now->read_only == later->read_only)
+            next_start_merge_disk(&next->disks[i], now, later);
         else
             has_all = false;
     }
-    for (i = json_array_size(boot); i-- > 0;) {
-        const char *id = json_string_value(json_array_get(boot, i));
-        if (id && !json_list_find(disks, "id", id))
-            json_array_remove(boot, i);
-    }
+    for (unsigned i = 0; i < next->boot_count; i++)
+        if (machine_config_find_disk(next, next->boot[i]))
+            next->boot[kept++] = next->boot[i];
+    next->boot_count = kept;
     return has_all;
 }
 
-static void next_start_merge_cards(json_t *next, const json_t *running, const json_t *saved)
+static int next_start_merge_card(struct net_config *next, const struct net_config *now,
+                                 const struct net_config *later, struct error *err)
 {
-    json_t *cards = json_array(), *later;
-    size_t i;
-    json_array_foreach (json_object_get(saved, "nets"), i, later) {
-        const json_t *now = next_start_find_device(running, "nets", later);
-        json_t *card = next_start_find_device(next, "nets", later);
-        const bool is_plugged = card && !next_start_differs(now, later, "mac");
-        if (is_plugged)
-            next_start_merge_members(card, now, later, CARD_HOST_KEYS);
-        json_array_append_new(cards, json_copy(is_plugged ? card : later));
+    const struct card_rules *old = &now->rules, *new = &later->rules;
+    struct card_rules rules = next->rules;
+    if (now->slot != later->slot)
+        next->slot = later->slot;
+    next_start_merge_limits(&next->limits, &now->limits, &later->limits);
+    if (old->limits_ports != new->limits_ports || old->open_count != new->open_count ||
+        memcmp(old->open, new->open, old->open_count * sizeof(*old->open)) != 0)
+        rules = *new;
+    rules.address = old->address != new->address ? new->address : next->rules.address;
+    rules.is_router = old->is_router != new->is_router ? new->is_router : next->rules.is_router;
+    next->rules = rules;
+    // A card that the migration has connected to something else stays so.
+    const bool follows =
+        net_config_same_connection(next, now) && !net_config_same_connection(now, later);
+    return follows ? net_config_reconnect(next, later, err) : 0;
+}
+
+static int next_start_merge_cards(struct machine_config *next, const struct machine_config *arrived,
+                                  const struct machine_config *running,
+                                  const struct machine_config *saved, struct error *err)
+{
+    int r = machine_config_reset(next, CONFIG_NETS, err);
+    for (unsigned i = 0; i < saved->net_count && !r; i++) {
+        const struct net_config *later = &saved->nets[i];
+        const struct net_config *now = machine_config_find_net(running, later->number);
+        const struct net_config *card = machine_config_find_net(arrived, later->number);
+        const bool is_plugged = card && now && later->kind != NET_NONE &&
+                                memcmp(now->mac, later->mac, sizeof(now->mac)) == 0;
+        r = machine_config_append_net(next, is_plugged ? card : later, later->number, err);
+        if (!r && is_plugged)
+            r = next_start_merge_card(&next->nets[i], now, later, err);
     }
-    json_object_set_new(next, "nets", cards);
+    return r;
 }
 
-static void next_start_drop_from_devices(json_t *description, const char *key)
+static void next_start_forget_slots(struct machine_config *config)
 {
-    json_t *device;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, device)
-        json_object_del(device, key);
-    json_array_foreach (json_object_get(description, "nets"), i, device)
-        json_object_del(device, key);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].slot = 0;
+    for (unsigned i = 0; i < config->net_count; i++)
+        config->nets[i].slot = 0;
 }
 
-static void next_start_apply(json_t *next, const json_t *running, const json_t *saved)
+static int next_start_apply(struct machine_config *next, const struct machine_config *arrived,
+                            const struct machine_config *running,
+                            const struct machine_config *saved, struct error *err)
 {
-    next_start_merge_members(next, running, saved, MACHINE_HOST_KEYS);
-    next_start_merge_cards(next, running, saved);
+    int r = machine_config_copy(next, arrived, err);
+    if (r || !saved)
+        return r;
+    r = machine_config_take(next, saved, machine_config_differences(running, saved) & ~HOST_MEMBERS,
+                            err);
+    if (!r)
+        r = next_start_merge_cards(next, arrived, running, saved, err);
     // A hot-plugged disk's PCI slot may belong to another device in the saved description, so let
     // the next start choose all slots again.
-    if (!next_start_merge_disks(next, running, saved))
-        next_start_drop_from_devices(next, "slot");
+    if (!r && !next_start_merge_disks(next, running, saved))
+        next_start_forget_slots(next);
+    return r;
 }
 
 int next_start_merge(struct machine_config *next, const struct machine_config *arrived,
-                     const json_t *running, const json_t *saved, struct error *err)
+                     const struct machine_config *running, const struct machine_config *saved,
+                     struct error *err)
 {
-    json_auto_t *description = machine_config_to_json(arrived);
-    if (machine_config_init(next) != 0 || !description)
-        return error_set(err, ENOMEM, "out of memory");
-    if (saved)
-        next_start_apply(description, running, saved);
-    return machine_config_from_json(next, description, ORIGIN_HOST, err) ||
-                   machine_config_check(next, err)
+    return next_start_apply(next, arrived, running, saved, err) || machine_config_check(next, err)
                ? error_prefix(err, "the settings for the next start")
                : 0;
 }
 
-void next_start_list_changes(const json_t *running, const json_t *saved, char *list, size_t size)
+void next_start_forget_details(struct machine_config *config)
 {
-    json_auto_t *now = json_deep_copy(running), *next = json_deep_copy(running);
-    json_auto_t *keys = next_start_join_keys(running, saved);
-    const char *key;
-    json_t *value;
-    next_start_apply(next, running, saved);
-    // Ignore slots, which the machine's process chooses, and disk sizes, which only matter until
-    // the image has been created or enlarged.
-    for (int i = 0; i < 2; i++) {
-        next_start_drop_from_devices(i ? next : now, "slot");
-        next_start_drop_from_devices(i ? next : now, "size");
-    }
+    next_start_forget_slots(config);
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].size = 0;
+}
+
+void next_start_list_changes(const struct machine_config *running,
+                             const struct machine_config *saved, char *list, size_t size)
+{
+    auto_config struct machine_config now = {0}, next = {0};
+    struct error ignored = {0};
     *list = 0;
-    json_object_foreach (keys, key, value)
-        if (next_start_differs(now, next, key))
-            text_list_add(list, size, ", ", "%s", key);
+    if (machine_config_copy(&now, running, &ignored) ||
+        next_start_apply(&next, running, running, saved, &ignored))
+        return;
+    next_start_forget_details(&now);
+    next_start_forget_details(&next);
+    config_members_format(machine_config_differences(&now, &next), list, size);
 }

@@ -2,7 +2,7 @@
 // from the running machine: `ferry set` only takes effect at the next start, and some changes only
 // last until the machine ends (docs/internals/migration-by-ssh.md).
 //
-// `running` and `saved` are the two descriptions of the source, as JSON.
+// `running` and `saved` are the two descriptions of the source.
 #pragma once
 
 #include "vmm/config/machine_config.h"
@@ -11,8 +11,11 @@
 // files and networks, plus the differences between `running` and `saved`. `saved` may be NULL.
 // Returns 0 or -errno with a message. The caller frees `next` in either case.
 int next_start_merge(struct machine_config *next, const struct machine_config *arrived,
-                     const json_t *running, const json_t *saved, struct error *err);
+                     const struct machine_config *running, const struct machine_config *saved,
+                     struct error *err);
 // Lists the members that the merge changes, such as "cpus, memory", for a message.
-void next_start_list_changes(const json_t *running, const json_t *saved, char *list, size_t size);
-// Returns the element of a description's "disks" that is the same file as `disk`, or NULL.
-json_t *next_start_find_disk(const json_t *description, const json_t *disk);
+void next_start_list_changes(const struct machine_config *running,
+                             const struct machine_config *saved, char *list, size_t size);
+// Prepares a description for a comparison. Removes the slots, which the machine's process chooses,
+// and the disks' sizes, which only matter until the image has been created or enlarged.
+void next_start_forget_details(struct machine_config *config);

@@ -18,7 +18,8 @@ struct receiver {
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
     const char *tls_peer;     // the certificate that the source must have; NULL: any
     bool keep, detach, stdio; // the options of `ferry receive`
-    // As in struct incoming_files.
+    bool is_for_peer;         // with `stdio`: the request comes from a host that has no login here
+                              // As in struct incoming_files.
     const json_t *removed_snapshots;
     bool has_migrate_options; // the grants come from the options of `ferry migrate`
     struct start_request request;

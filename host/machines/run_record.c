@@ -15,6 +15,7 @@
 #include "base/files/file_range.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "vmm/config/machine_limits.h"
 #include "vmm/recorded_process.h"
 
 // ---- the file ----
@@ -101,70 +102,60 @@ json_t *run_record_read(struct control_client *machine)
     return json_object_get(record, "description") ? json_incref(record) : NULL;
 }
 
+int run_record_describe(const json_t *record, struct machine_config *config, struct error *err)
+{
+    return machine_config_read(config, json_object_get(record, "description"), ORIGIN_HOST, err);
+}
+
 // ---- changes ----
 
 // A pseudo-method, because "device.remove" only asks the guest to release the device.
 #define DEVICE_IS_GONE "device-removed"
 
 // Each function applies a request to the description, and returns 0 or -errno with a message.
-typedef int run_record_edit(json_t *description, const json_t *request, struct error *err);
+typedef int run_record_edit(struct machine_config *config, const json_t *request,
+                            struct error *err);
 
-static json_t *run_record_list_of(json_t *description, const char *id)
-{
-    return json_object_get(description, strncmp(id, "disk", 4) == 0 ? "disks" : "nets");
-}
-
-static void run_record_drop(json_t *list, const char *key, const char *text)
-{
-    for (size_t i = json_array_size(list); i-- > 0;)
-        if (strcmp(json_field_text(json_array_get(list, i), key), text) == 0)
-            json_array_remove(list, i);
-}
-
-static int run_record_edit_remove(json_t *description, const json_t *request, struct error *err)
+static int run_record_edit_remove(struct machine_config *config, const json_t *request,
+                                  struct error *err)
 {
     const char *id = json_field_text(request, "id");
-    run_record_drop(run_record_list_of(description, id), "id", id);
-    return 0;
+    return machine_config_has_device(config, id) ? machine_config_remove_device(config, id, err)
+                                                 : 0;
 }
 
-static int run_record_edit_add(json_t *description, const json_t *request, struct error *err)
+static int run_record_edit_add(struct machine_config *config, const json_t *request,
+                               struct error *err)
 {
     static const char *const descriptors[] = {"file",  "base_file", "map_file", "epoch_file",
                                               "files", "mtu",       NULL};
     const json_t *disk = json_object_get(request, "disk");
-    json_t *list = json_object_get(description, disk ? "disks" : "nets");
-    json_t *device = json_deep_copy(disk ? disk : json_object_get(request, "net"));
+    json_auto_t *device = json_deep_copy(disk ? disk : json_object_get(request, "net"));
     for (const char *const *key = descriptors; *key; key++)
         json_object_del(device, *key);
     if (!json_object_get(device, "id"))
         json_object_set(device, "id", json_object_get(request, "id"));
-    run_record_drop(list, "id", json_field_text(device, "id"));
-    run_record_drop(list, "kind", "none");
-    return json_array_append_new(list, device) ? error_set(err, ENOMEM, "out of memory") : 0;
+    run_record_edit_remove(config, device, err);
+    if (disk)
+        return machine_config_add_disk_json(config, device, ORIGIN_HOST, err);
+    if (config->net_count && !machine_config_card_count(config))
+        machine_config_remove_net(config, 0);
+    return machine_config_add_net_json(config, device, ORIGIN_HOST, err);
 }
 
-static int run_record_edit_limits(json_t *description, const json_t *request, struct error *err)
+static int run_record_edit_limits(struct machine_config *config, const json_t *request,
+                                  struct error *err)
 {
-    const char *id = json_field_text(request, "id");
-    json_t *device = json_list_find(run_record_list_of(description, id), "id", id);
-    json_auto_t *change = json_pack("{s:O*}", "limits", json_object_get(request, "limits"));
-    return device && json_object_update_recursive(device, change)
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    struct rate_limits *limits = machine_limits_of(config, json_field_text(request, "id"));
+    const json_t *changes = json_object_get(request, "limits");
+    return limits && changes ? machine_limits_from_json(limits, changes, err) : 0;
 }
 
-static int run_record_edit_cpu_time(json_t *description, const json_t *request, struct error *err)
+static int run_record_edit_cpu_time(struct machine_config *config, const json_t *request,
+                                    struct error *err)
 {
-    const json_t *steps[] = {json_object_get(description, "cpu_time"),
-                             json_object_get(request, "cpu_time")};
-    struct cpu_settings settings = {0};
-    for (size_t i = 0; i < 2; i++)
-        if (steps[i] && cpu_settings_from_json(&settings, steps[i], err) != 0)
-            return -EINVAL;
-    return json_object_set_new(description, "cpu_time", cpu_settings_to_json(&settings))
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    const json_t *changes = json_object_get(request, "cpu_time");
+    return changes ? cpu_settings_from_json(&config->cpu_time, changes, err) : 0;
 }
 
 static run_record_edit *run_record_find_edit(const char *method)
@@ -192,7 +183,8 @@ static int run_record_append(int fd, pid_t process, const json_t *record, const 
     return run_record_write(fd, next, err);
 }
 
-int run_record_replay(struct control_client *machine, json_t *description, struct error *err)
+int run_record_replay(struct control_client *machine, struct machine_config *config,
+                      struct error *err)
 {
     auto_close int fd = -1;
     json_auto_t *record = run_record_open(machine, LOCK_SH, &fd);
@@ -200,33 +192,38 @@ int run_record_replay(struct control_client *machine, json_t *description, struc
     size_t i;
     json_array_foreach (json_object_get(record, "requests"), i, request) {
         run_record_edit *edit = run_record_find_edit(json_field_text(request, "method"));
-        int r = edit ? edit(description, json_object_get(request, "params"), err) : 0;
+        int r = edit ? edit(config, json_object_get(request, "params"), err) : 0;
         if (r)
             return r;
     }
     return 0;
 }
 
+// The request may be invalid even though the machine has accepted it.
+static int run_record_apply(int fd, json_t *record, const char *method, const json_t *request,
+                            struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    if (run_record_describe(record, &config, err) ||
+        run_record_find_edit(method)(&config, request, err))
+        return -err->code;
+    return json_object_set_new(record, "description", machine_config_to_json(&config))
+               ? error_set(err, ENOMEM, "out of memory")
+               : run_record_write(fd, record, err);
+}
+
 static int run_record_change(struct control_client *machine, const char *method,
                              const json_t *request, struct error *err)
 {
-    auto_config struct machine_config checked = {0};
     auto_close int fd = -1;
     json_auto_t *record = run_record_open(machine, LOCK_EX, &fd);
-    json_t *description = json_object_get(record, "description");
-    if (machine_config_init(&checked) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    // The request may be invalid even though the machine has accepted it.
-    bool has_failed =
-        description
-            ? run_record_find_edit(method)(description, request, err) ||
-                  machine_config_from_json(&checked, description, ORIGIN_HOST, err) ||
-                  run_record_write(fd, record, err)
+    int r =
+        json_object_get(record, "description")
+            ? run_record_apply(fd, record, method, request, err)
             : run_record_append(fd, control_client_peer_pid(machine), record, method, request, err);
-    if (has_failed)
-        return error_prefix(err,
-                            "the machine has accepted the change, but this host can't record it");
-    return 0;
+    return r ? error_prefix(err,
+                            "the machine has accepted the change, but this host can't record it")
+             : 0;
 }
 
 int run_record_call(struct control_client *machine, const char *method, json_t *params,

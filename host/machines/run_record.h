@@ -26,9 +26,13 @@ const char *run_record_machine_path(struct control_client *machine,
                                     char path[LOCAL_SOCKET_PATH_LIMIT]);
 // Returns the record as a new object, or NULL if there is none.
 json_t *run_record_read(struct control_client *machine);
+// Replaces `config`, which may be zeroed, by a record's description. Returns 0 or -errno with a
+// message.
+int run_record_describe(const json_t *record, struct machine_config *config, struct error *err);
 // For a process without a record: applies the requests that commands have made since its start to
 // its saved description. Returns 0 or -errno with a message.
-int run_record_replay(struct control_client *machine, json_t *description, struct error *err);
+int run_record_replay(struct control_client *machine, struct machine_config *config,
+                      struct error *err);
 
 // Like control_client_call(). If the machine accepts a request that adds a device, or changes
 // limits or CPU time, the request goes into the record. `result` must not be NULL.

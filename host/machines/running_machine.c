@@ -39,8 +39,10 @@ int running_machine_query(struct control_client *machine, const char *name, int 
     json_object_set(answer, "pid",
                     json_object_get(record, "pid")); // in the machine's PID namespace
     json_t *lease = json_object_get(answer, "lease");
-    json_object_set(answer, "uuid",
-                    json_object_get(json_object_get(record, "description"), "uuid"));
+    auto_config struct machine_config config = {0};
+    char uuid[UUID_TEXT_SIZE];
+    if (record && run_record_describe(record, &config, &(struct error){0}) == 0)
+        json_object_set_new(answer, "uuid", json_string(uuid_format(&config.uuid, uuid)));
     if (*json_field_text(record, "cluster_name"))
         json_object_set(lease, "name", json_object_get(record, "cluster_name"));
     else if (record || name_is_free(name))
@@ -74,31 +76,29 @@ static bool running_machine_has_open(pid_t process, const char *path, bool for_w
 }
 
 // ferry 0.2.0 and other clients of the control socket plug in disks without a record. Such a disk
-// is accepted if the process has its files open. Returns a new object, or NULL.
-static json_t *running_machine_prove_disk(const struct machine_config *record, pid_t process,
-                                          const struct guest_disk *seen,
-                                          const struct offered_disk *claimed)
+// is accepted if the process has its files open. `disk` then borrows the claimed paths.
+static bool running_machine_prove_disk(const struct machine_config *record, pid_t process,
+                                       const struct guest_disk *seen,
+                                       const struct offered_disk *claimed, struct disk_config *disk)
 {
-    const char *path = claimed->path.unchecked, *base = claimed->base.unchecked;
+    char *path = claimed->path.unchecked, *base = claimed->base.unchecked;
     if (!running_machine_has_open(process, path, !seen->read_only) ||
         (base && !running_machine_has_open(process, base, false)))
-        return NULL;
-    json_t *disk =
-        json_pack("{s:s, s:s*, s:b}", "path", path, "base", base, "read_only", seen->read_only);
+        return false;
+    *disk = (struct disk_config){
+        .path = path, .base = base, .read_only = seen->read_only, .is_raw = true};
     // Ignore a claimed UUID that belongs to a recorded disk, or a restore would overwrite that
     // disk.
-    for (unsigned i = 0; i < record->disk_count; i++)
-        if (disk_identity_same_disk(&claimed->identity, &record->disks[i].identity))
-            return disk;
-    disk_identity_to_json(&claimed->identity, disk);
-    return disk;
+    if (!machine_config_find_identity(record, &claimed->identity))
+        disk->identity = claimed->identity;
+    return true;
 }
 
-// Returns the recorded disk with the claimed path as a new object, or NULL. A read-only file can be
+// Returns the recorded disk with the claimed path, or NULL. A read-only file can be
 // attached twice, so prefer the disk with the same number.
-static json_t *running_machine_find_disk(const struct machine_config *record,
-                                         const struct guest_disk *seen,
-                                         const struct offered_disk *claimed)
+static const struct disk_config *running_machine_find_disk(const struct machine_config *record,
+                                                           const struct guest_disk *seen,
+                                                           const struct offered_disk *claimed)
 {
     int found = -1;
     for (unsigned i = 0; i < record->disk_count; i++) {
@@ -108,7 +108,7 @@ static json_t *running_machine_find_disk(const struct machine_config *record,
             (found < 0 || disk->number == seen->number))
             found = (int)i;
     }
-    return found < 0 ? NULL : disk_config_to_json(&record->disks[found]);
+    return found < 0 ? NULL : &record->disks[found];
 }
 
 static void running_machine_note_unknown(struct error *unknown, const char *name, const char *kind,
@@ -130,15 +130,18 @@ static int running_machine_add_disks(struct machine_config *config,
     int r = 0;
     for (unsigned i = 0; i < offer->hardware.disk_count && !r; i++) {
         const struct guest_disk *seen = &offer->hardware.disks[i];
-        json_auto_t *disk = running_machine_find_disk(record, seen, &offer->disks[i]);
-        if (!disk)
-            disk = running_machine_prove_disk(record, process, seen, &offer->disks[i]);
-        if (!disk) {
+        const struct disk_config *recorded =
+            running_machine_find_disk(record, seen, &offer->disks[i]);
+        struct disk_config disk;
+        if (recorded) {
+            disk = *recorded;
+        } else if (!running_machine_prove_disk(record, process, seen, &offer->disks[i], &disk)) {
             running_machine_note_unknown(unknown, record->name, "disk", seen->number);
             continue;
         }
-        json_object_update_new(disk, guest_disk_to_json(seen));
-        r = machine_config_add_disk_json(config, disk, ORIGIN_HOST, err);
+        disk.slot = seen->slot ?: disk.slot;
+        disk.sector_size = seen->sector_size ?: disk.sector_size;
+        r = machine_config_append_disk(config, &disk, seen->number, err);
     }
     return r;
 }
@@ -160,8 +163,7 @@ static int running_machine_complete_cards(struct machine_config *record,
             text_list_add(missing, sizeof(missing), " ", "--net net%u=KIND", seen->number);
             continue;
         }
-        json_auto_t *card = net_config_to_json(given);
-        int r = machine_config_add_net_json(record, card, ORIGIN_HOST, err);
+        int r = machine_config_append_net(record, given, given->number, err);
         if (r)
             return r;
         struct net_config *net = &record->nets[record->net_count - 1];
@@ -189,9 +191,9 @@ static int running_machine_add_cards(struct machine_config *config,
             running_machine_note_unknown(unknown, record->name, "net", seen->number);
             continue;
         }
-        json_auto_t *card = net_config_to_json(net);
-        json_object_set_new(card, "slot", json_integer(seen->slot));
-        r = machine_config_add_net_json(config, card, ORIGIN_HOST, err);
+        struct net_config card = *net;
+        card.slot = seen->slot;
+        r = machine_config_append_net(config, &card, card.number, err);
     }
     return r;
 }
@@ -205,27 +207,10 @@ static int running_machine_add_settings(struct machine_config *config,
                                         const struct machine_config *record, bool is_saved,
                                         const struct guest_hardware *hardware, struct error *err)
 {
-    json_auto_t *description = machine_config_to_json(record);
-    json_object_del(description, "disks");
-    json_object_del(description, "nets");
-    json_object_del(description, "boot");
-    json_object_set(description, "boot", json_object_get(hardware->settings, "boot"));
-    int r = is_saved ? guest_hardware_put_settings(hardware, description, err) : 0;
-    return r ? r : machine_config_from_json(config, description, ORIGIN_HOST, err);
-}
-
-static int running_machine_read_saved(struct control_client *machine, const char *runtime_dir,
-                                      const char *name, struct machine_config *record,
-                                      struct error *err)
-{
-    auto_config struct machine_config saved = {0};
-    int r = machine_config_init(&saved) ? error_set(err, ENOMEM, "out of memory")
-                                        : saved_machine_read(runtime_dir, name, &saved, err);
-    if (r)
-        return r;
-    json_auto_t *description = machine_config_to_json(&saved);
-    r = run_record_replay(machine, description, err);
-    return r ? r : machine_config_from_json(record, description, ORIGIN_HOST, err);
+    int r = machine_config_take(config, record, CONFIG_ALL & ~CONFIG_DEVICES, err);
+    return r ? r
+             : guest_hardware_apply(hardware, is_saved ? CONFIG_GUEST_SETTINGS : CONFIG_BOOT,
+                                    config, err);
 }
 
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
@@ -252,9 +237,10 @@ int running_machine_describe_with(struct control_client *machine, const char *ru
     if (!run && !saved_machine_exists(runtime_dir, name))
         return error_set(err, ENODATA, "this host has no record of the files and networks of '%s'",
                          name);
-    r = run ? machine_config_from_json(&record, json_object_get(run, "description"), ORIGIN_HOST,
-                                       err)
-            : running_machine_read_saved(machine, runtime_dir, name, &record, err);
+    r = run ? run_record_describe(run, &record, err)
+            : saved_machine_read(runtime_dir, name, &record, err);
+    if (!r && !run)
+        r = run_record_replay(machine, &record, err);
     if (!r)
         r = running_machine_add_settings(config, &record, !run, &offer.hardware, err);
     if (!r)

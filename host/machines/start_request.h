@@ -26,11 +26,15 @@ struct start_request {
     void *opaque;
     // The migration target of an incoming machine, which then owns the description. Otherwise NULL.
     struct migration_target *incoming;
-    // The settings that the SSH user requests for the incoming machine: the description in the
-    // source's own record, or JSON's null if the source has none. NULL without SSH.
-    const json_t *requested;
-    const json_t *next_start; // with `requested`: the saved description of the source, or NULL
-    struct incoming_files incoming_files; // the incoming machine's files on this host
+    // Where the request for an incoming machine comes from: ORIGIN_SSH or ORIGIN_PEER. 0 if there
+    // is
+    // only the stream.
+    enum config_origin origin;
+    // The settings that the request asks for: the description in the source's own record, or what
+    // this host grants a peer (peer_request.h). NULL if the source has no record.
+    const struct machine_config *requested;
+    const struct machine_config *next_start; // the same for its saved description, or NULL
+    struct incoming_files incoming_files;    // the incoming machine's files on this host
     // The snapshot of a restored machine, which then owns the description. Otherwise NULL.
     struct snapshot_file *snapshot;
     // For incoming and restored machines: the name that the machine gets (NULL: it keeps its own),

@@ -37,15 +37,6 @@ __attribute__((format(printf, 2, 3))) static void request_report(json_t *list, c
 
 // ---- this host's records ----
 
-// Returns a new object, or NULL if the machine has no next start.
-static json_t *request_read_saved(const struct migration_request *q)
-{
-    auto_config struct machine_config saved = {0};
-    return !q->config.temporary && saved_machine_read_same(q->runtime_dir, &q->config, &saved)
-               ? machine_config_to_json(&saved)
-               : NULL;
-}
-
 static int request_describe_stopped(struct migration_request *q, struct error *err)
 {
     int r = machine_config_init(&q->config)
@@ -61,17 +52,16 @@ int migration_request_describe(struct migration_request *q, struct error *err)
                       : request_describe_stopped(q, err);
     if (r)
         return r == -ENODATA ? 0 : r;
-    q->saved = request_read_saved(q);
+    if (q->config.temporary || !saved_machine_read_same(q->runtime_dir, &q->config, &q->saved)) {
+        q->saved = (struct machine_config){0};
+        return 0;
+    }
     // `ferry set --restart` takes effect in the machine's next process, which is the one on the
     // target.
-    const char *restart = json_field_text(q->saved, "restart");
-    if (q->saved)
-        r = machine_config_parse_restart(*restart ? restart : "no", &q->config.restart,
-                                         &q->config.restart_limit, err);
-    q->running = machine_config_to_json(&q->config);
-    if (q->saved)
-        next_start_list_changes(q->running, q->saved, q->pending, sizeof(q->pending));
-    return q->running ? r : error_set(err, ENOMEM, "out of memory");
+    q->config.restart = q->saved.restart;
+    q->config.restart_limit = q->saved.restart_limit;
+    next_start_list_changes(&q->config, &q->saved, q->pending, sizeof(q->pending));
+    return 0;
 }
 
 // ---- obstacles on this host ----
@@ -124,22 +114,27 @@ static void request_check_machine(const struct migration_request *q)
         request_report(q->obstacles, "a migration of this machine is under way");
 }
 
-static void request_note_plugged_disks(const struct migration_request *q)
+static void request_note_next_start(const struct migration_request *q)
 {
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(q->saved, "disks"), i, disk)
-        if (!next_start_find_disk(q->running, disk))
+    const struct machine_config *now = &q->config, *later = &q->saved;
+    for (unsigned i = 0; i < later->disk_count; i++)
+        if (!machine_config_find_path(now, later->disks[i].path))
             request_report(q->notes,
                            "'%s' is unplugged, so it stays on this host, and the machine won't get "
                            "it back at its next start",
-                           json_field_text(disk, "path"));
-    json_array_foreach (json_object_get(q->running, "disks"), i, disk)
-        if (q->saved && !next_start_find_disk(q->saved, disk))
+                           later->disks[i].path);
+    for (unsigned i = 0; *later->name && i < now->disk_count; i++)
+        if (!machine_config_find_path(later, now->disks[i].path))
             request_report(
                 q->notes,
-                "%s was plugged in only for this run, and becomes permanent on the target",
-                json_field_text(disk, "id"));
+                "disk%u was plugged in only for this run, and becomes permanent on the target",
+                now->disks[i].number);
+    // A kernel that has come with a migration has no path.
+    if (later->kernel && now->kernel && strcmp(later->kernel, now->kernel) != 0 &&
+        access(now->kernel, F_OK) == 0)
+        request_report(q->notes,
+                       "the machine takes its present kernel along, and '%s' stays on this host",
+                       later->kernel);
 }
 
 // ---- the preview ----
@@ -242,36 +237,37 @@ static bool request_keeps_path(const struct migration_request *q, const struct d
            (q->disks == MIGRATE_DISKS_SHARED && (disk->base || disk->read_only));
 }
 
-// An option that only changes a card's ports must not let the guest reach more than before.
-static void request_keep_rules(const struct migration_request *q, json_t *cards)
-{
-    json_t *card;
-    size_t i;
-    json_array_foreach (cards, i, card) {
-        const json_t *present =
-            json_list_find(json_object_get(q->running, "nets"), "id", json_field_text(card, "id"));
-        if (strcmp(json_field_text(card, "kind"), "user") == 0 && !json_object_get(card, "allow"))
-            json_object_set(card, "allow", json_object_get(present, "allow"));
-    }
-}
-
 // What the machine may use on the target: the same as here, unless an option says otherwise.
 static json_t *request_list_devices(const struct migration_request *q)
 {
     const struct machine_config *config = &q->config;
-    json_auto_t *changes = machine_config_to_json(q->changes);
-    json_t *disks = json_object_get(changes, "disks"), *nets = json_object_get(changes, "nets");
-    request_keep_rules(q, nets);
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (request_keeps_path(q, &config->disks[i]) &&
-            !machine_config_find_disk(q->changes, config->disks[i].number))
-            json_array_append_new(disks, disk_config_to_json(&config->disks[i]));
-    for (unsigned i = 0; i < config->net_count; i++)
-        if (config->nets[i].kind != NET_NONE &&
-            !machine_config_find_net(q->changes, config->nets[i].number))
-            json_array_append_new(nets, net_config_to_json(&config->nets[i]));
-    return json_pack("{s:O, s:O, s:O?}", "disks", disks, "nets", nets, "vsock",
-                     json_object_get(q->changes->vsock.socket ? changes : q->running, "vsock"));
+    auto_config struct machine_config devices = {0};
+    struct error ignored = {0};
+    int r = machine_config_copy(&devices, q->changes, &ignored);
+    if (!r && !devices.vsock.socket)
+        r = machine_config_take(&devices, config, CONFIG_VSOCK, &ignored);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (request_keeps_path(q, disk) && !machine_config_find_disk(&devices, disk->number))
+            r = machine_config_append_disk(&devices, disk, disk->number, &ignored);
+    }
+    for (unsigned i = 0; i < machine_config_card_count(config) && !r; i++) {
+        const struct net_config *card = &config->nets[i];
+        struct net_config *given = machine_config_find_net(&devices, card->number);
+        // An option that only changes a card's ports must not let the guest reach more than before.
+        if (given && given->kind == NET_USER && !given->allow)
+            r = machine_config_set_text(&given->allow, card->allow, &ignored);
+        // The options are obstacles if they leave no place for the card.
+        if (!given)
+            machine_config_append_net(&devices, card, card->number, &ignored);
+    }
+    return r ? NULL : machine_config_part_to_json(&devices, CONFIG_DEVICES | CONFIG_VSOCK);
+}
+
+// Returns NULL for a description that the machine doesn't have.
+static json_t *request_to_json(const struct machine_config *config)
+{
+    return *config->name ? machine_config_to_json(config) : NULL;
 }
 
 int migration_request_build(struct migration_request *q, struct error *err)
@@ -285,15 +281,16 @@ int migration_request_build(struct migration_request *q, struct error *err)
     q->obstacles = json_array();
     q->notes = json_array();
     request_check_machine(q);
-    request_note_plugged_disks(q);
-    if (q->running)
+    request_note_next_start(q);
+    if (*q->config.name)
         request_check_options(q);
-    q->details = json_pack("{s:O*, s:O*, s:o, s:s*}", "description", q->running, "next_start",
-                           q->saved, "devices", request_list_devices(q), "new_disks", q->new_disks);
+    q->details = json_pack("{s:o*, s:o*, s:o, s:s*}", "description", request_to_json(&q->config),
+                           "next_start", request_to_json(&q->saved), "devices",
+                           request_list_devices(q), "new_disks", q->new_disks);
     json_object_set_new(q->details, "login", login_export(directory));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));
-    if (q->running)
+    if (*q->config.name)
         json_object_set_new(q->details, "preview", request_make_preview(q));
     return q->details ? 0 : error_set(err, EILSEQ, "a path for the target isn't valid UTF-8");
 }
@@ -307,8 +304,8 @@ static bool request_is_outdated(const struct migration_request *q)
         .runtime_dir = q->runtime_dir, .name = q->name, .client = q->client, .changes = q->changes};
     if (migration_request_describe(&now, &(struct error){0}) != 0)
         return true;
-    return (q->running && !json_equal(now.running, q->running)) ||
-           (q->saved && !json_equal(now.saved, q->saved));
+    return (*q->config.name && machine_config_differences(&now.config, &q->config)) ||
+           (*q->saved.name && machine_config_differences(&now.saved, &q->saved));
 }
 
 static void request_check_answer(const struct migration_request *q, const json_t *answer)
@@ -365,8 +362,7 @@ void migration_request_free(struct migration_request *q)
     while (q->marked_count)
         close(q->marked[--q->marked_count]);
     machine_config_free(&q->config);
-    json_decref(q->running);
-    json_decref(q->saved);
+    machine_config_free(&q->saved);
     json_decref(q->details);
     json_decref(q->obstacles);
     json_decref(q->notes);

@@ -15,9 +15,9 @@ struct migration_request {
 
     struct machine_config config; // its name is empty if this host has no record of the machine
     struct unknown_devices unknown;
-    json_t *running, *saved; // `config` and the saved description; each may be NULL
-    char pending[200];       // the names of the settings that change with the next start
-    json_t *details;         // the request, without the certificates
+    struct machine_config saved; // its name is empty if the machine has no next start
+    char pending[200];           // the names of the settings that change with the next start
+    json_t *details;             // the request, without the certificates
     json_t *obstacles, *notes;
     int marked[MACHINE_DISKS_LIMIT]; // open files that the target can recognise
     unsigned marked_count;

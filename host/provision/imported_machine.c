@@ -55,31 +55,32 @@ static int imported_choose_boot(const struct new_machine *machine, struct machin
 }
 
 static int imported_apply_settings(struct new_machine *machine, struct machine_config *config,
-                                   json_t *settings, struct error *err)
+                                   const struct guest_hardware *hardware, struct error *err)
 {
     const struct new_machine_choices *chosen = &machine->chosen;
-    const json_t *agent = json_object_get(settings, "guest_agent");
     const struct {
-        const char *key;
+        enum config_member member;
         bool is_decided;
-    } members[] = {{"cpus", true},
-                   {"firmware", true},
-                   {"boot", true},
-                   {"memory", config->memory != 0},
-                   {"append", *config->append || !config->kernel},
-                   {"screen", config->screen || machine->options.no_screen},
-                   {"balloon", config->balloon || config->tuning.prealloc},
-                   {"debug_exit", config->debug_exit},
-                   {"cpu", chosen->cpu},
-                   {"on_reboot", chosen->on_reboot},
-                   {"on_triple_fault", chosen->on_triple_fault},
-                   {"on_panic", chosen->on_panic}};
+    } members[] = {{CONFIG_CPUS, true},
+                   {CONFIG_FIRMWARE, true},
+                   {CONFIG_BOOT, true},
+                   {CONFIG_MEMORY, config->memory != 0},
+                   {CONFIG_APPEND, *config->append || !config->kernel},
+                   {CONFIG_SCREEN, config->screen || machine->options.no_screen},
+                   {CONFIG_BALLOON, config->balloon || config->tuning.prealloc},
+                   {CONFIG_DEBUG_EXIT, config->debug_exit},
+                   {CONFIG_CPU_MODEL, chosen->cpu},
+                   {CONFIG_ON_REBOOT, chosen->on_reboot},
+                   {CONFIG_ON_TRIPLE_FAULT, chosen->on_triple_fault},
+                   {CONFIG_ON_PANIC, chosen->on_panic}};
+    config_members open = hardware->given;
     for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++)
         if (members[i].is_decided)
-            json_object_del(settings, members[i].key);
-    if ((agent || machine->from_export) && machine->options.agent == AGENT_AUTO)
-        machine->options.agent = json_is_true(agent) ? AGENT_ON : AGENT_OFF;
-    return machine_config_from_json(config, settings, ORIGIN_ARCHIVE, err);
+            open &= ~(config_members)members[i].member;
+    if ((hardware->given & CONFIG_GUEST_AGENT || machine->from_export) &&
+        machine->options.agent == AGENT_AUTO)
+        machine->options.agent = hardware->guest_agent ? AGENT_ON : AGENT_OFF;
+    return guest_hardware_apply(hardware, open, config, err);
 }
 
 // Keeps the imported MAC addresses. Duplicates are harmless, because each card has its own passt. A
@@ -115,7 +116,7 @@ int imported_machine_describe(struct new_machine *machine, struct machine_config
     if (!r)
         r = imported_choose_boot(machine, config, &hardware, err);
     if (!r)
-        r = imported_apply_settings(machine, config, hardware.settings, err);
+        r = imported_apply_settings(machine, config, &hardware, err);
     if (!config->cpus)
         config->cpus = cpus < MACHINE_CPUS_LIMIT ? (unsigned)cpus : MACHINE_CPUS_LIMIT;
     if (!config->memory)
@@ -221,7 +222,6 @@ int imported_machine_arrange_disks(const struct new_machine *machine, struct mac
         if (config->disks[i].number >= unused)
             unused = config->disks[i].number + 1;
     }
-    json_auto_t *boot = json_pack("{s:O*}", "boot", json_object_get(hardware.settings, "boot"));
-    r = config->boot_count ? 0 : machine_config_from_json(config, boot, ORIGIN_ARCHIVE, err);
+    r = config->boot_count ? 0 : guest_hardware_apply(&hardware, CONFIG_BOOT, config, err);
     return r ? r : machine_config_check(config, err);
 }

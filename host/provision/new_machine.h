@@ -36,16 +36,19 @@ struct new_machine_options {
 // `type` is the struct with the command's values, `config` its member of struct machine_config, and
 // `options` that of struct new_machine_options.
 #define OPTIONS_NEW_MACHINE(type, config, options)                                                 \
+    OPTIONS_LASTING(type, config, options), OPTIONS_FIRST_BOOT(type, options)
+#define OPTIONS_FIRST_BOOT(type, options)                                                          \
+    SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                      \
+                "size of the disk of a machine from an image (10G)"),                              \
+        OPTIONS_LOGIN(type, options.login)
+#define OPTIONS_LASTING(type, config, options)                                                     \
     MEMBER_CALL_OPTION(                                                                            \
         "publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish, type, options,  \
         "forward this port of the host to the guest, through --net user; can be repeated",         \
         .letter = 'p'),                                                                            \
-        SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                  \
-                    "size of the disk of a machine from an image (10G)"),                          \
         FLAG_OPTION("screen", type, config.screen,                                                 \
                     "add a screen, a keyboard and a pointer, for `ferry screen`, `screenshot` "    \
                     "and `type`"),                                                                 \
-        OPTIONS_LOGIN(type, options.login),                                                        \
         CHOICE_OPTION("firmware", "uefi|bios", firmware_names, type, config.firmware,              \
                       "the firmware for a machine without --kernel (detected: uefi if a disk can " \
                       "boot with UEFI)"),                                                          \

@@ -1,6 +1,8 @@
 // Changes a running domain, its saved description, or both.
 #include <errno.h>
+#include <sys/param.h>
 
+#include "devices/net/net_mac.h"
 #include "host/machines/device_calls.h"
 #include "libvirt/domains/definition.h"
 #include "libvirt/procedures.h"
@@ -21,46 +23,68 @@ static int change_choose(struct libvirt_call *call, const struct domain *domain)
 
 // ---- devices ----
 
+// Clients know a disk by its target, and a card by its MAC address.
 struct change_device {
-    const char *list, *key; // of a description, and what identifies the device there
-    json_t *object;
+
+    const struct disk_config *disk; // NULL for a card
+    const struct net_config *card;
+    const char *key;
+    char name[DOMAIN_TARGET_SIZE];
 };
 
-static struct change_device change_get_device(const struct domain_xml *xml)
+static struct change_device change_get_device(const struct domain_config *described)
 {
-    json_t *disk = json_array_get(json_object_get(xml->description, "disks"), 0);
-    json_t *card = json_array_get(json_object_get(xml->description, "nets"), 0);
-    return disk ? (struct change_device){"disks", "target", disk}
-                : (struct change_device){"nets", "mac", card};
+    struct change_device device = {.key = "mac"};
+    if (described->config.disk_count) {
+        device.disk = &described->config.disks[0];
+        device.key = "target";
+        memcpy(device.name, described->targets[device.disk->number], sizeof(device.name));
+    } else {
+        device.card = &described->config.nets[0];
+        net_mac_format(device.card->mac, device.name);
+    }
+    return device;
 }
 
-static json_t *change_find(const json_t *description, const struct change_device *device)
+// Finds the ID that the device has in a description, which may be NULL.
+static bool change_find(const struct domain_config *described, const struct change_device *device,
+                        char id[DEVICE_ID_SIZE])
 {
-    return json_list_find(json_object_get(description, device->list), device->key,
-                          json_field_text(device->object, device->key));
+    const struct disk_config *disk =
+        device->disk ? domain_find_target(described, device->name) : NULL;
+    const struct net_config *card =
+        device->card ? domain_find_card(described, device->card->mac) : NULL;
+    if (disk)
+        device_id_format("disk", disk->number, id);
+    if (card)
+        device_id_format("net", card->number, id);
+    return disk || card;
 }
 
-// Returns a checked copy of the description with the device, or NULL with a message.
-static json_t *change_add(struct libvirt_call *call, const json_t *description,
-                          const struct change_device *device)
+// Makes `next` a checked copy of the description with the device.
+static int change_add(struct libvirt_call *call, const struct domain_config *described,
+                      const struct change_device *device, struct domain_config *next)
 {
-    auto_config struct machine_config config = {0};
-    json_auto_t *next = json_deep_copy(description);
-    json_array_append(json_object_get(next, device->list), device->object);
-    int r = change_find(description, device)
-                ? libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s %s already exists", device->key,
-                               json_field_text(device->object, device->key))
-                : domain_parse_description(next, &config, call->err);
-    return r ? NULL : json_incref(next);
+    char id[DEVICE_ID_SIZE];
+    if (change_find(described, device, id))
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s %s already exists", device->key,
+                            device->name);
+    int r = domain_config_copy(next, described, call->err);
+    if (!r && device->disk) {
+        memcpy(next->targets[device->disk->number], device->name, DOMAIN_TARGET_SIZE);
+        r = machine_config_append_disk(&next->config, device->disk, device->disk->number,
+                                       call->err);
+    } else if (!r) {
+        r = machine_config_append_net(&next->config, device->card, device->card->number, call->err);
+    }
+    return r ? r : machine_config_check(&next->config, call->err);
 }
 
-static int change_plug(struct libvirt_call *call, const struct domain *domain, const json_t *added,
+static int change_plug(struct libvirt_call *call, const struct domain *domain,
                        struct machine_config *config)
 {
     json_auto_t *result = NULL;
-    int r = definition_parse_devices(domain, json_object_get(added, "disks"),
-                                     json_object_get(added, "nets"), config, call->err)
-                ?: definition_provide_networks(call, added);
+    int r = definition_provide_networks(call, config);
     if (r)
         return r;
     if (!config->disk_count)
@@ -75,62 +99,54 @@ static int change_plug(struct libvirt_call *call, const struct domain *domain, c
 static int change_attach(struct libvirt_call *call, struct domain *domain)
 {
     auto_domain_xml struct domain_xml xml = {0};
-    auto_config struct machine_config added = {0};
-    json_auto_t *running = NULL, *saved = NULL;
+    auto_domain_config struct domain_config added = {0}, running = {0}, saved = {0};
+    char id[DEVICE_ID_SIZE];
     if (change_choose(call, domain) ||
         domain_xml_read_device(call, call->arguments[1].text, &xml) ||
-        definition_complete_device(call, domain, xml.description))
+        definition_complete_device(call, domain, &xml, &added))
         return -EINVAL;
-    const struct change_device device = change_get_device(&xml);
-    if ((call->flags & DOMAIN_CONFIG && !(saved = change_add(call, domain->saved, &device))) ||
-        (call->flags & DOMAIN_LIVE && !(running = change_add(call, domain->running, &device))))
+    const struct change_device device = change_get_device(&added);
+    const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
+    if ((is_saved && change_add(call, domain->saved, &device, &saved)) ||
+        (is_live && change_add(call, domain->running, &device, &running)))
         return -EINVAL;
-    int r = running ? change_plug(call, domain, xml.description, &added) : 0;
+    int r = is_live ? change_plug(call, domain, &added.config) : 0;
     if (r || !domain->saved)
         return r;
-    if (saved)
-        r = definition_save(call, domain, saved);
+    if (is_saved)
+        r = definition_save(call, domain, &saved);
     else
-        r = domain_save_labels(call, domain, running)
-                ?: device_record_disks(call->runtime_dir, &added, call->err);
-    if (r && running)
-        device_call_remove(domain->client, json_field_text(device.object, "id"), true,
-                           DEVICE_REMOVE_NS, &(struct error){0});
+        r = domain_save_labels(call, domain, &running)
+                ?: device_record_disks(call->runtime_dir, &added.config, call->err);
+    if (r && is_live && change_find(&running, &device, id))
+        device_call_remove(domain->client, id, true, DEVICE_REMOVE_NS, &(struct error){0});
     return r;
-}
-
-static void change_remove_from(json_t *list, const json_t *value)
-{
-    for (size_t i = json_array_size(list); i-- > 0;)
-        if (json_equal(json_array_get(list, i), value))
-            json_array_remove(list, i);
 }
 
 static int change_detach(struct libvirt_call *call, struct domain *domain)
 {
     auto_domain_xml struct domain_xml xml = {0};
+    auto_domain_config struct domain_config next = {0};
+    char plugged[DEVICE_ID_SIZE], saved[DEVICE_ID_SIZE];
     int r =
         change_choose(call, domain) ?: domain_xml_read_device(call, call->arguments[1].text, &xml);
     if (r)
         return r;
-    const struct change_device device = change_get_device(&xml);
-    const json_t *plugged = change_find(domain->running, &device),
-                 *saved = change_find(domain->saved, &device);
-    if ((call->flags & DOMAIN_LIVE && !plugged) || (call->flags & DOMAIN_CONFIG && !saved))
+    const struct change_device device = change_get_device(&xml.described);
+    const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
+    if ((is_live && !change_find(domain->running, &device, plugged)) ||
+        (is_saved && !change_find(domain->saved, &device, saved)))
         return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device has the %s '%s'", device.key,
-                            json_field_text(device.object, device.key));
-    if (call->flags & DOMAIN_LIVE)
-        r = device_call_remove(domain->client, json_field_text(plugged, "id"), false,
-                               DEVICE_REMOVE_NS, call->err);
-    if (r)
+                            device.name);
+    if (is_live && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
         return error_prefix(call->err, "ferry device remove");
-    if (!(call->flags & DOMAIN_CONFIG))
+    if (!is_saved)
         return 0;
-    json_auto_t *next = json_deep_copy(domain->saved);
-    change_remove_from(json_object_get(next, device.list), saved);
-    change_remove_from(json_object_get(next, "boot"), json_object_get(saved, "id"));
-    r = definition_save(call, domain, next);
-    return r && call->flags & DOMAIN_LIVE
+    r = domain_config_copy(&next, domain->saved, call->err);
+    if (!r)
+        r = machine_config_remove_device(&next.config, saved, call->err)
+                ?: definition_save(call, domain, &next);
+    return r && is_live
                ? error_prefix(call->err,
                               "the device is unplugged, but will be back at the next start")
                : r;
@@ -146,14 +162,14 @@ static json_int_t change_to_bytes(uint64_t size, unsigned shift)
 
 static int change_resize_disk(struct libvirt_call *call, struct domain *domain)
 {
-    const json_t *disk = domain_find_disk(call, domain->running, call->arguments[1].text);
+    const struct disk_config *disk =
+        domain_find_disk(call, domain->running, call->arguments[1].text);
     const json_int_t size =
         change_to_bytes(call->arguments[2].number, call->flags & RESIZE_IN_BYTES ? 0 : 10);
-    return disk
-               ? domain_call(
-                     call, domain, "device.resize",
-                     json_pack("{s:s, s:I}", "id", json_field_text(disk, "id"), "size", size), NULL)
-               : -EINVAL;
+    return disk ? domain_call(call, domain, "device.resize",
+                              json_pack("{s:s, s:I}", "id", DISK_ID(disk->number), "size", size),
+                              NULL)
+                : -EINVAL;
 }
 
 static int change_memory(struct libvirt_call *call, struct domain *domain)
@@ -168,19 +184,22 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
                 : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", size), NULL);
     return r || !(call->flags & DOMAIN_CONFIG)
                ? r
-               : definition_change(call, domain, json_pack("{s:I}", "memory", size));
+               : definition_change(call, domain, &(struct machine_config){.memory = (uint64_t)size},
+                                   CONFIG_MEMORY);
 }
 
 static int change_cpus(struct libvirt_call *call, struct domain *domain)
 {
     const uint64_t count = call->arguments[1].number;
     int r = change_choose(call, domain);
-    if (!r && call->flags & DOMAIN_LIVE && count != json_field_number(domain->running, "cpus"))
+    if (!r && call->flags & DOMAIN_LIVE && count != domain->running->config.cpus)
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
                             "ferry has no hot plug of CPUs: use --config, and restart the domain");
     return r || !(call->flags & DOMAIN_CONFIG)
                ? r
-               : definition_change(call, domain, json_pack("{s:I}", "cpus", (json_int_t)count));
+               : definition_change(call, domain,
+                                   &(struct machine_config){.cpus = (unsigned)MIN(count, UINT_MAX)},
+                                   CONFIG_CPUS);
 }
 
 // ---- the title and the description ----

@@ -20,232 +20,321 @@
 // when the installer is removed.
 enum { LAST_SLOT = 30 };
 
-bool definition_has_own_variables(const json_t *description)
+bool definition_has_own_variables(const struct machine_config *config)
 {
-    return strcmp(basename(json_field_text(description, "firmware_vars")), VARIABLES_FILE) == 0;
+    return config->firmware_vars && strcmp(basename(config->firmware_vars), VARIABLES_FILE) == 0;
 }
 
 // ---- networks and volumes ----
 
-static int definition_match_bridge(const char *name, void *card)
+// Replaces the name of a bridge in the card by that of its network.
+static int definition_match_bridge(const char *name, void *opaque)
 {
+    struct net_config *card = opaque;
     struct network network;
     return network_read(&network, name, &(struct error){0}) == 0 &&
-           strcmp(network.bridge, json_field_text(card, "bridge")) == 0 &&
-           json_object_set_new(card, "network", json_string(name)) == 0;
+           strcmp(network.bridge, card->interface) == 0 &&
+           machine_config_set_text(&card->interface, name, NULL) == 0;
 }
 
 // ferry connects cards to a bridge of the host through a named network.
-static int definition_resolve_bridge(struct libvirt_call *call, json_t *card)
+static int definition_resolve_bridge(struct libvirt_call *call, struct net_config *card)
 {
-    const char *bridge = json_field_text(card, "bridge");
+    const char *bridge = card->interface;
     struct network network = {0};
     int r = network_list(definition_match_bridge, card, call->err);
+    if (r > 0)
+        return 0;
     if (r == 0 && !if_nametoindex(bridge))
         return error_set(call->err, ENODEV, "this host has no bridge '%.40s'", bridge);
     if (r == 0) {
         snprintf(network.bridge, sizeof(network.bridge), "%s", bridge);
         network_xml_derive_name(bridge, network.name);
-        json_object_set_new(card, "network", json_string(network.name));
         r = network_create(&network, call->err);
     }
     if (r < 0)
         return error_prefix(call->err,
                             "making a network for the bridge '%s' (ferry net create NAME --bridge)",
                             bridge);
-    json_object_del(card, "bridge");
-    return 0;
+    return machine_config_set_text(&card->interface, network.name, call->err);
 }
 
 // Replaces the names of volumes, networks and bridges.
-static int definition_resolve(struct libvirt_call *call, const json_t *description)
+static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
 {
-    json_t *device;
-    size_t i;
+    struct machine_config *config = &xml->described.config;
     char name[NETWORK_NAME_LIMIT + 1];
-    json_array_foreach (json_object_get(description, "nets"), i, device) {
-        if (*json_field_text(device, "network"))
-            json_object_set_new(
-                device, "network",
-                json_string(network_xml_derive_name(json_field_text(device, "network"), name)));
-        if (json_object_get(device, "bridge") && definition_resolve_bridge(call, device))
-            return -call->err->code;
+    int r = 0;
+    for (struct net_config *card = config->nets; card < config->nets + config->net_count && !r;
+         card++) {
+        if (card->interface && !*card->interface)
+            r = libvirt_fail(call, LIBVIRT_INVALID_XML,
+                             "an <interface> doesn't name its network, bridge, tap or socket");
+        else if (xml->is_bridge[card->number])
+            r = definition_resolve_bridge(call, card);
+        else if (card->kind == NET_NAMED)
+            r = machine_config_set_text(&card->interface,
+                                        network_xml_derive_name(card->interface, name), call->err);
     }
-    return storage_resolve_disks(call, json_object_get(description, "disks"));
+    return r ? r : storage_resolve_disks(call, config, xml->sources);
 }
 
-int definition_provide_networks(struct libvirt_call *call, const json_t *description)
+int definition_provide_network(struct libvirt_call *call, const struct net_config *card)
 {
-    return json_list_find(json_object_get(description, "nets"), "network", "default")
+    return card->kind == NET_NAMED && strcmp(card->interface, "default") == 0
                ? virtual_network_provide_default(call->err)
                : 0;
 }
 
-// ---- from XML to a description ----
-
-// Gives each device of `list` the further settings of the device of `old` with the same `key`.
-static void definition_inherit(const json_t *description, const json_t *old, const char *list,
-                               const char *key)
+int definition_provide_networks(struct libvirt_call *call, const struct machine_config *config)
 {
-    json_auto_t *unused = json_deep_copy(json_object_get(old, list));
-    json_t *device;
-    size_t i;
-    json_array_foreach (json_object_get(description, list), i, device) {
-        json_t *before = json_list_find(unused, key, json_field_text(device, key));
-        if (!before ||
-            strcmp(json_field_text(before, "kind"), json_field_text(device, "kind")) != 0)
-            continue;
-        json_object_del(before, "format");
-        if (!json_object_get(device, "format"))
-            json_object_del(before, "backing");
-        if (strcmp(json_field_text(before, "network"), json_field_text(device, "network")) != 0)
-            json_object_del(before, "ip");
-        json_object_update_missing(device, before);
-        json_object_del(before, key); // a read-only file can be attached twice
-    }
-}
-
-static bool definition_is_taken(const struct domain *domain, const json_t *description,
-                                const char *list, const char *key, const json_t *value)
-{
-    const json_t *const all[] = {description, domain->running, domain->saved}, *device;
-    size_t i;
-    for (size_t k = 0; k < sizeof(all) / sizeof(all[0]); k++)
-        json_array_foreach (json_object_get(all[k], list), i, device)
-            if (json_equal(json_object_get(device, key), value))
-                return true;
-    return false;
-}
-
-static void definition_number(const struct domain *domain, const json_t *description,
-                              const char *list, const char *prefix)
-{
-    json_t *device;
-    size_t i;
-    json_array_foreach (json_object_get(description, list), i, device) {
-        const bool is_cdrom = json_is_true(json_object_get(device, "cdrom"));
-        for (int n = 0; n < UINT8_MAX && !json_object_get(device, "id"); n++) {
-            json_auto_t *id = json_sprintf("%s%d", prefix, n);
-            if (!definition_is_taken(domain, description, list, "id", id))
-                json_object_set(device, "id", id);
-        }
-        for (int n = LAST_SLOT; is_cdrom && n && !json_object_get(device, "slot"); n--) {
-            json_auto_t *slot = json_integer(n);
-            if (!definition_is_taken(domain, description, list, "slot", slot))
-                json_object_set(device, "slot", slot);
-        }
-        json_object_del(device, "cdrom");
-    }
-}
-
-static void definition_order_boot(json_t *description)
-{
-    uint64_t orders[MACHINE_DISKS_LIMIT];
-    json_t *boot = json_array(), *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        const uint64_t order = json_field_number(disk, "boot_order");
-        size_t at = json_array_size(boot);
-        json_object_del(disk, "boot_order");
-        if (!order || *json_field_text(description, "kernel"))
-            continue;
-        for (; at && orders[at - 1] > order; at--)
-            orders[at] = orders[at - 1];
-        orders[at] = order;
-        json_array_insert(boot, at, json_object_get(disk, "id"));
-    }
-    json_object_set_new(description, "boot", boot);
-}
-
-int definition_parse_devices(const struct domain *domain, const json_t *disks, const json_t *cards,
-                             struct machine_config *config, struct error *err)
-{
-    json_auto_t *description = json_pack("{s:s, s:s, s:O*, s:O*}", "name", domain->machine,
-                                         "firmware", "bios", "disks", disks, "nets", cards);
-    return domain_parse_description(description, config, err);
-}
-
-// Gives the new disks their identities, and the new cards their addresses.
-static int definition_identify(struct libvirt_call *call, const struct domain *domain,
-                               const json_t *description)
-{
-    const json_t *disks = json_object_get(description, "disks"),
-                 *cards = json_object_get(description, "nets");
-    auto_config struct machine_config config = {0};
-    char root[PATH_MAX], mac[NET_MAC_TEXT_SIZE];
-    json_t *device;
-    size_t i;
-    if (definition_parse_devices(domain, disks, cards, &config, call->err) ||
-        machine_config_add_macs(&config, call->err) ||
-        saved_machine_root(call->runtime_dir, root, call->err) ||
-        inventory_identify(root, domain->machine, &config, call->err))
-        return -call->err->code;
-    json_array_foreach (disks, i, device) {
-        const json_t *plugged = json_list_find(json_object_get(domain->running, "disks"), "path",
-                                               json_field_text(device, "path"));
-        if (json_object_get(plugged, "uuid"))
-            disk_identity_from_json(&config.disks[i].identity, plugged, NULL);
-        if (!json_object_get(device, "uuid"))
-            disk_identity_to_json(&config.disks[i].identity, device);
-    }
-    json_array_foreach (cards, i, device)
-        json_object_set_new(device, "mac", json_string(net_mac_format(config.nets[i].mac, mac)));
-    return 0;
-}
-
-static int definition_complete(struct libvirt_call *call, const struct domain *domain,
-                               json_t *description)
-{
-    definition_number(domain, description, "disks", "disk");
-    definition_number(domain, description, "nets", "net");
-    definition_order_boot(description);
-    return storage_complete_disks(call, json_object_get(description, "disks"))
-               ?: definition_identify(call, domain, description);
-}
-
-int definition_complete_device(struct libvirt_call *call, const struct domain *domain,
-                               json_t *description)
-{
-    return definition_resolve(call, description) ?: definition_complete(call, domain, description);
-}
-
-static int definition_complete_firmware(struct libvirt_call *call, const struct domain *domain,
-                                        json_t *description)
-{
-    const char *firmware = json_field_text(description, "firmware");
-    const char *kept = json_field_text(domain->saved, "firmware_vars");
-    char path[PATH_MAX];
-    if (strcmp(firmware, "uefi") != 0 || *json_field_text(description, "firmware_vars"))
-        return 0;
-    int r = saved_machine_path(call->runtime_dir, domain->machine, VARIABLES_FILE, path, call->err);
-    if (!r)
-        json_object_set_new(description, "firmware_vars", json_string(*kept ? kept : path));
+    int r = 0;
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        r = definition_provide_network(call, &config->nets[i]);
     return r;
 }
 
-json_t *definition_merge(struct libvirt_call *call, const struct domain *domain,
-                         const struct domain_xml *xml)
+// ---- from XML to a description ----
+
+// The devices of `xml` on their way into `result`, which has them in the same order.
+struct merging {
+    struct libvirt_call *call;
+    const struct domain *domain;
+    const struct domain_xml *xml;
+    struct domain_config *result;
+    unsigned known_backing; // one bit for each disk that has kept its backing files
+};
+
+static int definition_inherit_disk(struct disk_config *disk, const struct disk_config *before,
+                                   struct error *err)
 {
-    json_t *description = xml->description;
-    char uuid[UUID_TEXT_SIZE];
+    disk->number = before->number;
+    disk->slot = before->slot;
+    disk->identity = before->identity;
+    disk->size = before->size;
+    disk->no_links = before->no_links;
+    disk->sector_size = disk->sector_size ?: before->sector_size;
+    disk->limits = before->limits;
+    disk->reconnect_delay = before->reconnect_delay;
+    const bool keeps_backing = disk->is_qcow2 && !disk->backing[0];
+    int r = machine_config_set_text(&disk->base, before->base, err);
+    for (unsigned i = 0; keeps_backing && i < DISK_BACKING_LIMIT && before->backing[i] && !r; i++)
+        r = disk_config_allow_backing(disk, before->backing[i], err);
+    return r;
+}
+
+// Gives each disk the further settings of the saved disk with the same path.
+static int definition_inherit_disks(struct merging *m, const struct machine_config *old)
+{
+    struct machine_config *config = &m->result->config;
+    unsigned used = 0; // a read-only file can be attached twice
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        unsigned k = 0;
+        while (k < old->disk_count &&
+               (used >> k & 1 || strcmp(old->disks[k].path, config->disks[i].path) != 0))
+            k++;
+        if (k == old->disk_count)
+            continue;
+        used |= 1u << k;
+        m->known_backing |= (unsigned)old->disks[k].is_qcow2 << i;
+        if (definition_inherit_disk(&config->disks[i], &old->disks[k], m->call->err) != 0)
+            return -ENOMEM;
+    }
+    return 0;
+}
+
+// Gives a card the further settings of the saved card with the same MAC address and kind.
+static int definition_inherit_card(const struct merging *m, struct net_config *card)
+{
+    const struct net_config *before = domain_find_card(m->domain->saved, card->mac);
+    if (!before || before->kind != card->kind)
+        return 0;
+    card->number = before->number;
+    card->slot = before->slot;
+    card->queues = before->queues;
+    card->listens = before->listens;
+    card->limits = before->limits;
+    card->rules = before->rules;
+    if (card->kind == NET_NAMED && strcmp(card->interface, before->interface) != 0)
+        card->rules.address = 0;
+    return machine_config_set_text(&card->forwards, before->forwards, m->call->err)
+               ?: machine_config_set_text(&card->allow, before->allow, m->call->err);
+}
+
+static int definition_inherit(struct merging *m)
+{
+    const struct machine_config *old = &m->domain->saved->config;
+    struct machine_config *config = &m->result->config;
+    int r = definition_inherit_disks(m, old);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        r = definition_inherit_card(m, &config->nets[i]);
+    for (unsigned i = 0; i < config->share_count; i++)
+        for (unsigned k = 0; k < old->share_count && !r; k++)
+            if (strcmp(config->shares[i].tag, old->shares[k].tag) == 0)
+                r = machine_config_set_text(&config->shares[i].mount, old->shares[k].mount,
+                                            m->call->err);
+    return r;
+}
+
+enum taken { TAKEN_DISK_NUMBER, TAKEN_CARD_NUMBER, TAKEN_DISK_SLOT };
+
+// Whether a device has this number or slot in one of the domain's descriptions.
+static bool definition_is_taken(const struct merging *m, enum taken what, unsigned value)
+{
+    const struct domain_config *const all[] = {m->result, m->domain->running, m->domain->saved};
+    for (size_t k = 0; k < sizeof(all) / sizeof(all[0]); k++) {
+        const struct machine_config *config = all[k] ? &all[k]->config : NULL;
+        if ((what == TAKEN_DISK_NUMBER && machine_config_find_disk(config, value)) ||
+            (what == TAKEN_CARD_NUMBER && machine_config_find_net(config, value)))
+            return true;
+        for (unsigned i = 0; what == TAKEN_DISK_SLOT && config && i < config->disk_count; i++)
+            if (config->disks[i].slot == value)
+                return true;
+    }
+    return false;
+}
+
+static unsigned definition_free_number(const struct merging *m, enum taken what)
+{
+    unsigned number = 0;
+    while (definition_is_taken(m, what, number))
+        number++;
+    return number;
+}
+
+// Numbers the new devices, and gives the disks their targets.
+static void definition_number(const struct merging *m)
+{
+    struct machine_config *config = &m->result->config;
+    memset(m->result->targets, 0, sizeof(m->result->targets));
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        const unsigned in_xml = m->xml->described.config.disks[i].number;
+        if (disk->number == DEVICE_NUMBER_ANY)
+            disk->number = definition_free_number(m, TAKEN_DISK_NUMBER);
+        memcpy(m->result->targets[disk->number], m->xml->described.targets[in_xml],
+               DOMAIN_TARGET_SIZE);
+        for (unsigned slot = LAST_SLOT; m->xml->is_cdrom[in_xml] && slot && !disk->slot; slot--)
+            if (!definition_is_taken(m, TAKEN_DISK_SLOT, slot))
+                disk->slot = slot;
+    }
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].number == DEVICE_NUMBER_ANY)
+            config->nets[i].number = definition_free_number(m, TAKEN_CARD_NUMBER);
+}
+
+static void definition_order_boot(const struct merging *m)
+{
+    struct machine_config *config = &m->result->config;
+    uint64_t orders[MACHINE_DISKS_LIMIT];
+    config->boot_count = 0;
+    for (unsigned i = 0; i < config->disk_count && !config->kernel; i++) {
+        const uint64_t order = m->xml->boot_orders[m->xml->described.config.disks[i].number];
+        if (!order)
+            continue;
+        unsigned at = config->boot_count++;
+        for (; at && orders[at - 1] > order; at--) {
+            orders[at] = orders[at - 1];
+            config->boot[at] = config->boot[at - 1];
+        }
+        orders[at] = order;
+        config->boot[at] = config->disks[i].number;
+    }
+}
+
+// Replaces `config`, which may be zeroed, by a machine without devices that passes all checks.
+static int definition_begin_devices(const struct domain *domain, struct machine_config *config,
+                                    struct error *err)
+{
+    int r = machine_config_reset(config, CONFIG_ALL, err);
+    memcpy(config->name, domain->machine, sizeof(config->name));
+    config->firmware = FIRMWARE_BIOS;
+    return r;
+}
+
+// Gives the new disks their identities, and the new cards their addresses.
+static int definition_identify(const struct merging *m)
+{
+    struct machine_config *config = &m->result->config;
+    const struct machine_config *running = m->domain->running ? &m->domain->running->config : NULL;
+    auto_config struct machine_config devices = {0};
+    struct error *err = m->call->err;
+    char root[PATH_MAX];
+    if (machine_config_add_macs(config, err) ||
+        definition_begin_devices(m->domain, &devices, err) ||
+        machine_config_take(&devices, config, CONFIG_DEVICES, err) ||
+        machine_config_check(&devices, err) ||
+        saved_machine_root(m->call->runtime_dir, root, err) ||
+        inventory_identify(root, m->domain->machine, &devices, err))
+        return -err->code;
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        struct disk_config *disk = &config->disks[i];
+        const struct disk_config *plugged = machine_config_find_path(running, disk->path);
+        if (!disk_identity_is_set(&disk->identity))
+            disk->identity = plugged && disk_identity_is_set(&plugged->identity)
+                                 ? plugged->identity
+                                 : devices.disks[i].identity;
+    }
+    return 0;
+}
+
+// Gives `result` these members of the XML, with complete devices.
+static int definition_complete(struct libvirt_call *call, const struct domain *domain,
+                               struct domain_xml *xml, config_members members,
+                               struct domain_config *result)
+{
+    struct merging m = {.call = call, .domain = domain, .xml = xml, .result = result};
+    struct machine_config *config = &result->config;
+    if (definition_resolve(call, xml) ||
+        machine_config_take(config, &xml->described.config, members, call->err))
+        return -EINVAL;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].number = DEVICE_NUMBER_ANY;
+    for (unsigned i = 0; i < config->net_count; i++)
+        config->nets[i].number = DEVICE_NUMBER_ANY;
+    if (members == DOMAIN_XML_MEMBERS && domain->saved && definition_inherit(&m))
+        return -ENOMEM;
+    definition_number(&m);
+    definition_order_boot(&m);
+    return storage_complete_disks(call, config, m.known_backing) ?: definition_identify(&m);
+}
+
+int definition_complete_device(struct libvirt_call *call, const struct domain *domain,
+                               struct domain_xml *xml, struct domain_config *added)
+{
+    return definition_begin_devices(domain, &added->config, call->err)
+               ?: definition_complete(call, domain, xml, CONFIG_DEVICES, added);
+}
+
+static int definition_complete_firmware(struct libvirt_call *call, const struct domain *domain,
+                                        struct machine_config *config)
+{
+    const char *kept = domain->saved ? domain->saved->config.firmware_vars : NULL;
+    char path[PATH_MAX];
+    if (config->firmware != FIRMWARE_UEFI || config->firmware_vars)
+        return 0;
+    return saved_machine_path(call->runtime_dir, domain->machine, VARIABLES_FILE, path, call->err)
+               ?: machine_config_set_text(&config->firmware_vars, kept ? kept : path, call->err);
+}
+
+int definition_merge(struct libvirt_call *call, const struct domain *domain, struct domain_xml *xml,
+                     struct domain_config *merged)
+{
+    struct machine_config *config = &merged->config;
     struct cpu_model model;
-    if (cpu_model_parse(json_field_text(description, "cpu"), &model, call->err) ||
-        definition_resolve(call, description))
-        return NULL;
-    definition_inherit(description, domain->saved, "disks", "path");
-    definition_inherit(description, domain->saved, "nets", "mac");
-    definition_inherit(description, domain->saved, "shares", "tag");
-    if (definition_complete(call, domain, description) ||
-        definition_complete_firmware(call, domain, description))
-        return NULL;
-    json_auto_t *old =
-        domain->saved ? json_copy(domain->saved)
-                      : json_pack("{s:s, s:s, s:s}", "name", domain->machine, "uuid",
-                                  uuid_format(&domain->uuid, uuid), "on_triple_fault", "reset");
-    json_object_update_missing(description, old);
+    if (domain->saved ? domain_config_copy(merged, domain->saved, call->err)
+                      : definition_begin_devices(domain, config, call->err))
+        return -ENOMEM;
+    config->uuid = domain->uuid;
+    if (!domain->saved)
+        config->on_triple_fault = ON_TRIPLE_FAULT_RESET;
+    if (cpu_model_parse(xml->described.config.cpu_model, &model, call->err) ||
+        definition_complete(call, domain, xml, DOMAIN_XML_MEMBERS, merged) ||
+        definition_complete_firmware(call, domain, config))
+        return -EINVAL;
     for (const char *line = xml->dropped, *end; (end = strchr(line, '\n')); line = end + 1)
         log_info("%s: dropped: %.*s", domain->machine, (int)(end - line), line);
-    return json_incref(description);
+    return machine_config_check(config, call->err);
 }
 
 // ---- saving ----
@@ -253,42 +342,41 @@ json_t *definition_merge(struct libvirt_call *call, const struct domain *domain,
 struct definition_edit {
     struct libvirt_call *call;
     const struct domain *domain;
-    const json_t *description;
+    const struct domain_config *described;
     struct machine_config added; // the new disks
 };
 
 static int definition_replace(struct machine_config *config, void *opaque, struct error *err)
 {
     const struct definition_edit *edit = opaque;
-    json_auto_t *current = domain_describe(config, edit->domain->labels);
-    if (!json_equal(current, edit->domain->saved))
+    auto_domain_config struct domain_config current = {0};
+    if (domain_describe(&current, config, edit->domain->labels, err) != 0)
+        return -ENOMEM;
+    if (machine_config_differences(&current.config, &edit->domain->saved->config))
         return error_set(err, EBUSY, "another command has just changed '%s': try again",
                          config->name);
-    int r = domain_parse_description(edit->description, config, err);
+    int r = machine_config_copy(config, &edit->described->config, err);
     if (!r)
-        r = domain_save_labels(edit->call, edit->domain, edit->description);
+        r = domain_save_labels(edit->call, edit->domain, edit->described);
     return r ? r : device_record_disks(edit->call->runtime_dir, &edit->added, err);
 }
 
 static int definition_save_existing(struct libvirt_call *call, const struct domain *domain,
-                                    const json_t *description)
+                                    const struct domain_config *described)
 {
     const struct snapshot_home *home = SNAPSHOTS_OF(call->runtime_dir, domain->machine);
-    struct definition_edit edit = {.call = call, .domain = domain, .description = description};
+    struct definition_edit edit = {.call = call, .domain = domain, .described = described};
     auto_config struct machine_config config = {0};
-    json_auto_t *added = json_array();
-    json_t *disk;
-    size_t i;
     if (domain->client && machine_client_is_migrating(domain->client))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
                             "the domain is migrating: change it afterwards");
-    json_array_foreach (json_object_get(description, "disks"), i, disk)
-        if (!json_list_find(json_object_get(domain->saved, "disks"), "path",
-                            json_field_text(disk, "path")))
-            json_array_append(added, disk);
-    int r = machine_config_init(&config)
-                ? error_set(call->err, ENOMEM, "out of memory")
-                : definition_parse_devices(domain, added, NULL, &edit.added, call->err);
+    int r = machine_config_reset(&config, CONFIG_ALL, call->err)
+                ?: definition_begin_devices(domain, &edit.added, call->err);
+    for (unsigned i = 0; i < described->config.disk_count && !r; i++) {
+        const struct disk_config *disk = &described->config.disks[i];
+        if (!machine_config_find_path(&domain->saved->config, disk->path))
+            r = machine_config_append_disk(&edit.added, disk, disk->number, call->err);
+    }
     if (!r) // completing an interrupted restore later would undo this change
         r = snapshot_restore_recover(home, call->err);
     if (!r && edit.added.disk_count)
@@ -301,12 +389,8 @@ static int definition_save_existing(struct libvirt_call *call, const struct doma
 }
 
 static int definition_save_new(struct libvirt_call *call, const struct domain *domain,
-                               const json_t *description)
+                               const struct domain_config *described)
 {
-    auto_config struct machine_config config = {0};
-    int r = domain_parse_description(description, &config, call->err);
-    if (r)
-        return r;
     if (saved_machine_has_directory(call->runtime_dir, domain->machine) ||
         runtime_dir_is_alive(call->dir, domain->machine) == 1)
         return error_set(call->err, EEXIST,
@@ -316,12 +400,12 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
     if (record < 0)
         return record;
     const bool is_ours = !saved_machine_exists(call->runtime_dir, domain->machine);
-    r = is_ours
-            ? migration_record_write(record, SAVED_AT_HOME, NULL, call->err)
-            : error_set(call->err, EEXIST, "another command has just made '%s'", domain->machine);
+    int r = is_ours ? migration_record_write(record, SAVED_AT_HOME, NULL, call->err)
+                    : error_set(call->err, EEXIST, "another command has just made '%s'",
+                                domain->machine);
     if (!r)
-        r = domain_save_labels(call, domain, description)
-                ?: saved_machine_write(call->runtime_dir, &config, call->err);
+        r = domain_save_labels(call, domain, described)
+                ?: saved_machine_write(call->runtime_dir, &described->config, call->err);
     close(record);
     if (r && is_ours)
         saved_machine_remove(call->runtime_dir, domain->machine, &(struct error){0});
@@ -329,18 +413,25 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
 }
 
 int definition_save(struct libvirt_call *call, const struct domain *domain,
-                    const json_t *description)
+                    const struct domain_config *described)
 {
-    return (domain->saved ? definition_save_existing : definition_save_new)(call, domain,
-                                                                            description);
+    int r = machine_config_check(&described->config, call->err);
+    if (r)
+        return r;
+    return domain->saved ? definition_save_existing(call, domain, described)
+                         : definition_save_new(call, domain, described);
 }
 
-int definition_change(struct libvirt_call *call, const struct domain *domain, json_t *changes)
+int definition_change(struct libvirt_call *call, const struct domain *domain,
+                      const struct machine_config *changes, config_members members)
 {
-    json_auto_t *description = json_copy(domain->saved);
-    if (json_object_update_new(description, changes) != 0 || !domain->is_persistent)
+    auto_domain_config struct domain_config next = {0};
+    if (!domain->saved || !domain->is_persistent)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the domain is transient: define it first");
-    return definition_save(call, domain, description);
+    if (domain_config_copy(&next, domain->saved, call->err) ||
+        machine_config_take(&next.config, changes, members, call->err))
+        return -ENOMEM;
+    return definition_save(call, domain, &next);
 }
 
 // ---- removal ----
@@ -386,7 +477,8 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
 static int definition_make_transient(struct libvirt_call *call, const struct domain *domain)
 {
     transient_set(domain, true);
-    int r = definition_change(call, domain, json_pack("{s:s}", "restart", "no"));
+    int r = definition_change(call, domain, &(struct machine_config){.restart = RESTART_NO},
+                              CONFIG_RESTART);
     if (!r)
         transient_await_end(call, domain->machine);
     return r;

@@ -39,96 +39,101 @@ void domain_derive_name(const char *name, bool allows_dots, char out[NAME_LIMIT 
 
 // ---- descriptions ----
 
-// Returns the first free name from the disk's number on: vda, ..., vdz, vdaa.
-static json_t *domain_choose_target(const json_t *disks, unsigned number)
+const struct disk_config *domain_find_target(const struct domain_config *described,
+                                             const char *target)
 {
-    for (;; number++) {
+    for (unsigned i = 0; described && i < described->config.disk_count; i++)
+        if (strcmp(described->targets[described->config.disks[i].number], target) == 0)
+            return &described->config.disks[i];
+    return NULL;
+}
+
+// Gives a disk this target, unless it has one, or another disk has this one.
+static void domain_offer_target(struct domain_config *described, const struct disk_config *disk,
+                                const char *target)
+{
+    char *own = described->targets[disk->number];
+    if (!*own && *target && strlen(target) < DOMAIN_TARGET_SIZE &&
+        !domain_find_target(described, target))
+        strcpy(own, target);
+}
+
+// Chooses the first free name from the disk's number on: vda, ..., vdz, vdaa.
+static void domain_choose_target(struct domain_config *described, const struct disk_config *disk)
+{
+    for (unsigned number = disk->number; !*described->targets[disk->number]; number++) {
         const char first[] = {(char)(number < LETTERS ? 0 : 'a' + number / LETTERS - 1), 0};
         char target[DOMAIN_TARGET_SIZE];
         snprintf(target, sizeof(target), "vd%s%c", first, 'a' + number % LETTERS);
-        if (!json_list_find(disks, "target", target))
-            return json_string(target);
+        domain_offer_target(described, disk, target);
     }
 }
 
-// The ID counts for a disk that has got a new UUID, as from `ferry disk convert`.
-static const char *const target_keys[] = {"uuid", "id", NULL};
-
-static void domain_recall_targets(const json_t *disks, const json_t *targets, const char *key)
+int domain_describe(struct domain_config *described, const struct machine_config *config,
+                    const json_t *labels, struct error *err)
 {
-    json_t *disk;
-    size_t i;
-    json_array_foreach (disks, i, disk) {
-        const char *target = json_field_text(targets, json_field_text(disk, key));
-        if (*target && !json_object_get(disk, "target") && !json_list_find(disks, "target", target))
-            json_object_set_new(disk, "target", json_string(target));
-    }
+    const json_t *targets = json_object_get(labels, "targets");
+    struct machine_config *own = &described->config;
+    char uuid[UUID_TEXT_SIZE];
+    memset(described->targets, 0, sizeof(described->targets));
+    int r = machine_config_copy(own, config, err);
+    if (r)
+        return r;
+    const struct disk_config *end = own->disks + own->disk_count;
+    for (const struct disk_config *disk = own->disks; disk < end; disk++)
+        domain_offer_target(described, disk,
+                            json_field_text(targets, uuid_format(&disk->identity.uuid, uuid)));
+    // The ID counts for a disk that has got a new UUID, as from `ferry disk convert`.
+    for (const struct disk_config *disk = own->disks; disk < end; disk++)
+        domain_offer_target(described, disk, json_field_text(targets, DISK_ID(disk->number)));
+    for (const struct disk_config *disk = own->disks; disk < end; disk++)
+        domain_choose_target(described, disk);
+    if (own->net_count && !machine_config_card_count(own))
+        machine_config_remove_net(own, 0);
+    for (unsigned i = 0; i < own->net_count; i++)
+        machine_config_net_mac(config, i, own->nets[i].mac);
+    return 0;
 }
 
-json_t *domain_describe(const struct machine_config *config, const json_t *labels)
+int domain_config_copy(struct domain_config *described, const struct domain_config *from,
+                       struct error *err)
 {
-    json_t *description = machine_config_to_json(config), *device;
-    json_t *disks = json_object_get(description, "disks"),
-           *cards = json_object_get(description, "nets");
-    size_t i;
-    for (const char *const *key = target_keys; *key; key++)
-        domain_recall_targets(disks, json_object_get(labels, "targets"), *key);
-    json_array_foreach (disks, i, device)
-        if (!json_object_get(device, "target"))
-            json_object_set_new(device, "target",
-                                domain_choose_target(disks, config->disks[i].number));
-    if (json_list_find(cards, "kind", "none"))
-        json_array_clear(cards);
-    json_array_foreach (cards, i, device) {
-        char text[NET_MAC_TEXT_SIZE];
-        uint8_t mac[6];
-        machine_config_net_mac(config, (unsigned)i, mac);
-        json_object_set_new(device, "mac", json_string(net_mac_format(mac, text)));
-    }
-    return description;
+    memcpy(described->targets, from->targets, sizeof(described->targets));
+    return machine_config_copy(&described->config, &from->config, err);
 }
 
-int domain_parse_description(const json_t *description, struct machine_config *config,
-                             struct error *err)
-{
-    json_auto_t *plain = json_deep_copy(description);
-    json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(plain, "disks"), i, disk)
-        json_object_del(disk, "target");
-    machine_config_free(config);
-    if (machine_config_init(config) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    return machine_config_from_json(config, plain, ORIGIN_USER, err)
-               ?: machine_config_check(config, err);
-}
-
-json_t *domain_description(const struct domain *domain, bool wants_saved)
+struct domain_config *domain_description(const struct domain *domain, bool wants_saved)
 {
     return domain->saved && (wants_saved || !domain->running) ? domain->saved : domain->running;
 }
 
-json_t *domain_find_disk(struct libvirt_call *call, const json_t *description, const char *name)
+const struct disk_config *domain_find_disk(struct libvirt_call *call,
+                                           const struct domain_config *described, const char *name)
 {
-    const json_t *disks = json_object_get(description, "disks");
-    json_t *disk = json_list_find(disks, "target", name) ?: json_list_find(disks, "path", name);
+    const struct disk_config *disk =
+        domain_find_target(described, name) ?: machine_config_find_path(&described->config, name);
     if (!disk)
         libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the domain has no disk '%s'", name);
     return disk;
 }
 
-const char *domain_card_target(const json_t *card)
+const struct net_config *domain_find_card(const struct domain_config *described,
+                                          const uint8_t mac[6])
 {
-    return json_field_text(card, json_object_get(card, "interface") ? "interface" : "id");
+    for (unsigned i = 0; described && i < described->config.net_count; i++)
+        if (memcmp(described->config.nets[i].mac, mac, 6) == 0)
+            return &described->config.nets[i];
+    return NULL;
+}
+
+const char *domain_card_target(const struct net_config *card, char buffer[DEVICE_ID_SIZE])
+{
+    return card->kind == NET_TAP ? card->interface : device_id_format("net", card->number, buffer);
 }
 
 bool domain_has_autostart(const struct domain *domain)
 {
-    enum restart_policy policy;
-    unsigned limit;
-    return machine_config_parse_restart(json_field_text(domain->saved, "restart"), &policy, &limit,
-                                        NULL) == 0 &&
-           restart_policy_follows_boot(policy);
+    return domain->saved && restart_policy_follows_boot(domain->saved->config.restart);
 }
 
 // ---- labels ----
@@ -146,18 +151,20 @@ json_t *domain_read_labels(const char *runtime_dir, const char *machine, const s
 }
 
 int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
-                       const json_t *description)
+                       const struct domain_config *described)
 {
     char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
     json_auto_t *news = json_pack("{s:s, s:s, s:{}}", "uuid", uuid_format(&domain->uuid, uuid),
                                   "name", domain->name, "targets");
-    const json_t *disk;
-    size_t i;
-    json_array_foreach (json_object_get(description, "disks"), i, disk)
-        for (const char *const *key = target_keys; *key; key++)
-            if (json_object_get(disk, *key))
-                json_object_set(json_object_get(news, "targets"), json_field_text(disk, *key),
-                                json_object_get(disk, "target"));
+    json_t *targets = json_object_get(news, "targets");
+    for (unsigned i = 0; described && i < described->config.disk_count; i++) {
+        const struct disk_config *disk = &described->config.disks[i];
+        const char *target = described->targets[disk->number];
+        if (disk_identity_is_set(&disk->identity))
+            json_object_set_new(targets, uuid_format(&disk->identity.uuid, uuid),
+                                json_string(target));
+        json_object_set_new(targets, DISK_ID(disk->number), json_string(target));
+    }
     int r = saved_machine_path(call->runtime_dir, domain->machine, NULL, directory, call->err);
     if (r)
         return r;
@@ -237,6 +244,28 @@ static void domain_choose_name(struct domain *domain)
                                                      : domain->machine);
 }
 
+// Sets *described to a new description, unless that fails.
+static int domain_keep(struct domain_config **described, const struct machine_config *config,
+                       const json_t *labels, struct error *err)
+{
+    auto_free struct domain_config *made = calloc(1, sizeof(*made));
+    int r =
+        made ? domain_describe(made, config, labels, err) : error_set(err, ENOMEM, "out of memory");
+    if (r)
+        return r;
+    *described = made;
+    made = NULL;
+    return 0;
+}
+
+static void domain_drop(struct domain_config **described)
+{
+    if (*described)
+        domain_config_free(*described);
+    free(*described);
+    *described = NULL;
+}
+
 static int domain_read(struct libvirt_call *call, struct domain *domain)
 {
     auto_config struct machine_config running = {0}, saved = {0};
@@ -248,10 +277,12 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
         return r;
     domain->uuid = domain->client ? running.uuid : saved.uuid;
     domain->labels = domain_read_labels(call->runtime_dir, domain->machine, &domain->uuid);
-    if (!r && uuid_equal(&saved.uuid, &domain->uuid))
-        domain->saved = domain_describe(&saved, domain->labels);
-    if (domain->id >= 0)
-        domain->running = domain_describe(domain->client ? &running : &saved, domain->labels);
+    if (!r && uuid_equal(&saved.uuid, &domain->uuid) &&
+        domain_keep(&domain->saved, &saved, domain->labels, call->err))
+        return -ENOMEM;
+    if (domain->id >= 0 && domain_keep(&domain->running, domain->client ? &running : &saved,
+                                       domain->labels, call->err))
+        return -ENOMEM;
     domain->is_persistent = domain->saved && !saved.temporary && !transient_is_set(domain->labels);
     domain_choose_name(domain);
     *call->err = (struct error){0};
@@ -262,8 +293,8 @@ static void domain_forget(struct domain *domain)
 {
     control_client_close(domain->client);
     domain->client = NULL;
-    json_decrefp(&domain->running);
-    json_decrefp(&domain->saved);
+    domain_drop(&domain->running);
+    domain_drop(&domain->saved);
     json_decrefp(&domain->labels);
     json_decrefp(&domain->summary);
 }

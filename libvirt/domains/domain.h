@@ -7,9 +7,22 @@
 #include "libvirt/rpc/call.h"
 #include "vmm/config/machine_config.h"
 
-enum { DOMAIN_NAME_SIZE = 200, DOMAIN_TARGET_SIZE = 24 };
+enum { DOMAIN_NAME_SIZE = 200, DOMAIN_TARGET_SIZE = 24, DOMAIN_DISK_NUMBERS = 100 };
 enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which description a call means
 enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_SHUT_OFF = 5 };
+
+// A description as clients see it: each disk has a target, such as "vda", each card has its MAC
+// address, and the network "none" is left out. Initialise with {0}.
+struct domain_config {
+    struct machine_config config;
+    char targets[DOMAIN_DISK_NUMBERS][DOMAIN_TARGET_SIZE]; // by the numbers of the disks
+};
+
+static inline void domain_config_free(struct domain_config *described)
+{
+    machine_config_free(&described->config);
+}
+#define auto_domain_config __attribute__((cleanup(domain_config_free)))
 
 // Initialise with {0}.
 struct domain {
@@ -19,9 +32,7 @@ struct domain {
     int id; // that of the process; -1: the domain doesn't run
     enum domain_state state;
     bool is_persistent, is_in_cluster;
-    // Descriptions as `ferry inspect` prints them, in which each disk also has its "target", such
-    // as "vda", and each card its "mac". One of the two may be NULL.
-    json_t *running, *saved;
+    struct domain_config *running, *saved; // one of the two may be NULL
     // The parts of the client's XML for which a description has no place
     // (docs/internals/libvirt.md).
     json_t *labels;
@@ -70,19 +81,26 @@ uint64_t domain_current_memory(const struct domain *domain);
 bool domain_has_autostart(const struct domain *domain);
 
 // Returns the saved description if it is wanted and exists, or if the domain doesn't run.
-json_t *domain_description(const struct domain *domain, bool wants_saved);
-// Converts a description to the form above. Returns a new object, or NULL.
-json_t *domain_describe(const struct machine_config *config, const json_t *labels);
-// The reverse. Replaces `config`, which may be zeroed, and checks it.
-int domain_parse_description(const json_t *description, struct machine_config *config,
-                             struct error *err);
+struct domain_config *domain_description(const struct domain *domain, bool wants_saved);
+// Both replace `described`. `labels` has the targets that clients have chosen.
+int domain_describe(struct domain_config *described, const struct machine_config *config,
+                    const json_t *labels, struct error *err);
+int domain_config_copy(struct domain_config *described, const struct domain_config *from,
+                       struct error *err);
+// Returns the disk with this target, or NULL. `described` may be NULL.
+const struct disk_config *domain_find_target(const struct domain_config *described,
+                                             const char *target);
 // Finds a disk by its target or path. Returns NULL with a message.
-json_t *domain_find_disk(struct libvirt_call *call, const json_t *description, const char *name);
-// The name by which clients know a card.
-const char *domain_card_target(const json_t *card);
+const struct disk_config *domain_find_disk(struct libvirt_call *call,
+                                           const struct domain_config *described, const char *name);
+// Returns the card with this MAC address, or NULL. `described` may be NULL.
+const struct net_config *domain_find_card(const struct domain_config *described,
+                                          const uint8_t mac[6]);
+// Returns the name by which clients know a card, which may be in `buffer`.
+const char *domain_card_target(const struct net_config *card, char buffer[DEVICE_ID_SIZE]);
 
 // Returns a new object, which is empty if the machine has no labels.
 json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid);
-// Saves domain->labels, with the targets of the disks in `description`, which may be NULL.
+// Saves domain->labels, with the targets of the disks in `described`, which may be NULL.
 int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
-                       const json_t *description);
+                       const struct domain_config *described);

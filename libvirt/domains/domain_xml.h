@@ -4,15 +4,27 @@
 #include "host/images/import/xml_tree.h"
 #include "libvirt/domains/domain.h"
 #include "libvirt/rpc/xml_writer.h"
+#include "libvirt/storage/volume.h"
+
+// The members of a description that XML always has.
+#define DOMAIN_XML_MEMBERS                                                                         \
+    (CONFIG_CPUS | CONFIG_MEMORY | CONFIG_CPU_MODEL | CONFIG_KERNEL | CONFIG_INITRD |              \
+     CONFIG_APPEND | CONFIG_FIRMWARE | CONFIG_FIRMWARE_VARS | CONFIG_SCREEN | CONFIG_GUEST_AGENT | \
+     CONFIG_RNG | CONFIG_BALLOON | CONFIG_ON_REBOOT | CONFIG_ON_PANIC | CONFIG_DEVICES |           \
+     CONFIG_SHARES)
 
 // Initialise with {0}.
 struct domain_xml {
-    // What the XML says of a description (domain.h). Instead of its "path", a disk may have a
-    // "pool" and a "volume", and a card a "bridge" instead of its "network". Disks may have "cdrom"
-    // and "boot_order". definition_merge() replaces all these.
-    json_t *description;
-    json_t *labels; // "name", "title", "description" and "metadata"
-    char *dropped;  // one line for each element or attribute
+    // Its devices have preliminary numbers, by which the arrays below are indexed. Its named
+    // networks have the names that clients use. definition_merge() replaces both.
+    struct domain_config described;
+    bool has_uuid;
+    struct disk_source sources[MACHINE_DISKS_LIMIT];
+    bool is_cdrom[MACHINE_DISKS_LIMIT];
+    uint64_t boot_orders[MACHINE_DISKS_LIMIT]; // 0: none
+    bool is_bridge[MACHINE_NETS_LIMIT];        // the card names a bridge instead of a network
+    json_t *labels;                            // "name", "title", "description" and "metadata"
+    char *dropped;                             // one line for each element or attribute
 };
 
 void domain_xml_free(struct domain_xml *xml);
@@ -24,4 +36,4 @@ int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_x
 int domain_xml_read_device(struct libvirt_call *call, const char *text, struct domain_xml *xml);
 // Writes one of the domain's descriptions, or that of a snapshot.
 void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
-                      const json_t *description);
+                      const struct domain_config *described);

@@ -7,6 +7,7 @@
 #include "base/text/hex.h"
 #include "host/images/import/appliance_rules.h"
 #include "libvirt/domains/domain_xml.h"
+#include "vmm/config/card_changes.h"
 
 enum { TEXT_LIMIT = 1 << 20 };
 
@@ -14,13 +15,13 @@ enum { TEXT_LIMIT = 1 << 20 };
 
 struct reading {
     struct appliance appliance; // first, because the rules only get this member
-    json_t *description;
+    struct domain_xml *xml;
     uint64_t addresses[MACHINE_DISKS_LIMIT];
 };
 
-static json_t *reading_list(struct appliance *a, const char *key)
+static struct domain_xml *reading_result(struct appliance *a)
 {
-    return json_object_get(((struct reading *)a)->description, key);
+    return ((struct reading *)a)->xml;
 }
 
 static const char *reading_optional(const struct xml_node *node, const char *path)
@@ -60,55 +61,55 @@ static uint64_t reading_boot_order(const struct xml_node *disk)
     return has_cdrom ? order : 0;
 }
 
-static json_t *reading_describe_disk(const struct xml_node *node)
+// Appends the disk to the description.
+static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node, struct error *err)
 {
-    const bool is_cdrom = xml_is(node, "@device", "cdrom");
+    struct machine_config *config = &xml->described.config;
+    const unsigned number = config->disk_count;
+    struct disk_source *source = &xml->sources[number];
     const char *path = reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev");
     if (!*path && xml_is(node, "source/@name", NETWORK_DISK))
         path = xml_text(node, "source/@name");
-    const char *cache = xml_is(node, "driver/@cache", "none|directsync") ? "none"
-                        : xml_is(node, "driver/@cache", "unsafe")        ? "unsafe"
-                                                                         : "writeback";
-    json_t *disk = json_from_fields(
-        (struct json_field[]){{"target", json_string(xml_text(node, "target/@dev"))},
-                              {"path", json_string(path)},
-                              {"read_only", json_boolean(is_cdrom || xml_find(node, "readonly"))},
-                              {"cache", json_string(cache)},
-                              {"cdrom", json_boolean(is_cdrom)},
-                              {"boot_order", json_integer((json_int_t)reading_boot_order(node))},
-                              {0}});
-    if (xml_is(node, "@type", "volume"))
-        json_object_update_new(disk, json_pack("{s:s, s:s}", "pool", xml_text(node, "source/@pool"),
-                                               "volume", xml_text(node, "source/@volume")));
-    if (xml_is(node, "blockio/@logical_block_size", "4096"))
-        json_object_set_new(disk, "sector_size", json_integer(4096));
-    if (!*xml_text(node, "driver/@type"))
-        json_object_set(disk, "untyped", json_true());
-    if (!xml_is(node, "driver/@type", "qcow2"))
-        return disk;
-    json_auto_t *backing = json_array();
-    while ((node = xml_find(node, "backingStore")) && xml_find(node, "source"))
-        json_array_append_new(backing, json_string(reading_optional(node, "source/@file")
-                                                       ?: xml_text(node, "source/@dev")));
-    json_object_set_new(disk, "format", json_string("qcow2"));
-    if (json_array_size(backing))
-        json_object_set(disk, "backing", backing);
-    return disk;
+    xml->is_cdrom[number] = xml_is(node, "@device", "cdrom");
+    xml->boot_orders[number] = reading_boot_order(node);
+    source->is_untyped = !*xml_text(node, "driver/@type");
+    strcpy(xml->described.targets[number], xml_text(node, "target/@dev"));
+    struct disk_config disk = {.path = (char *)path,
+                               .read_only = xml->is_cdrom[number] || xml_find(node, "readonly"),
+                               .is_qcow2 = xml_is(node, "driver/@type", "qcow2"),
+                               .sector_size =
+                                   xml_is(node, "blockio/@logical_block_size", "4096") ? 4096 : 0};
+    if (xml_is(node, "driver/@cache", "none|directsync"))
+        disk.cache = BLOCK_CACHE_NONE;
+    else if (xml_is(node, "driver/@cache", "unsafe"))
+        disk.cache = BLOCK_CACHE_UNSAFE;
+    int r = machine_config_append_disk(config, &disk, number, err);
+    if (!r && xml_is(node, "@type", "volume"))
+        r = machine_config_set_text(&source->pool, xml_text(node, "source/@pool"), err)
+                ?: machine_config_set_text(&source->volume, xml_text(node, "source/@volume"), err);
+    for (node = xml_find(node, "backingStore");
+         !r && disk.is_qcow2 && node && xml_find(node, "source");
+         node = xml_find(node, "backingStore"))
+        r = disk_config_allow_backing(
+            &config->disks[number],
+            reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev"), err);
+    return r;
 }
 
 static int reading_take_disk(struct appliance *a, const struct xml_node *node, struct error *err)
 {
     uint64_t *addresses = ((struct reading *)a)->addresses;
-    json_t *disks = reading_list(a, "disks");
+    struct domain_config *described = &reading_result(a)->described;
+    struct disk_config *disks = described->config.disks;
     const char *target = xml_text(node, "target/@dev");
-    size_t at = json_array_size(disks);
+    size_t at = described->config.disk_count;
     if (xml_is(node, "@device", "cdrom|floppy") && !reading_optional(node, "source/@file") &&
         !reading_optional(node, "source/@dev") && !reading_optional(node, "source/@volume") &&
         !xml_is(node, "@type", "network")) {
         appliance_report(a, "<disk device='%s'> without a medium", xml_text(node, "@device"));
         return RULE_SKIP_CHILDREN;
     }
-    if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE || json_list_find(disks, "target", target))
+    if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE || domain_find_target(described, target))
         return error_set(err, EINVAL, "each disk needs a <target dev> of its own, such as vda");
     if (at == MACHINE_DISKS_LIMIT)
         return error_set(err, ENOTSUP, "a machine has at most %d disks", MACHINE_DISKS_LIMIT);
@@ -117,51 +118,56 @@ static int reading_take_disk(struct appliance *a, const struct xml_node *node, s
                          xml_text(node, "target/@bus"), target);
     const uint64_t address =
         xml_is(node, "@device", "cdrom") ? UINT64_MAX : libvirt_address_of(node);
-    for (; at && addresses[at - 1] > address; at--)
+    int r = reading_add_disk(reading_result(a), node, err);
+    if (r)
+        return r;
+    const struct disk_config added = disks[at];
+    for (; at && addresses[at - 1] > address; at--) {
         addresses[at] = addresses[at - 1];
+        disks[at] = disks[at - 1];
+    }
     addresses[at] = address;
-    return json_array_insert_new(disks, at, reading_describe_disk(node))
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    disks[at] = added;
+    return 0;
 }
 
 static int reading_take_card(struct appliance *a, const struct xml_node *node, struct error *err)
 {
     static const struct {
-        const char *type, *kind, *key, *source;
+        const char *type;
+        enum net_kind kind;
+        const char *source;
     } kinds[] = {
-        {"network", "named", "network", "source/@network"},
-        {"bridge", "named", "bridge", "source/@bridge"},
-        {"ethernet", "tap", "interface", "target/@dev"},
-        {"client", "socket", "path", "source/@path"},
-        {"user", "user", NULL, NULL},
+        {"network", NET_NAMED, "source/@network"},
+        {"bridge", NET_NAMED, "source/@bridge"},
+        {"ethernet", NET_TAP, "target/@dev"},
+        {"client", NET_SOCKET, "source/@path"},
+        {"user", NET_USER, NULL},
     };
-    char mac[32];
+    struct domain_xml *xml = reading_result(a);
+    struct machine_config *config = &xml->described.config;
+    const char *mac = xml_text(node, "mac/@address");
     size_t i = 0;
-    while (kinds[i].key && !xml_is(node, "@type", kinds[i].type))
+    if (config->net_count == MACHINE_NETS_LIMIT)
+        return error_set(err, ENOTSUP, "a machine has at most %d network cards",
+                         MACHINE_NETS_LIMIT);
+    while (kinds[i].source && !xml_is(node, "@type", kinds[i].type))
         i++;
-    snprintf(mac, sizeof(mac), "%s", xml_text(node, "mac/@address"));
-    for (char *c = mac; *c; c++)
-        *c = (char)tolower((unsigned char)*c);
-    json_t *card = json_pack("{s:s, s:s*}", "kind", kinds[i].kind, "mac", *mac ? mac : NULL);
-    if (kinds[i].key)
-        json_object_set_new(card, kinds[i].key, json_string(xml_text(node, kinds[i].source)));
-    if (json_array_append_new(reading_list(a, "nets"), card))
-        return error_set(err, ENOMEM, "out of memory");
-    return json_array_size(reading_list(a, "nets")) > MACHINE_NETS_LIMIT
-               ? error_set(err, ENOTSUP, "a machine has at most %d network cards",
-                           MACHINE_NETS_LIMIT)
-               : 0;
+    struct net_config card = {.kind = kinds[i].kind,
+                              .interface =
+                                  kinds[i].source ? (char *)xml_text(node, kinds[i].source) : NULL};
+    xml->is_bridge[config->net_count] = xml_is(node, "@type", "bridge");
+    if (*mac && net_config_parse_mac(mac, card.mac, err) != 0)
+        return -EINVAL;
+    return machine_config_append_net(config, &card, config->net_count, err);
 }
 
 static int reading_take_share(struct appliance *a, const struct xml_node *node, struct error *err)
 {
-    json_t *share =
-        json_pack("{s:s, s:s, s:b}", "path", xml_text(node, "source/@dir"), "tag",
-                  xml_text(node, "target/@dir"), "read_only", xml_find(node, "readonly") != NULL);
-    return json_array_append_new(reading_list(a, "shares"), share)
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    const struct share_config share = {.path = (char *)xml_text(node, "source/@dir"),
+                                       .tag = (char *)xml_text(node, "target/@dir"),
+                                       .read_only = xml_find(node, "readonly")};
+    return machine_config_append_share(&reading_result(a)->described.config, &share, err);
 }
 
 static int reading_check_boot(struct appliance *a, const struct xml_node *node, struct error *err)
@@ -236,61 +242,55 @@ static const struct appliance_rule in_place_rules[] = {
 
 // ---- the domain ----
 
-static json_t *reading_text_or_null(const char *text)
+static int reading_set_path(char **member, const char *text, struct error *err)
 {
-    return *text ? json_string(text) : json_null();
+    return machine_config_set_text(member, *text ? text : NULL, err);
 }
 
-static const char *reading_on_panic(const struct xml_node *root)
+static enum on_panic reading_on_panic(const struct xml_node *root)
 {
-    return !xml_find(root, "devices/panic")       ? "ignore"
-           : xml_is(root, "on_crash", "*restart") ? "reset"
-           : xml_is(root, "on_crash", "preserve") ? "pause"
-                                                  : "crash";
+    if (!xml_find(root, "devices/panic"))
+        return ON_PANIC_IGNORE;
+    if (xml_is(root, "on_crash", "*restart"))
+        return ON_PANIC_RESET;
+    return xml_is(root, "on_crash", "preserve") ? ON_PANIC_PAUSE : ON_PANIC_CRASH;
 }
 
 static int reading_add_settings(const struct reading *reading, const struct xml_node *root,
                                 struct error *err)
 {
     const struct appliance *a = &reading->appliance;
-    const enum firmware firmware = *a->files[APPLIANCE_KERNEL] ? FIRMWARE_NONE : a->firmware;
-    json_t *settings = json_from_fields((struct json_field[]){
-        {"cpus", json_integer(a->cpus ?: 1)},
-        {"memory", json_integer((json_int_t)a->memory)},
-        {"cpu",
-         json_string(xml_is(root, "cpu/model", "x86-64-v*|host,*") ? xml_text(root, "cpu/model")
-                                                                   : "host")},
-        {"kernel", reading_text_or_null(a->files[APPLIANCE_KERNEL])},
-        {"initrd", reading_text_or_null(a->files[APPLIANCE_INITRD])},
-        {"append", json_string(a->append)},
-        {"firmware", json_string(firmware_names[firmware])},
-        {"firmware_vars",
-         reading_text_or_null(firmware == FIRMWARE_UEFI ? xml_text(root, "os/nvram") : "")},
-        {"screen", json_boolean(a->screen)},
-        {"guest_agent", json_boolean(a->guest_agent)},
-        {"rng", json_boolean(xml_find(root, "devices/rng"))},
-        {"balloon", json_boolean(!xml_is(root, "devices/memballoon/@model", "none"))},
-        {"on_reboot", json_string(xml_is(root, "on_reboot", "destroy") ? "exit" : "restart")},
-        {"on_panic", json_string(reading_on_panic(root))},
-        {0}});
-    return json_object_update_new(reading->description, settings)
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    struct machine_config *config = &reading->xml->described.config;
+    const char *model =
+        xml_is(root, "cpu/model", "x86-64-v*|host,*") ? xml_text(root, "cpu/model") : "host";
+    config->firmware = *a->files[APPLIANCE_KERNEL] ? FIRMWARE_NONE : a->firmware;
+    config->cpus = a->cpus ?: 1;
+    config->memory = a->memory;
+    config->screen = a->screen;
+    config->guest_agent = a->guest_agent;
+    config->rng = xml_find(root, "devices/rng");
+    config->balloon = !xml_is(root, "devices/memballoon/@model", "none");
+    config->on_reboot = xml_is(root, "on_reboot", "destroy") ? ON_REBOOT_EXIT : ON_REBOOT_RESTART;
+    config->on_panic = reading_on_panic(root);
+    const char *variables = config->firmware == FIRMWARE_UEFI ? xml_text(root, "os/nvram") : "";
+    if (machine_config_set_text(&config->cpu_model, model, err) ||
+        machine_config_set_text(&config->append, a->append, err) ||
+        reading_set_path(&config->kernel, a->files[APPLIANCE_KERNEL], err) ||
+        reading_set_path(&config->initrd, a->files[APPLIANCE_INITRD], err) ||
+        reading_set_path(&config->firmware_vars, variables, err))
+        return -ENOMEM;
+    return 0;
 }
 
 // libvirt's UUIDs needn't have hyphens.
-static int reading_add_uuid(json_t *description, const char *given, struct error *err)
+static int reading_add_uuid(struct domain_xml *xml, const char *given, struct error *err)
 {
-    char text[UUID_TEXT_SIZE];
-    struct uuid uuid;
-    if (!*given)
-        return 0;
-    if (uuid_parse(given, &uuid) != 0 &&
-        !(strlen(given) == 2 * sizeof(uuid) && hex_parse(given, uuid.bytes, sizeof(uuid))))
+    struct uuid *uuid = &xml->described.config.uuid;
+    xml->has_uuid = *given;
+    if (*given && uuid_parse(given, uuid) != 0 &&
+        !(strlen(given) == 2 * sizeof(*uuid) && hex_parse(given, uuid->bytes, sizeof(*uuid))))
         return error_set(err, EINVAL, "'%.60s' is not a UUID", given);
-    return json_object_set_new(description, "uuid", json_string(uuid_format(&uuid, text)))
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
+    return 0;
 }
 
 // Returns <metadata> as the client has written it, plus the namespaces that <domain> declares.
@@ -336,20 +336,19 @@ static int reading_convert(const char *text, const struct xml_node *root, struct
     if (!xml_is_at(root, "domain") || memmem(text, root->begin, "<!DOCTYPE", 9))
         return error_set(err, EINVAL, "the document must be a <domain>, without a DTD");
     auto_free struct reading *reading = calloc(1, sizeof(*reading));
-    xml->description = json_pack("{s:[], s:[], s:[]}", "disks", "nets", "shares");
     xml->labels = reading_labels(text, root);
     xml->dropped = malloc(2 * APPLIANCE_LIST_SIZE);
     if (!xml->labels)
         return error_set(err, EINVAL,
                          "<metadata> is not well-formed by itself: declare its namespaces there");
-    if (!reading || !xml->description || !xml->dropped)
+    if (!reading || machine_config_init(&xml->described.config) != 0 || !xml->dropped)
         return error_set(err, ENOMEM, "out of memory");
-    reading->description = xml->description;
+    reading->xml = xml;
     int r = libvirt_domain_read(&reading->appliance, in_place_rules, root, err);
     snprintf(xml->dropped, 2 * APPLIANCE_LIST_SIZE, "%s%s", reading->appliance.reported,
              reading->appliance.dropped);
     if (!r)
-        r = reading_add_uuid(xml->description, xml_text(root, "uuid"), err);
+        r = reading_add_uuid(xml, xml_text(root, "uuid"), err);
     return r ? r : reading_add_settings(reading, root, err);
 }
 
@@ -374,9 +373,7 @@ int domain_xml_read_device(struct libvirt_call *call, const char *text, struct d
     json_auto_t *whole = json_sprintf("<domain><devices>%s</devices></domain>",
                                       declaration_end ? declaration_end + 2 : text);
     int r = domain_xml_read(call, json_string_value(whole) ?: "", xml);
-    if (!r && json_array_size(json_object_get(xml->description, "disks")) +
-                      json_array_size(json_object_get(xml->description, "nets")) !=
-                  1)
+    if (!r && xml->described.config.disk_count + xml->described.config.net_count != 1)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "give one <disk> with a source, or one <interface>. For other devices, "
                             "edit the domain");
@@ -385,7 +382,11 @@ int domain_xml_read_device(struct libvirt_call *call, const char *text, struct d
 
 void domain_xml_free(struct domain_xml *xml)
 {
-    json_decref(xml->description);
+    domain_config_free(&xml->described);
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        free(xml->sources[i].pool);
+        free(xml->sources[i].volume);
+    }
     json_decref(xml->labels);
     free(xml->dropped);
 }

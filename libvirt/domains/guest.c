@@ -6,6 +6,7 @@
 #include <sys/mman.h>
 
 #include "base/cleanup.h"
+#include "devices/net/net_mac.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/screen_client.h"
 #include "host/networks/network.h"
@@ -134,9 +135,11 @@ static int guest_ask_agent(struct libvirt_call *call, const struct domain *domai
     return r;
 }
 
-static int guest_add_lease(const json_t *card, struct xdr_list *interfaces, struct error *err)
+static int guest_add_lease(const struct net_config *card, struct xdr_list *interfaces,
+                           struct error *err)
 {
-    const char *name = json_field_text(card, "network"), *mac = json_field_text(card, "mac");
+    char id[DEVICE_ID_SIZE], text[NET_MAC_TEXT_SIZE];
+    const char *name = card->interface, *mac = net_mac_format(card->mac, text);
     json_auto_t *state = NULL;
     struct network network;
     int r = network_read(&network, name, err) ?: network_inspect(name, &state, err);
@@ -144,7 +147,7 @@ static int guest_add_lease(const json_t *card, struct xdr_list *interfaces, stru
         json_field_text(json_list_find(json_object_get(state, "machines"), "mac", mac), "address");
     if (r || !*address)
         return r;
-    struct xdr_list addresses = guest_add_interface(interfaces, domain_card_target(card), mac);
+    struct xdr_list addresses = guest_add_interface(interfaces, domain_card_target(card, id), mac);
     guest_add_address(&addresses, address, network.subnet.prefix);
     return 0;
 }
@@ -152,14 +155,14 @@ static int guest_add_lease(const json_t *card, struct xdr_list *interfaces, stru
 static int guest_list_addresses(struct libvirt_call *call, struct domain *domain)
 {
     struct xdr_list interfaces = xdr_list_begin(call->reply);
-    const json_t *card;
-    size_t i;
+    const struct machine_config *config = &domain->running->config;
     if (call->arguments[1].number == FROM_AGENT)
         return guest_ask_agent(call, domain, &interfaces);
     if (call->arguments[1].number > FROM_ARP)
         return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown source of addresses");
-    json_array_foreach (json_object_get(domain->running, "nets"), i, card)
-        if (json_object_get(card, "network") && guest_add_lease(card, &interfaces, call->err))
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_NAMED &&
+            guest_add_lease(&config->nets[i], &interfaces, call->err))
             return -call->err->code;
     return 0;
 }

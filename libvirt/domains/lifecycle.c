@@ -28,8 +28,8 @@ static int lifecycle_check_unique(struct libvirt_call *call, struct domain *othe
 static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xml,
                           struct domain *domain)
 {
-    const char *name = json_field_text(xml->labels, "name"),
-               *given = json_field_text(xml->description, "uuid");
+    const char *name = json_field_text(xml->labels, "name");
+    const struct uuid *given = &xml->described.config.uuid;
     char machine[NAME_LIMIT + 1], uuid[UUID_TEXT_SIZE];
     if (!*name || strlen(name) >= DOMAIN_NAME_SIZE || strpbrk(name, "/\n"))
         return libvirt_fail(call, LIBVIRT_INVALID_XML,
@@ -38,17 +38,18 @@ static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xm
     domain_derive_name(name, true, machine);
     int r = domain_open(call, machine, true, domain);
     if (!r &&
-        (strcmp(given, uuid_format(&domain->uuid, uuid)) != 0 || strcmp(name, domain->name) != 0))
+        (!xml->has_uuid || !uuid_equal(given, &domain->uuid) || strcmp(name, domain->name) != 0))
         return libvirt_fail(call, LIBVIRT_FAILED, "domain '%s' already exists with uuid %s",
-                            domain->name, uuid);
-    if (!r && json_is_true(json_object_get(domain->running, "temporary")))
+                            domain->name, uuid_format(&domain->uuid, uuid));
+    if (!r && domain->running && domain->running->config.temporary)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
                             "'%s' was started with --rm, so it can't become persistent", name);
     if (r != -ENOENT)
         return r;
     snprintf(domain->name, sizeof(domain->name), "%s", name);
     domain->labels = json_object();
-    if (uuid_parse(given, &domain->uuid) != 0 && uuid_generate_random(&domain->uuid) != 0)
+    domain->uuid = *given;
+    if (!xml->has_uuid && uuid_generate_random(&domain->uuid) != 0)
         return error_set(call->err, EIO, "getrandom() failed");
     return domain_each(call, lifecycle_check_unique, domain);
 }
@@ -59,32 +60,31 @@ static int lifecycle_define(struct libvirt_call *call)
     auto_domain struct domain domain = {0};
     int r =
         domain_xml_read(call, call->arguments[0].text, &xml) ?: lifecycle_open(call, &xml, &domain);
-    json_auto_t *description = r ? NULL : definition_merge(call, &domain, &xml);
-    if (!description)
+    auto_domain_config struct domain_config described = {0};
+    if (r || definition_merge(call, &domain, &xml, &described))
         return -EINVAL;
     json_object_update(domain.labels, xml.labels);
     transient_set(&domain, false);
-    return definition_save(call, &domain, description) ?: domain_reply(call, &domain);
+    return definition_save(call, &domain, &described) ?: domain_reply(call, &domain);
 }
 
-// Starts the saved machine, with `description` for this run only.
+// Starts the saved machine, with `described` for this run only.
 static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
-                           const json_t *description)
+                           const struct domain_config *described)
 {
     const struct start_request request = {.runtime_dir = call->runtime_dir,
                                           .save = true,
                                           .again = true,
                                           .paused = call->flags & START_PAUSED};
-    auto_config struct machine_config config = {0};
     if (domain->running)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "domain is already running");
-    int r = domain_parse_description(description, &config, call->err)
-                ?: definition_provide_networks(call, description);
+    int r = machine_config_check(&described->config, call->err)
+                ?: definition_provide_networks(call, &described->config);
     if (r)
         return r;
-    const int status = description == domain->saved
+    const int status = described == domain->saved
                            ? machine_spawn_saved(domain->machine, &request, call->err)
-                           : machine_spawn(&config, &request, call->err);
+                           : machine_spawn(&described->config, &request, call->err);
     if (status != STATUS_OK)
         return -EIO;
     const int process = machine_client_open_process(call->dir, domain->machine, &domain->id);
@@ -104,17 +104,17 @@ static int lifecycle_create(struct libvirt_call *call)
     auto_domain struct domain domain = {0};
     int r =
         domain_xml_read(call, call->arguments[0].text, &xml) ?: lifecycle_open(call, &xml, &domain);
-    json_auto_t *description = r ? NULL : definition_merge(call, &domain, &xml);
-    if (!description)
+    auto_domain_config struct domain_config described = {0};
+    if (r || definition_merge(call, &domain, &xml, &described))
         return -EINVAL;
     if (domain.saved || domain.running)
-        return lifecycle_spawn(call, &domain, description) ?: domain_reply(call, &domain);
+        return lifecycle_spawn(call, &domain, &described) ?: domain_reply(call, &domain);
     transient_set(&domain, true);
     json_object_update(domain.labels, xml.labels);
-    r = definition_save(call, &domain, description);
+    r = definition_save(call, &domain, &described);
     if (r)
         return r;
-    r = lifecycle_spawn(call, &domain, description);
+    r = lifecycle_spawn(call, &domain, &described);
     if (r)
         saved_machine_remove_whole(call->dir, call->runtime_dir, domain.machine,
                                    &(struct error){0});
@@ -138,8 +138,8 @@ static int lifecycle_undefine(struct libvirt_call *call, struct domain *domain)
 {
     if (!domain->is_persistent)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot undefine transient domain");
-    const char *variables = json_field_text(domain->saved, "firmware_vars");
-    if (call->flags & UNDEFINE_KEEP_NVRAM && definition_has_own_variables(domain->saved) &&
+    const char *variables = domain->saved->config.firmware_vars;
+    if (call->flags & UNDEFINE_KEEP_NVRAM && definition_has_own_variables(&domain->saved->config) &&
         access(variables, F_OK) == 0)
         return libvirt_fail(
             call, LIBVIRT_WRONG_STATE,
@@ -153,8 +153,9 @@ static int lifecycle_set_autostart(struct libvirt_call *call, struct domain *dom
     const bool wanted = call->arguments[1].number;
     if (wanted == domain_has_autostart(domain))
         return 0;
-    return definition_change(call, domain,
-                             json_pack("{s:s}", "restart", wanted ? "on-boot" : "no"));
+    return definition_change(
+        call, domain, &(struct machine_config){.restart = wanted ? RESTART_ON_BOOT : RESTART_NO},
+        CONFIG_RESTART);
 }
 
 enum { PAUSE, RESUME, RESET, REBOOT, SHUTDOWN };

@@ -128,16 +128,12 @@ static int lookup_by_name(struct libvirt_call *call)
 
 static int lookup_get_xml(struct libvirt_call *call, struct domain *domain)
 {
-    json_t *description =
+    struct domain_config *described =
         domain_description(domain, call->flags & XML_INACTIVE && domain->is_persistent);
-    auto_config struct machine_config config = {0};
     struct xml_writer xml = {0};
-    // XML can't say that ferry chooses the firmware by the disks.
-    if (domain_parse_description(description, &config, call->err) == 0) {
-        firmware_choose(&config);
-        json_object_set_new(description, "firmware", json_string(firmware_names[config.firmware]));
-    }
-    domain_xml_write(&xml, domain, description);
+    firmware_choose(
+        &described->config); // XML can't say that ferry chooses the firmware by the disks
+    domain_xml_write(&xml, domain, described);
     return xml_reply(call, &xml);
 }
 
@@ -154,17 +150,15 @@ static int lookup_get_os(struct libvirt_call *call, struct domain *domain)
 
 static int lookup_get_memory(struct libvirt_call *call, struct domain *domain)
 {
-    return libvirt_reply_u64(call,
-                             json_field_number(domain_description(domain, false), "memory") >> 10);
+    return libvirt_reply_u64(call, domain_description(domain, false)->config.memory >> 10);
 }
 
 static int lookup_get_cpus(struct libvirt_call *call, struct domain *domain)
 {
     if (call->flags & DOMAIN_LIVE && !domain->running)
         return domain_check_running(call, domain);
-    return libvirt_reply_u32(
-        call, (uint32_t)json_field_number(domain_description(domain, call->flags & DOMAIN_CONFIG),
-                                          "cpus"));
+    return libvirt_reply_u32(call,
+                             domain_description(domain, call->flags & DOMAIN_CONFIG)->config.cpus);
 }
 
 static int lookup_has_property(struct libvirt_call *call, struct domain *domain)

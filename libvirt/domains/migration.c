@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/files/file_range.h"
 #include "base/files/json_file.h"
+#include "base/log.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/text/text_list.h"
@@ -292,7 +293,7 @@ static int transfer_cancel(struct libvirt_call *call, struct domain *domain)
 
 // ---- the target ----
 
-// Does what `ferry receive --stdio` does.
+// Does what `ferry receive --stdio` does, but the source has no login here.
 static void transfer_become_receiver(const char *runtime_dir, const char *machine,
                                      const char *address)
 {
@@ -301,6 +302,7 @@ static void transfer_become_receiver(const char *runtime_dir, const char *machin
     const struct receiver receiver = {
         .listen = address,
         .stdio = true,
+        .is_for_peer = true,
         .allow_images = true,
         .request = {
             .runtime_dir = runtime_dir, .command = "receive", .name = machine, .grants = &grants}};
@@ -340,6 +342,20 @@ static json_t *transfer_start_receiver(struct libvirt_call *call,
     return answer;
 }
 
+static int transfer_provide_networks(struct libvirt_call *call, const json_t *request)
+{
+    auto_offer struct machine_offer offer = {0};
+    struct net_config card;
+    int r =
+        machine_offer_read(&offer, json_object_get(request, "description"), ORIGIN_PEER, call->err);
+    if (r)
+        return error_prefix(call->err, "the source's description");
+    for (unsigned i = 0; i < offer.hardware.card_count && !r; i++)
+        if (machine_offer_plain_card(&offer, i, &card))
+            r = definition_provide_network(call, &card);
+    return r;
+}
+
 static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *migration,
                            const json_t *request)
 {
@@ -348,7 +364,7 @@ static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *
     char host[HOST_SIZE] = "", address[2 * HOST_SIZE];
     gethostname(host, sizeof(host) - 1);
     const char *port = *uri ? transfer_split_uri(call, uri, host) : "";
-    if (!port || definition_provide_networks(call, json_object_get(request, "description")))
+    if (!port || transfer_provide_networks(call, request))
         return -EINVAL;
     snprintf(address, sizeof(address),
              strchr(interface, ':') && *interface != '[' ? "tls://[%s]:%s" : "tls://%s:%s",
@@ -359,6 +375,11 @@ static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *
             call, json_object_get(json_object_get(answer, "plan"), "obstacles"), "target") ||
         transfer_put_cookie(call, answer))
         return -EIO;
+    // libvirt's protocol has no place for warnings.
+    const json_t *notes = json_object_get(json_object_get(answer, "plan"), "notes");
+    for (size_t i = 0; i < json_array_size(notes); i++)
+        log_warning("%s: %s", migration->machine,
+                    json_string_value(json_array_get(notes, i)) ?: "?");
     snprintf(address, sizeof(address), "tcp://%s%s", host,
              strrchr(json_field_text(answer, "to"), ':') ?: "");
     xdr_put_optional(call->reply, address);

@@ -176,19 +176,18 @@ static int domain_snapshots_get_current(struct libvirt_call *call, struct domain
 static int domain_snapshots_get_xml(struct libvirt_call *call, struct domain *domain)
 {
     const json_t *list = domain_snapshots_read(call, domain),
-                 *snapshot = domain_snapshots_find(call, list), *disk;
+                 *snapshot = domain_snapshots_find(call, list);
     auto_config struct machine_config config = {0};
     json_auto_t *record = snapshot && machine_config_init(&config) == 0
                               ? snapshot_read(HOME_OF(call, domain),
                                               json_field_text(snapshot, "name"), &config, call->err)
                               : NULL;
-    if (!record)
+    auto_domain_config struct domain_config described = {0};
+    if (!record || domain_describe(&described, &config, domain->labels, call->err))
         return -EINVAL;
-    json_auto_t *description = domain_describe(&config, domain->labels);
     const json_t *parent = domain_snapshots_parent(list, snapshot);
     const bool has_memory = json_is_true(json_object_get(snapshot, "memory"));
     struct xml_writer xml = {0};
-    size_t i;
     xml_line(&xml, "<domainsnapshot>\n<name>%s</name>", json_field_text(snapshot, "label"));
     if (*json_field_text(snapshot, "description"))
         xml_line(&xml, "<description>%s</description>", json_field_text(snapshot, "description"));
@@ -201,11 +200,11 @@ static int domain_snapshots_get_xml(struct libvirt_call *call, struct domain *do
     xml_line(&xml, "<creationTime>%" PRIu64 "</creationTime>",
              json_field_number(snapshot, "created"));
     xml_line(&xml, "<memory snapshot='%s'/>\n<disks>", has_memory ? "internal" : "no");
-    json_array_foreach (json_object_get(description, "disks"), i, disk)
-        xml_line(&xml, "<disk name='%s' snapshot='%s'/>", json_field_text(disk, "target"),
-                 json_is_true(json_object_get(disk, "read_only")) ? "no" : "internal");
+    for (unsigned i = 0; i < config.disk_count; i++)
+        xml_line(&xml, "<disk name='%s' snapshot='%s'/>", described.targets[config.disks[i].number],
+                 config.disks[i].read_only ? "no" : "internal");
     xml_line(&xml, "</disks>");
-    domain_xml_write(&xml, domain, description);
+    domain_xml_write(&xml, domain, &described);
     xml_line(&xml, "</domainsnapshot>");
     return xml_reply(call, &xml);
 }
@@ -224,11 +223,11 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "the document must be a <domainsnapshot>");
     for (const struct xml_node *node = root;
          (node = xml_next(node, "domainsnapshot/disks/disk"));) {
-        const json_t *disk =
+        const struct disk_config *disk =
             domain_find_disk(call, domain_description(domain, false), xml_text(node, "@name"));
         if (!disk)
             return -EINVAL;
-        if (xml_is(node, "@snapshot", "no") && !json_is_true(json_object_get(disk, "read_only")))
+        if (xml_is(node, "@snapshot", "no") && !disk->read_only)
             return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "a snapshot has all writable disks");
         is_external |= !xml_is(node, "@snapshot", "|no|internal") || xml_find(node, "source");
     }

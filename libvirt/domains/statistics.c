@@ -4,6 +4,7 @@
 #include <sys/param.h>
 #include <sys/stat.h>
 
+#include "devices/net/net_mac.h"
 #include "host/machines/machine_client.h"
 #include "libvirt/domains/domain.h"
 #include "libvirt/procedures.h"
@@ -30,16 +31,16 @@ static json_t *statistics_read(const struct domain *domain)
     return stats;
 }
 
-static const json_t *statistics_of_device(const json_t *stats, const json_t *device)
+static const json_t *statistics_of_device(const json_t *stats, const char *id)
 {
-    return json_list_find(json_object_get(stats, "devices"), "id", json_field_text(device, "id"));
+    return json_list_find(json_object_get(stats, "devices"), "id", id);
 }
 
 // ---- CPUs and memory ----
 
 static unsigned statistics_count_cpus(const struct domain *domain)
 {
-    return (unsigned)json_field_number(domain_description(domain, false), "cpus");
+    return domain_description(domain, false)->config.cpus;
 }
 
 static uint64_t statistics_vcpu_time(const json_t *stats, unsigned index)
@@ -57,7 +58,7 @@ static uint64_t statistics_cpu_time(const json_t *stats)
 
 static uint64_t statistics_memory(const struct domain *domain, const json_t *stats)
 {
-    const uint64_t all = json_field_number(domain_description(domain, false), "memory");
+    const uint64_t all = domain_description(domain, false)->config.memory;
     const uint64_t current = json_field_number(json_object_get(stats, "balloon"), "current_bytes");
     return current && current < all ? current : all;
 }
@@ -133,7 +134,7 @@ static bool statistics_find_memory(const struct domain *domain, const json_t *st
 
 static int statistics_get_memory(struct libvirt_call *call, struct domain *domain)
 {
-    if (json_is_true(json_object_get(domain->running, "balloon")))
+    if (domain->running->config.balloon)
         domain_call(call, domain, "balloon", NULL, NULL); // asks the guest for new numbers
     json_auto_t *stats = statistics_read(domain);
     struct xdr_list list = xdr_list_begin(call->reply);
@@ -165,10 +166,16 @@ static const struct {
 };
 enum { DISK_COUNTERS = sizeof(disk_counters) / sizeof(disk_counters[0]), OLD_DISK_COUNTERS = 4 };
 
-// Without `disk`, returns the sum of all disks.
-static uint64_t statistics_count_disk(const json_t *stats, const json_t *disk, unsigned counter)
+static const json_t *statistics_of_disk(const json_t *stats, const struct disk_config *disk)
 {
-    const json_t *wanted = statistics_of_device(stats, disk), *device;
+    return disk ? statistics_of_device(stats, DISK_ID(disk->number)) : NULL;
+}
+
+// Without `disk`, returns the sum of all disks.
+static uint64_t statistics_count_disk(const json_t *stats, const struct disk_config *disk,
+                                      unsigned counter)
+{
+    const json_t *wanted = statistics_of_disk(stats, disk), *device;
     uint64_t sum = 0;
     size_t i;
     json_array_foreach (json_object_get(stats, "devices"), i, device)
@@ -182,7 +189,7 @@ static uint64_t statistics_count_disk(const json_t *stats, const json_t *disk, u
 static int statistics_get_disk(struct libvirt_call *call, struct domain *domain)
 {
     const char *name = call->arguments[1].text;
-    const json_t *disk = *name ? domain_find_disk(call, domain->running, name) : NULL;
+    const struct disk_config *disk = *name ? domain_find_disk(call, domain->running, name) : NULL;
     json_auto_t *stats = statistics_read(domain);
     if (*name && !disk)
         return -EINVAL;
@@ -190,7 +197,7 @@ static int statistics_get_disk(struct libvirt_call *call, struct domain *domain)
         for (unsigned i = 0; i < OLD_DISK_COUNTERS; i++)
             xdr_put_u64(call->reply, statistics_count_disk(stats, disk, i));
         return libvirt_reply_u64(call,
-                                 json_field_number(statistics_of_device(stats, disk), "errors"));
+                                 json_field_number(statistics_of_disk(stats, disk), "errors"));
     }
     struct xdr_list list = xdr_list_begin(call->reply);
     for (unsigned i = 0; i < MIN(DISK_COUNTERS, call->arguments[2].number); i++)
@@ -203,20 +210,19 @@ struct disk_sizes {
     uint64_t allocation, capacity, physical;
 };
 
-static int statistics_measure_disk(const struct domain *domain, const json_t *disk,
+static int statistics_measure_disk(const struct domain *domain, const struct disk_config *disk,
                                    struct disk_sizes *sizes, struct error *err)
 {
-    const char *path = json_field_text(disk, "path");
+    const char *path = disk->path;
     json_auto_t *devices = NULL;
     struct stat st = {0};
     if (domain->client)
         control_client_call(domain->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                             &devices, err);
-    uint64_t seen = json_field_number(statistics_of_device(devices, disk), "size_bytes");
+    uint64_t seen = json_field_number(statistics_of_disk(devices, disk), "size_bytes");
     struct qcow2_header header;
     char backing[PATH_MAX];
-    if (!seen && json_object_get(disk, "format") &&
-        qcow2_chain_peek(path, &header, backing, err) == 0)
+    if (!seen && disk->is_qcow2 && qcow2_chain_peek(path, &header, backing, err) == 0)
         seen = header.size;
     *sizes = (struct disk_sizes){seen, seen, seen};
     if (stat(path, &st) != 0 && !seen)
@@ -232,7 +238,7 @@ static int statistics_measure_disk(const struct domain *domain, const json_t *di
 
 static int statistics_get_sizes(struct libvirt_call *call, struct domain *domain)
 {
-    const json_t *disk =
+    const struct disk_config *disk =
         domain_find_disk(call, domain_description(domain, false), call->arguments[1].text);
     struct disk_sizes sizes;
     if (!disk || statistics_measure_disk(domain, disk, &sizes, call->err))
@@ -248,10 +254,11 @@ static const char *const card_counters[CARD_COUNTERS] = {
     "rx.bytes", "rx.pkts", "rx.errs", "rx.drop", "tx.bytes", "tx.pkts", "tx.errs", "tx.drop"};
 
 // The queues alternate between receiving and sending. A last odd one is for control.
-static uint64_t statistics_count_card(const json_t *stats, const json_t *card, unsigned counter)
+static uint64_t statistics_count_card(const json_t *stats, const struct net_config *card,
+                                      unsigned counter)
 {
     enum { BYTES, PACKETS, ERRORS, DROPS, KINDS };
-    const json_t *device = statistics_of_device(stats, card),
+    const json_t *device = statistics_of_device(stats, NET_ID(card->number)),
                  *queues = json_object_get(device, "queues");
     const unsigned sends = counter / KINDS, kind = counter % KINDS;
     uint64_t sum = 0;
@@ -267,11 +274,11 @@ static int statistics_get_card(struct libvirt_call *call, struct domain *domain)
 {
     const char *name = call->arguments[1].text;
     json_auto_t *stats = statistics_read(domain);
-    const json_t *card;
-    size_t i;
-    json_array_foreach (json_object_get(domain->running, "nets"), i, card) {
-        if (strcmp(name, domain_card_target(card)) != 0 &&
-            strcasecmp(name, json_field_text(card, "mac")) != 0)
+    for (unsigned i = 0; i < domain->running->config.net_count; i++) {
+        const struct net_config *card = &domain->running->config.nets[i];
+        char id[DEVICE_ID_SIZE], mac[NET_MAC_TEXT_SIZE];
+        if (strcmp(name, domain_card_target(card, id)) != 0 &&
+            strcasecmp(name, net_mac_format(card->mac, mac)) != 0)
             continue;
         for (unsigned k = 0; k < CARD_COUNTERS; k++)
             xdr_put_u64(call->reply, statistics_count_card(stats, card, k));
@@ -305,15 +312,15 @@ static void statistics_add_vcpus(struct xdr_list *list, unsigned count, const js
     }
 }
 
-static void statistics_add_cards(struct xdr_list *list, const json_t *cards, const json_t *stats)
+static void statistics_add_cards(struct xdr_list *list, const struct machine_config *config,
+                                 const json_t *stats)
 {
-    char prefix[PREFIX_SIZE];
-    const json_t *card;
-    size_t i;
-    xdr_list_add_number(list, "net.", "count", XDR_UINT, json_array_size(cards));
-    json_array_foreach (cards, i, card) {
+    char prefix[PREFIX_SIZE], id[DEVICE_ID_SIZE];
+    xdr_list_add_number(list, "net.", "count", XDR_UINT, config->net_count);
+    for (size_t i = 0; i < config->net_count; i++) {
+        const struct net_config *card = &config->nets[i];
         snprintf(prefix, sizeof(prefix), "net.%zu.", i);
-        xdr_list_add_text(list, prefix, "name", domain_card_target(card));
+        xdr_list_add_text(list, prefix, "name", domain_card_target(card, id));
         for (unsigned k = 0; k < CARD_COUNTERS; k++)
             xdr_list_add_number(list, prefix, card_counters[k], XDR_ULLONG,
                                 statistics_count_card(stats, card, k));
@@ -323,15 +330,15 @@ static void statistics_add_cards(struct xdr_list *list, const json_t *cards, con
 static void statistics_add_disks(struct xdr_list *list, const struct domain *domain,
                                  const json_t *stats)
 {
-    const json_t *disks = json_object_get(domain_description(domain, false), "disks"), *disk;
+    const struct domain_config *described = domain_description(domain, false);
     char prefix[PREFIX_SIZE];
     struct disk_sizes sizes;
-    size_t i;
-    xdr_list_add_number(list, "block.", "count", XDR_UINT, json_array_size(disks));
-    json_array_foreach (disks, i, disk) {
+    xdr_list_add_number(list, "block.", "count", XDR_UINT, described->config.disk_count);
+    for (size_t i = 0; i < described->config.disk_count; i++) {
+        const struct disk_config *disk = &described->config.disks[i];
         snprintf(prefix, sizeof(prefix), "block.%zu.", i);
-        xdr_list_add_text(list, prefix, "name", json_field_text(disk, "target"));
-        xdr_list_add_text(list, prefix, "path", json_field_text(disk, "path"));
+        xdr_list_add_text(list, prefix, "name", described->targets[disk->number]);
+        xdr_list_add_text(list, prefix, "path", disk->path);
         for (unsigned k = 0; stats && k < DISK_COUNTERS; k++)
             xdr_list_add_number(list, prefix, disk_counters[k].bulk_name, XDR_ULLONG,
                                 statistics_count_disk(stats, disk, k));
@@ -366,7 +373,7 @@ static int statistics_add_domain(struct libvirt_call *call, struct domain *domai
     if (groups & GROUP_VCPUS)
         statistics_add_vcpus(&list, statistics_count_cpus(domain), stats);
     if (groups & GROUP_CARDS && stats)
-        statistics_add_cards(&list, json_object_get(domain->running, "nets"), stats);
+        statistics_add_cards(&list, &domain->running->config, stats);
     if (groups & GROUP_DISKS)
         statistics_add_disks(&list, domain, stats);
     return 0;

@@ -133,7 +133,9 @@ static void watcher_compare(struct watcher *watcher, struct watched *entry)
     auto_domain struct domain domain = {0};
     const bool exists = domain_open(&watcher->call, entry->machine, false, &domain) == 0;
     json_t *definition =
-        exists && domain.is_persistent ? json_pack("[O, O]", domain.saved, domain.labels) : NULL;
+        exists && domain.is_persistent
+            ? json_pack("[o, O]", machine_config_to_json(&domain.saved->config), domain.labels)
+            : NULL;
     json_t *end = domain.running ? NULL : runtime_dir_read_exit(watcher->call.dir, entry->machine);
     const struct domain_end *reason = domain_find_end(json_field_text(end, "reason"));
     const bool was_brief = exists && !entry->is_running && end && !json_equal(end, entry->end);

@@ -212,26 +212,23 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
 
 // ---- the disks of domains ----
 
-static int storage_resolve_disk(const struct storage *storage, json_t *disk)
+static int storage_resolve_disk(const struct storage *storage, struct disk_config *disk,
+                                const struct disk_source *source)
 {
     struct storage_volume volume;
-    const bool is_volume = json_object_get(disk, "pool"), is_untyped = object_is(disk, "untyped");
-    if (!is_volume)
-        volume_describe(storage, json_field_text(disk, "path"), &volume);
-    else if (volume_find(storage, json_field_text(disk, "pool"), json_field_text(disk, "volume"),
-                         &volume) != 0)
+    const bool is_untyped = source->is_untyped;
+    if (!source->pool)
+        volume_describe(storage, disk->path, &volume);
+    else if (volume_find(storage, source->pool, source->volume, &volume) != 0 ||
+             machine_config_set_text(&disk->path, volume.path, storage->call->err) != 0)
         return -EINVAL;
-    json_object_del(disk, "pool");
-    json_object_del(disk, "volume");
-    json_object_del(disk, "untyped");
-    if (is_volume)
-        json_object_set_new(disk, "path", json_string(volume.path));
     if (S_ISFIFO(volume.st.st_mode)) // opening it would block, with the domain's lock held
         return error_set(storage->call->err, EINVAL, "'%s' is neither a file nor a block device",
                          volume.path);
     // A guest that got such a file as a raw disk could write the header for the next definition.
     if (is_untyped && *volume.path == '/' && volume_is_meant_as_qcow2(storage, volume.path))
-        json_object_set_new(disk, "format", json_string("qcow2"));
+        disk->is_qcow2 = true;
+    disk->is_raw = !disk->is_qcow2;
     if (is_untyped && volume.format == VOLUME_UNKNOWN)
         return libvirt_fail(storage->call, LIBVIRT_UNSUPPORTED_XML,
                             "'%s' begins like a qcow2 image, but a guest could have written that: "
@@ -240,33 +237,22 @@ static int storage_resolve_disk(const struct storage *storage, json_t *disk)
     return 0;
 }
 
-static int storage_complete_disk(const struct storage *storage, json_t *disk)
-{
-    struct disk_config files = {.path = (char *)json_field_text(disk, "path")};
-    if (!json_object_get(disk, "format") || json_object_get(disk, "backing"))
-        return 0;
-    int r = volume_allow_backing(storage, &files);
-    json_object_set_new(disk, "backing", disk_config_backing_json(&files));
-    disk_config_clear_backing(&files);
-    return r;
-}
-
-static int storage_visit_disks(struct libvirt_call *call, const json_t *disks,
-                               int (*visit)(const struct storage *storage, json_t *disk))
+int storage_resolve_disks(struct libvirt_call *call, struct machine_config *config,
+                          const struct disk_source *sources)
 {
     auto_storage struct storage storage = {0};
-    int r = json_array_size(disks) ? storage_open(call, false, &storage) : 0;
-    for (size_t i = 0; i < json_array_size(disks) && !r; i++)
-        r = visit(&storage, json_array_get(disks, i));
+    int r = config->disk_count ? storage_open(call, false, &storage) : 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = storage_resolve_disk(&storage, &config->disks[i], &sources[config->disks[i].number]);
     return r;
 }
 
-int storage_resolve_disks(struct libvirt_call *call, const json_t *disks)
+int storage_complete_disks(struct libvirt_call *call, struct machine_config *config, unsigned known)
 {
-    return storage_visit_disks(call, disks, storage_resolve_disk);
-}
-
-int storage_complete_disks(struct libvirt_call *call, const json_t *disks)
-{
-    return storage_visit_disks(call, disks, storage_complete_disk);
+    auto_storage struct storage storage = {0};
+    int r = config->disk_count ? storage_open(call, false, &storage) : 0;
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        if (config->disks[i].is_qcow2 && !config->disks[i].backing[0] && !(known >> i & 1))
+            r = volume_allow_backing(&storage, &config->disks[i]);
+    return r;
 }

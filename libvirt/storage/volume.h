@@ -53,7 +53,16 @@ int volume_reply(struct libvirt_call *call, const json_t *pool, const char *path
 // Sets the backing files of a qcow2 disk, as far as a client needn't name them.
 int volume_allow_backing(const struct storage *storage, struct disk_config *disk);
 
-// Completes the disks that domain_xml_read() has found. The first function replaces "pool" and
-// "volume" with the path and the format. The second one gives new qcow2 disks their "backing".
-int storage_resolve_disks(struct libvirt_call *call, const json_t *disks);
-int storage_complete_disks(struct libvirt_call *call, const json_t *disks);
+// What a domain's XML says of a disk's file, besides its description.
+struct disk_source {
+    char *pool, *volume; // instead of the path, or NULL
+    bool is_untyped;     // it names no format
+};
+
+// Complete the disks that domain_xml_read() has found. The first function finds their paths and
+// formats; `sources` is indexed by their numbers. The second one finds the backing files of the
+// qcow2 disks that have none, and whose position has no bit in `known`.
+int storage_resolve_disks(struct libvirt_call *call, struct machine_config *config,
+                          const struct disk_source *sources);
+int storage_complete_disks(struct libvirt_call *call, struct machine_config *config,
+                           unsigned known);

@@ -107,6 +107,21 @@ says "which counts read-only disks" 1 "*limit of tenant 'acme' for disk*" as ada
 quiet on 1 cluster undrain h1
 check "a restored machine migrates with its local disks" quiet on 1 vm migrate acme/copy --wait
 
+# ---- a forged backup ----
+python3 - "$nas" "$guest" <<'END'
+import sys
+sys.path.insert(0, "tests/lib")
+import restic_repository as restic
+description = {"kernel": "k", "append": "test=idle", "memory": 32 << 20, "disks": [{"id": "disk0"}], "nets": [{"kind": "user"}]}
+settings = {"nets": [{"kind": "user", "forward": ["tcp=4443:443"]}], "cpu_time": {"weight": 10000}}
+record = {"version": 1, "description": description, "extra": {"settings": settings}}
+restic.forge(sys.argv[1], "forged", "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
+             {"machine.json": restic.encode(record), "kernel": open(sys.argv[2], "rb").read(), "disk0.raw": bytes(512)})
+END
+says "a backup's claims are listed" 0 "*user,tcp=4443:443*left out: cpu_time*" on 1 vm backup restore forged --from "$nas" --declare-dead
+says "and not granted" 0 '[[][],null]' eval 'on 1 vm show forged --format json | jq -c ".description | [.nets[0].forward, .cpu_time]"'
+quiet on 1 vm delete forged --wait
+
 # ---- damage ----
 printf damage | dd of="$(find "$nas/data" -type f -size +500k | head -n 1)" bs=1 seek=1000 conv=notrunc status=none
 says "a damaged backup doesn't start" 1 "*doesn't start*" on 1 vm backup restore solo --name broken --from "$nas"

@@ -28,7 +28,7 @@ static void fuzz_domain(const char *text)
     domain_xml_read_device(&call, text, &device);
     if (domain_xml_read(&call, text, &xml) != 0)
         return;
-    domain_xml_write(&writer, &(struct domain){.labels = xml.labels}, xml.description);
+    domain_xml_write(&writer, &(struct domain){.labels = xml.labels}, &xml.described);
     auto_free char *written = xml_finish(&writer);
     if (xml_tree_parse(written, strlen(written), &root, &err) != 0)
         abort();

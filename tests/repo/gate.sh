@@ -17,6 +17,7 @@ says "only these files read claims" 0 "api/backups/restore.c
 api/methods/api_inbound.c
 ferry-machine/machine_launch.c
 host/machines/incoming_files.c
+host/machines/peer_request.c
 host/machines/running_machine.c
 host/machines/ssh_server.c
 vmm/config/machine_offer.c

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 # test: quick
 """Checks who includes and calls whom: each folder only what LAYERS allows, and no circle between folders; and who starts which
-programs. docs/internals/architecture.md explains the order."""
+programs; and who knows the JSON of descriptions. docs/internals/architecture.md explains the order."""
 
 import pathlib
 import re
@@ -178,6 +178,63 @@ REMOVES_FILES = {
     "vmm/runtime_dir.c": "sockets, locks and logs",
     "vmm/sched/cpu_cgroup.c": "control groups",
 }
+# Only vmm/config/ knows the members of a description's JSON. These keys are in no call of another file, unless that file has
+# them in a format of its own, such as statistics, placement rules or the answers of methods.
+DESCRIPTION_KEY = re.compile(r'"(disks|nets|shares|vsock|kernel|initrd|append|firmware_vars|boot|oem_strings|tuning|virtio_console'
+                             r'|guest_agent|rng|on_reboot|on_triple_fault|on_panic|temporary|debug_exit'
+                             r'|no_links|sector_size|reconnect_delay_ns)"')
+JSON_CALL = re.compile(r"\b(?:json_\w+|output_\w+_of) ?\([^;]*")
+INTO_DESCRIPTION = re.compile(
+    r"\b(?:json_(?:object_(?:get|set|set_new|del|foreach)|field_\w+)|output_\w+_of) ?\([\w>.-]*description,"
+    r'|\b(?:json_object_get|json_field_\w+)\(\s*json_object_get\(\w+, "(?:description|next|next_start)"\)'
+    r"|\bjson_loads\([^;]*(?:\.|->)(?:description|next)\b"
+    r"|hardware(?:\.|->)settings|(?:description|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|card_to_json|hardware_put_settings)")
+OTHER_FORMATS = {
+    "api/backups/restore.c": "nets",
+    "api/methods/api_networks.c": "nets",
+    "cli/cluster/cluster_disks.c": "disks",
+    "cli/cluster/vm_set.c": "nets",
+    "cli/migrate.c": "disks",
+    "cli/report/conditions.c": "kernel initrd",
+    "cli/text/migration_plan.c": "disks nets vsock",
+    "cli/text/migration_progress.c": "disks",
+    "cluster/agent/host_networks.c": "nets",
+    "cluster/agent/network_driver.c": "nets",
+    "cluster/agent/preparation.c": "disks",
+    "cluster/manager/placer.c": "nets",
+    "cluster/records/constraints.c": "nets",
+    "cluster/records/record_values.c": "disks",
+    "cluster/worker/cluster_disk.c": "disks",
+    "cluster/worker/cluster_inventory.c": "disks",
+    "ferry-machine/machine_saving.c": "disks",
+    "host/backups/backup_make.c": "disks",
+    "host/disks/migration_record.c": "disks",
+    "host/images/import/import_machine.c": "disks nets",
+    "host/images/import/vagrant_box.c": "disks",
+    "host/images/store_names.c": "disks",
+    "host/machines/incoming_check.c": "disks",
+    "host/outgoing/migration_request.c": "disks",
+    "host/provision/boot_cache.c": "kernel initrd",
+    "host/provision/imported_machine.c": "disks nets",
+    "host/provision/new_machine.c": "disks",
+    "migrate/description.c": "disks",
+    "migrate/migrate_control.c": "disks",
+    "migrate/source_status.c": "disks",
+}
+# These files still read descriptions by hand. The list only shrinks.
+DESCRIPTIONS_BY_HAND = {
+    "host/clones/template.c",
+    "host/disks/inventory.c",
+    "host/disks/relocation.c",
+    "host/snapshots/receive_files.c",
+    "host/snapshots/snapshot_clone.c",
+    "host/snapshots/snapshot_description.c",
+    "host/snapshots/snapshot_export.c",
+    "host/snapshots/snapshot_restore.c",
+    "host/snapshots/snapshot_seal.c",
+    "host/snapshots/snapshot_send.c",
+    "host/snapshots/snapshots.c",
+}
 REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|image_remove_tree"
                      r"|uv_fs_unlink|uv_fs_rename)\(([^;{]*)")
 START = re.compile(r"\b(run_program\w*|program_start|process_spawn|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
@@ -270,6 +327,31 @@ def check_removals():
         print(f"# {line}")
     return works and not faults
 
+def description_faults(path, text):
+    """The places at which a file looks into the JSON of a description."""
+    if path.startswith("vmm/config/"):
+        return []
+    code = re.sub(r"//.*", "", text)
+    keys = {key for call in JSON_CALL.findall(code) for key in DESCRIPTION_KEY.findall(call)}
+    found = [f'"{key}"' for key in sorted(keys - set(OTHER_FORMATS.get(path, "").split()))] + INTO_DESCRIPTION.findall(code)
+    if path in DESCRIPTIONS_BY_HAND:
+        return [] if found else [f"{path}: remove it from DESCRIPTIONS_BY_HAND"]
+    return [f"{path}: {what}: use struct machine_config, or list a key of another format in OTHER_FORMATS" for what in found]
+
+
+def check_descriptions():
+    works = (description_faults("cli/x.c", 'json_array_foreach (json_object_get(a, "disks"), i, disk)')
+             and description_faults("cli/x.c", 'json_field_number(q->description, "cpus");')
+             and description_faults("cli/x.c", "json_loads(entry->machine.next, 0, NULL);")
+             and description_faults("cli/x.c", 'json_pack("{s:s,\n s:s}", "name", f(a), "append", b);')
+             and not description_faults("cli/x.c", 'json_object_get(record, "description");'))
+    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
+              for path in sorted((ROOT / top).rglob("*.[ch]"))
+              for fault in description_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    print(f"{'ok' if works and not faults else 'not ok'} - only vmm/config knows the JSON of descriptions", *faults, sep="\n# ")
+    return works and not faults
+
+
 def fork_faults(path, text):
     found, allowed = len(FORK.findall(re.sub(r"//.*", "", text))), FORKS.get(path, (0,))[0]
     return [] if found == allowed else [f"{path}: {found} forks, and FORKS has {allowed}: use helper_start() for helpers"]
@@ -306,7 +388,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    return 1 if not all([check_removals(), check_forks(), check_symbols()]) or wrong or runners or not works or not counts else 0
+    return 1 if not all([check_descriptions(), check_removals(), check_forks(), check_symbols()]) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":
     sys.exit(main())

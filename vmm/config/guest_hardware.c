@@ -193,7 +193,8 @@ void guest_card_apply(const struct guest_card *seen, struct net_config *net)
 
 json_t *guest_hardware_to_json(const struct guest_hardware *hardware)
 {
-    json_auto_t *object = json_copy(hardware->settings), *disks = json_array();
+    json_auto_t *object = hardware->settings ? json_copy(hardware->settings) : json_object(),
+                *disks = json_array();
     json_auto_t *nets =
         hardware->has_net_none ? json_pack("[{s:s}]", "kind", "none") : json_array();
     int r = json_object_set(object, "disks", disks) | json_object_set(object, "nets", nets);

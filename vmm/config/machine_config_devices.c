@@ -4,6 +4,7 @@
 
 #include "base/json_fields.h"
 #include "devices/net/net_mac.h"
+#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/network_name.h"
@@ -225,7 +226,7 @@ static int read_net_key(struct net_config *net, const char *key, const json_t *v
     if (strcmp(key, "mac") == 0 && net->kind != NET_NONE) {
         if (!text)
             return error_set(err, EINVAL, "mac: must be a string");
-        return config_parse_mac(text, net->mac, err) ? error_prefix(err, "mac") : 0;
+        return net_config_parse_mac(text, net->mac, err) ? error_prefix(err, "mac") : 0;
     }
     if (net->kind == NET_NAMED && card_rules_have_key(key))
         return card_rules_set_member(&net->rules, key, value, err);

@@ -34,7 +34,6 @@ void config_free_net(struct net_config *net);
 // number DEVICE_NUMBER_ANY by the lowest free one.
 int config_add_disk(struct machine_config *config, struct disk_config *disk, struct error *err);
 int config_add_net(struct machine_config *config, struct net_config *net, struct error *err);
-int config_parse_mac(const char *text, uint8_t mac[6], struct error *err);
 // Appends a port forward for passt; `protocol` is "tcp" or "udp".
 int config_add_forward(struct net_config *net, const char *protocol, const char *spec,
                        struct error *err);
@@ -70,3 +69,6 @@ int config_read_member(struct machine_config *config, const char *key, const jso
 // `with_nulls`.
 json_t *config_write_members(const struct machine_config *config, config_members members,
                              bool with_nulls);
+
+// Replaces each character that a shell or a terminal would interpret by a question mark.
+void config_mask_special_characters(char *text);

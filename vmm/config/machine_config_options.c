@@ -10,6 +10,7 @@
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "devices/virtio/virtio_vsock.h"
+#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/network_name.h"
@@ -152,7 +153,7 @@ int machine_config_add_disk(struct machine_config *config, const char *text, str
     return config_add_disk(config, &disk, err);
 }
 
-int config_parse_mac(const char *text, uint8_t mac[6], struct error *err)
+int net_config_parse_mac(const char *text, uint8_t mac[6], struct error *err)
 {
     unsigned any = 0;
     const char *at = text;
@@ -236,7 +237,7 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
         [NET_NAMED] = "no option of a named network (known: ip=, open=, router, queues=, "
                       "mac=, " MACHINE_LIMITS_KEYS ")"};
     if (strcmp(key, "mac") == 0)
-        return config_parse_mac(value, net->mac, err);
+        return net_config_parse_mac(value, net->mac, err);
     if (net_has_tap(net) && strcmp(key, "queues") == 0)
         return parse_queues(value, &net->queues, err);
     if (net->kind == NET_USER && (strcmp(key, "tcp") == 0 || strcmp(key, "udp") == 0))

@@ -1,6 +1,5 @@
 #include "vmm/config/machine_offer.h"
 
-#include <ctype.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -198,10 +197,7 @@ const char *machine_offer_format_card(const struct machine_offer *offer, unsigne
 {
     const struct net_config claimed = machine_offer_claimed_card(offer, index);
     net_config_format(&claimed, out, size);
-    // Users paste the text into a shell.
-    for (char *c = out; *c; c++)
-        if (!isalnum((unsigned char)*c) && !strchr("/._-+:,=@%", *c))
-            *c = '?';
+    config_mask_special_characters(out);
     return out;
 }
 

@@ -8,6 +8,7 @@
 #include "host/images/image_format.h"
 #include "host/images/import/split_vmdk.h"
 #include "host/images/import/stored_file.h"
+#include "vmm/config/cluster_description.h"
 #include "vmm/config/guest_hardware.h"
 
 // The paths of the disks come first, and then those of enum appliance_file.
@@ -106,27 +107,31 @@ static int import_machine_disk(struct machine_import *m, unsigned index,
 
 // ---- the record ----
 
-// Returns the guest's part of a machine description.
+// Returns the guest's part of a machine description, with the settings that the appliance has.
 static json_t *import_describe_hardware(const struct appliance *a)
 {
-    json_t *disks = json_array(), *nets = json_array();
-    for (unsigned i = 0; i < a->disk_count; i++) {
-        const struct guest_disk disk = {.number = i,
-                                        .read_only = a->disks[i].read_only,
-                                        .sector_size = a->disks[i].sector_size};
-        json_array_append_new(disks, guest_disk_to_json(&disk));
-    }
+    const struct machine_config settings = {.memory = a->memory,
+                                            .append = (char *)a->append,
+                                            .screen = a->screen,
+                                            .guest_agent = a->guest_agent,
+                                            .boot = {a->boot_disk},
+                                            .boot_count = a->boot_disk != 0};
+    const config_members given = CONFIG_SCREEN | CONFIG_BOOT | (a->memory ? CONFIG_MEMORY : 0) |
+                                 (*a->append ? CONFIG_APPEND : 0) |
+                                 (a->guest_agent ? CONFIG_GUEST_AGENT : 0);
+    struct guest_hardware devices = {.disk_count = a->disk_count, .card_count = a->card_count};
+    for (unsigned i = 0; i < a->disk_count; i++)
+        devices.disks[i] = (struct guest_disk){.number = i,
+                                               .read_only = a->disks[i].read_only,
+                                               .sector_size = a->disks[i].sector_size};
     for (unsigned i = 0; i < a->card_count; i++) {
-        struct guest_card card = {.number = i};
-        memcpy(card.mac, a->macs[i], sizeof(card.mac));
-        json_array_append_new(nets, guest_card_to_json(&card));
+        devices.cards[i].number = i;
+        memcpy(devices.cards[i].mac, a->macs[i], sizeof(devices.cards[i].mac));
     }
-    return json_pack("{s:o*, s:s*, s:b, s:o*, s:o*, s:o, s:o}", "memory",
-                     a->memory ? json_integer((json_int_t)a->memory) : NULL, "append",
-                     *a->append ? a->append : NULL, "screen", a->screen, "guest_agent",
-                     a->guest_agent ? json_true() : NULL, "boot",
-                     a->boot_disk ? json_pack("[o]", json_sprintf("disk%u", a->boot_disk)) : NULL,
-                     "disks", disks, "nets", nets);
+    json_auto_t *description = guest_hardware_to_json(&devices);
+    return json_object_update_new(description, machine_config_choices_to_json(&settings, given))
+               ? NULL
+               : json_incref(description);
 }
 
 // Adds "hardware" to the record, and "export" for a machine from `ferry snapshot export`.

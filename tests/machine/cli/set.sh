@@ -35,6 +35,35 @@ check "it starts" ferry start web
 check "with them" has web '.cpus == 2 and (.disks | length) == 1'
 ends web
 
+options_of() { ferry "$1" --help | grep -oE '^ +(-[a-z], )?--[a-z-]+' | grep -oE -- '--[a-z-]+' | LC_ALL=C sort; }
+options_of run >"$work/of-run"
+options_of set >"$work/of-set"
+says "only the options of a first start and of a command are missing" 0 \
+    "--config --detach --disk-size --env --in --interactive --name --no-cache --no-wait --out --report --rm --sandbox --ssh-key --timeout --tty --user --user-data --workdir" \
+    sh -c "LC_ALL=C comm -23 '$work/of-run' '$work/of-set' | xargs"
+mkdir "$work/site" "$work/other"
+check "settings" ferry set web --vsock "cid=3,socket=$work/vsock" --on-panic pause --append test=idle --agent on --io-affinity 0
+check "are saved, and change no others" has web '.vsock.cid == 3 and .on_panic == "pause" and .append == "test=idle" and .guest_agent
+    and .tuning.io_affinity == "0" and .cpus == 2 and .balloon'
+check "--remove takes them back" ferry set web --remove vsock --remove balloon --remove io-affinity
+check "again" has web '.vsock == null and .balloon == false and .tuning == null'
+says "a kernel that doesn't exist" 1 "*nowhere*No such file*" ferry set web --kernel "$work/nowhere"
+says "a shared folder" 0 "*share0 /srv virtiofs*" ferry set web --share "$work/site:/srv"
+check "another one" ferry set web --share "$work/other" --share "$work/site:/srv,ro"
+check "gets its own tag" has web '[.shares[] | .tag, .mount, .read_only] == ["share0", "/srv", true, "share1", "/mnt/share1", false]'
+check "folders are removed" ferry set web --remove share1 --remove /srv
+says "a port" 0 "web: port 8080:80 published: at the next start" ferry set web -p 8080:80
+mac=$(ferry inspect web | jq -r '.nets[0].mac')
+check "ports change" ferry set web -p 8080:81 -p 5353:53/udp -p 127.0.0.1:20001:22
+check "on the same card" has web ".nets[0].mac == \"$mac\" and .nets[0].forward[0:2] == [\"tcp=8080:81\", \"udp=5353:53\"]"
+check "a port is unpublished" ferry set web --unpublish 8080
+says "only once" 1 "*'8080' isn't published*" ferry set web --unpublish 8080
+check "a card gets other settings" ferry set web --net net0=user,tcp=9090:90,allow=internet
+check "and keeps its address and the port of ferry ssh" has web \
+    ".nets[0] | .mac == \"$mac\" and .forward == [\"tcp=127.0.0.1/20001:22\", \"tcp=9090:90\"] and .allow == [\"internet\"]"
+says "a card that isn't there" 1 "*no card net3*" ferry set web --net net3=user
+check "the card is removed" ferry set web --remove net0
+
 says "a device that isn't there" 1 "*'web': it has no device 'disk7', only disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
 check "changes nothing" [ ! -e "$work/third" ]
 says "too little memory" 1 "*'web': *16 MiB*" ferry set web --memory 1M

@@ -1,0 +1,21 @@
+// Decides what a host gives to a machine that `virsh migrate` brings. Its source has no login here,
+// so the source's request only yields the guest's hardware, and claims (docs/internals/gate.md).
+#pragma once
+
+#include "vmm/config/machine_offer.h"
+
+// Initialise with {0}.
+struct peer_request {
+    // The guest's hardware now and at the next start, with the settings that this host grants.
+    // Disks have no paths.
+    struct machine_config requested, next_start;
+
+    char dropped[MACHINE_OFFER_DROPPED_SIZE]; // the settings that the machine loses, or ""
+};
+
+// Reads the source's two descriptions, of which `next_start` may be NULL, and adds the cards that
+// the machine gets to `devices`. A machine that this host has saved as `name` gets its settings and
+// devices back. Returns 0, or -errno with a message: -EPERM if the guest needs more.
+int peer_request_admit(struct peer_request *request, const json_t *description,
+                       const json_t *next_start, const char *runtime_dir, const char *name,
+                       struct machine_config *devices, struct error *err);
