@@ -39,10 +39,11 @@ PKGS := libuv jansson liburing gnutls libmicrohttpd
 WERROR ?= $(if $(filter true,$(CI)),1)
 WARN := -Wall -Wextra -Wshadow -Wstrict-prototypes -Wmissing-prototypes -Wvla -Wno-unused-parameter$(if $(filter 1,$(WERROR)), -Werror)
 STD := -std=gnu11 -D_GNU_SOURCE -DFERRY_VERSION='"$(VERSION)"'
-CFLAGS_release := -O2 -g -fstack-protector-strong -fstack-clash-protection -fcf-protection -D_FORTIFY_SOURCE=2 -fPIE
+FORTIFY := $(if $(findstring _FORTIFY_SOURCE=,$(CPPFLAGS) $(CFLAGS)),,-D_FORTIFY_SOURCE=2)
+CFLAGS_release := -O2 -g -fstack-protector-strong -fstack-clash-protection -fcf-protection $(FORTIFY) -fPIE
 LDFLAGS_release := -pie -Wl,-z,relro,-z,now,-z,noexecstack -Wl,--as-needed
 # One build serves the sanitizers and the fuzzers. It has line numbers, but no names of variables, which would make it
-# slower to compile. For a debugger, add EXTRA_CFLAGS=-g.
+# slower to compile. For a debugger, add CFLAGS=-g.
 CFLAGS_asan := -O1 -g1 -Wno-string-concatenation -fno-omit-frame-pointer \
     -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=undefined
 LDFLAGS_asan := -fsanitize=address,undefined
@@ -53,12 +54,31 @@ endif
 INCLUDES = -I. -I$(B)/gen
 PKG_CFLAGS := $(shell pkg-config --cflags $(PKGS) 2>/dev/null)
 PKG_LIBS := $(shell pkg-config --libs $(PKGS) 2>/dev/null)
-CPPFLAGS = $(STD) $(INCLUDES) $(PKG_CFLAGS)
-CFLAGS = $(WARN) $(CFLAGS_$(FLAVOUR)) $(EXTRA_CFLAGS)
+# CPPFLAGS, CFLAGS and LDFLAGS are the user's, and come last. Code that runs in guests doesn't get them.
+ALL_CPPFLAGS = $(STD) $(INCLUDES) $(PKG_CFLAGS) $(CPPFLAGS)
+ALL_CFLAGS = $(WARN) $(CFLAGS_$(FLAVOUR)) $(EXTRA_CFLAGS) $(CFLAGS)
+LDFLAGS_$(FLAVOUR) += $(CFLAGS) $(LDFLAGS)
 LDLIBS = $(PKG_LIBS) -lwslay -lpthread -ldl
 
+# Optional features: the header that each needs, its sources, and the source that replaces them and refuses the feature.
+# WITHOUT names the features that are left out. Its default is those whose headers are missing.
+FEATURES := ceph sanlock vnc
+HEADER_ceph := rbd/librbd.h
+WITH_ceph := $(addprefix devices/block/rbd_,image.c library.c server.c) vmm/helpers/helper_rbd.c
+WITHOUT_ceph := vmm/helpers/helper_rbd_absent.c
+HEADER_sanlock := sanlock.h
+WITH_sanlock := host/disks/sanlock_lease.c
+WITHOUT_sanlock := host/disks/sanlock_lease_absent.c
+HEADER_vnc := rfb/rfb.h
+WITH_vnc := vmm/screen/vnc_keyboard.c vmm/screen/vnc_server.c
+WITHOUT_vnc := vmm/screen/vnc_server_absent.c
+has_header = $(shell $(CC) $(CPPFLAGS) $(CFLAGS) -M -include $1 -x c /dev/null >/dev/null 2>&1 && echo yes)
+WITHOUT := $(strip $(foreach feature,$(FEATURES),$(if $(call has_header,$(HEADER_$(feature))),,$(feature))))
+$(if $(filter-out $(FEATURES),$(WITHOUT)),$(error WITHOUT can name only these features: $(FEATURES)))
+UNUSED_SRCS := $(foreach feature,$(FEATURES),$(if $(filter $(feature),$(WITHOUT)),$(WITH_$(feature)),$(WITHOUT_$(feature))))
+
 LIBRARY := base devices vmm migrate host libvirt store cluster api ferryd ferry-machine
-LIB_SRCS := $(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c'))
+LIB_SRCS := $(filter-out $(UNUSED_SRCS),$(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c')))
 CLI_SRCS := $(sort $(shell find cli -name '*.c'))
 LIB_OBJS := $(LIB_SRCS:%.c=$(B)/obj/%.o)
 CLI_OBJS := $(CLI_SRCS:%.c=$(B)/obj/%.o)
@@ -68,7 +88,7 @@ PROGRAMS := $(if $(CLI_SRCS),$(B)/ferry)
 -include $(sort $(wildcard */module.mk */*/module.mk tests/*/*/module.mk))
 
 all: $(PROGRAMS)
-	@:
+	@$(if $(WITHOUT),echo "built without: $(WITHOUT). To add them: scripts/setup features && make",:)
 
 $(B)/libferry.a: $(LIB_OBJS)
 	@rm -f $@
@@ -81,10 +101,22 @@ $(B)/ferry: $(CLI_OBJS) $(B)/libferry.a
 $(B)/obj/%.o: %.c
 	@mkdir -p $(@D)
 	@echo "CC   $<"
-	$(Q)$(CC) $(CPPFLAGS) $(CFLAGS) -MMD -MP -c -o $@ $<
+	$(Q)$(CC) $(ALL_CPPFLAGS) $(ALL_CFLAGS) -MMD -MP -c -o $@ $<
 
 # These objects have the version in them.
 $(patsubst %.c,$(B)/obj/%.o,$(shell grep -rl --include='*.c' FERRY_VERSION $(LIBRARY) cli tests/unit)): Makefile
+
+# This file's name changes with WITHOUT, so the library is made again when headers were installed or removed.
+FEATURES_STAMP := $(B)/gen/without$(subst $() ,,$(WITHOUT:%=-%))
+$(FEATURES_STAMP):
+	@mkdir -p $(@D) && rm -f $(@D)/without* && touch $@
+$(B)/obj/base/optional_features.o: $(FEATURES_STAMP)
+$(B)/obj/base/optional_features.o: ALL_CPPFLAGS += -DFERRY_WITHOUT='"$(WITHOUT)"'
+
+# Link-time optimisation doesn't see the symbols that assembler code defines for embedded files.
+ifneq ($(filter -flto%,$(CFLAGS)),)
+$(patsubst %.c,$(B)/obj/%.o,$(shell grep -rlE --include='*.c' 'incbin|file_symbol\.h' $(LIBRARY) cli)): ALL_CFLAGS += -fno-lto
+endif
 
 ifneq ($(V),1)
 Q := @
@@ -95,7 +127,7 @@ clean:
 
 -include $(LIB_OBJS:.o=.d) $(CLI_OBJS:.o=.d)
 
-SETUPS := $(addprefix setup-,build run demo test check soak lint bench deb)
+SETUPS := $(addprefix setup-,build features run shell demo test check soak lint bench deb)
 .PHONY: all clean run linux lint lint-format lint-cppcheck lint-tidy lint-shell install deb $(SETUPS)
 
 $(SETUPS): setup-%:
@@ -104,16 +136,19 @@ $(SETUPS): setup-%:
 PARALLEL := --no-print-directory -j$(shell nproc)
 # The small Linux guest is made of Debian's packages. Other distributions go on without it.
 LINUX_IS_OPTIONAL = { ! grep -qx ID=debian /etc/os-release && echo "going on without the small Linux guest, which needs Debian's packages"; }
+RUNS_LINUX = { $(B)/ferry doctor --format json 2>/dev/null || true; } | jq -e .ring0_native >/dev/null
+# The lab is installed only on a host that needs it.
+LINUX_HERE_OR_IN_LAB = if $(RUNS_LINUX); then scripts/linux-guest --without-lab; else scripts/setup lab && scripts/linux-guest; fi
 # The goals that set up first build in a make of their own, which then finds what was installed.
 run: setup-run
 	@$(MAKE) $(PARALLEL) all
-	@scripts/linux-guest || $(LINUX_IS_OPTIONAL)
+	@$(LINUX_HERE_OR_IN_LAB) || $(LINUX_IS_OPTIONAL)
 	@scripts/run-guests
 
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest tests bench -name '*.c')
+LINT_SRCS = $(LIB_SRCS) $(UNUSED_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest tests bench -name '*.c')
 LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests bench -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
@@ -141,7 +176,7 @@ TIDY_FLAGS = -Xclang -analyzer-config -Xclang max-nodes=$(TIDY_STEPS) -include t
 $(LINT_TIDY): $(B)/lint/%.ok: $(B)/obj/%.o .clang-tidy tests/repo/analyzer.h
 	@mkdir -p $(@D)
 	@echo "TIDY $*.c"
-	$(Q)clang-tidy --quiet --warnings-as-errors='*' $*.c -- $(CPPFLAGS) $(TIDY_FLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }
+	$(Q)clang-tidy --quiet --warnings-as-errors='*' $*.c -- $(ALL_CPPFLAGS) $(TIDY_FLAGS) >$@.out 2>&1 || { cat $@.out; rm -f $@.out; exit 1; }
 	$(Q)mv $@.out $@
 
 UNIT_DIR ?= $(PREFIX)/lib/systemd/system

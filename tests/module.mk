@@ -11,7 +11,7 @@ FUZZ_BINS := $(FUZZ_SRCS:%.c=$(B)/%)
 CHECK_CFLAGS := $(shell pkg-config --cflags check 2>/dev/null)
 CHECK_LIBS := $(shell pkg-config --libs check 2>/dev/null) -Wl,--wrap=_mark_point
 
-$(B)/obj/tests/unit/%.o: CPPFLAGS += $(CHECK_CFLAGS)
+$(B)/obj/tests/unit/%.o: ALL_CPPFLAGS += $(CHECK_CFLAGS)
 # The tests' own code compiles in half the time so. The library that they test is the product's.
 $(UNIT_SRCS:%.c=$(B)/obj/%.o): CFLAGS_release += -Og -g1 -Wno-format-truncation
 
@@ -83,7 +83,7 @@ PYTEST = /usr/bin/python3 -m pytest --junitxml=$(BUILD_ROOT)/junit-$@.xml
 
 test: setup-test
 	@$(MAKE) $(PARALLEL) test-programs
-	@if $(B)/ferry doctor --format json 2>/dev/null | jq -e .ring0_native | grep -q true; then scripts/linux-guest --without-lab || $(LINUX_IS_OPTIONAL); fi
+	@if $(RUNS_LINUX); then scripts/linux-guest --without-lab || $(LINUX_IS_OPTIONAL); fi
 	@$(PYTEST) -m quick $(T)
 
 check: setup-check

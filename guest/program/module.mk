@@ -15,7 +15,7 @@ $(GUEST_PROGRAM): $(GUEST_PROGRAM_OBJS)
 	$(Q)gcc -static -s -Wl,--gc-sections -o $@ $^
 
 $(B)/obj/host/images/seed_program.o: $(GUEST_PROGRAM) guest/program/start.sh
-$(B)/obj/host/images/seed_program.o: CFLAGS += -Wa,-I$(dir $(GUEST_PROGRAM))
+$(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(dir $(GUEST_PROGRAM))
 $(B)/obj/host/guest/guest_identity.o: guest/program/identity.sh
 
 -include $(GUEST_PROGRAM_OBJS:.o=.d)

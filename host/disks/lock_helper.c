@@ -17,8 +17,7 @@
 #include "devices/block/rbd_address.h"
 #include "vmm/helpers/helper.h"
 
-static const struct lock_helper_kind *const kinds[] = {&lock_helper_test, &lock_helper_nbd,
-                                                       &lock_helper_sanlock};
+static const struct lock_helper_kind *const kinds[] = {&lock_helper_nbd, &lock_helper_sanlock};
 enum { KINDS = sizeof(kinds) / sizeof(kinds[0]), IO_CHECK_MS = 20 };
 
 static const struct lock_helper_kind *lock_helper_find_kind(const struct disk_config *disk)

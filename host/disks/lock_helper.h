@@ -90,8 +90,5 @@ extern const struct lock_helper_kind lock_helper_sanlock;
 extern const struct lock_helper_kind lock_helper_nbd;
 // Fails if a machine outside a cluster has a writable ferry:// disk, which it couldn't claim.
 int lock_helper_nbd_check_unmanaged(const struct machine_config *config, struct error *err);
-// For tests: locks every disk if the environment has FERRY_TEST_LOCK_HELPER=DIRECTORY. The lock and
-// the epoch are files in that directory.
-extern const struct lock_helper_kind lock_helper_test;
 // Whether this writable disk is claimed through a lock helper instead of an epoch file.
 bool lock_helper_is_needed(const struct disk_config *disk);

@@ -64,16 +64,6 @@ static int sanlock_lease_fail(int code, const char *what, const char *path, stru
                      code > -200 ? strerror(-code) : library.sanlock_strerror(code));
 }
 
-bool sanlock_protects(const char *path)
-{
-    char file[PATH_MAX];
-    const char *slash = strrchr(path, '/');
-    return slash &&
-           snprintf(file, sizeof(file), "%.*s/" SANLOCK_LOCKSPACE, (int)(slash - path), path) <
-               (int)sizeof(file) &&
-           access(file, F_OK) == 0;
-}
-
 // ---- membership ----
 
 enum { HOSTS_LIMIT = 2000, JOIN_MS = 60000, JOIN_CHECK_MS = 500 };

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test[trixie]: soak alone limit=5400 -- trixie run test
-# test[sid]: soak alone limit=3600 -- sid setup-build all
+# test[sid]: soak alone limit=3600 -- sid setup-features all
 # distributions.sh SUITE GOAL...: makes these goals in a fresh root of another release of Debian, without a warning.
 TMPDIR=/var/tmp # /tmp may be in memory
 . tests/lib/test.sh

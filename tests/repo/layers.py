@@ -75,7 +75,6 @@ STARTS_PROGRAMS = {
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import/torrent.c": "aria2c",
     "host/images/verify/signature.c": "gpgv",
-    "host/disks/lock_helper_test.c": "a script of the tests",
     "host/machines/supervisor.c": "MACHINE_PROGRAM",
     "host/machines/login.c": "ssh-keygen",
     "host/snapshots/snapshot_export.c": "tar",
@@ -226,7 +225,8 @@ def check_symbols():
              and not upward_calls("vmm/a.o: f T 0 1\nhost/disks/b.o: f U\n"))
     print(f"{'ok' if works else 'not ok'} - a call that points up is found")
     objects = sorted({path.relative_to(ROOT).with_suffix(".o") for layer in LAYERS for path in (ROOT / layer).rglob("*.c")
-                      if path.name not in ("compile_main.c", "descriptors_main.c")})  # these aren't linked with ferry
+                      if path.name not in ("compile_main.c", "descriptors_main.c")  # these aren't linked with ferry
+                      and not path.name.endswith("_absent.c")})
     wrong = upward_calls(subprocess.check_output(["nm", "-gPA", *objects], cwd=ROOT / "build/obj", text=True))
     print(f"{'not ok' if wrong else 'ok'} - every call points down", *wrong, sep="\n# ")
     return works and not wrong

@@ -7,13 +7,18 @@ compile_command() { env -u CI -u WERROR -u MAKEFLAGS "$@" make -n -W base/log.c 
 says "a user's build survives warnings" 0 "*-Wno-unused-parameter -O2*" compile_command
 says "a developer's doesn't" 0 "* -Werror *" compile_command WERROR=1
 says "nor does CI's" 0 "* -Werror *" compile_command CI=true
+says "flags of the environment come last" 0 "* -DMINE *-fPIE*-O3 -MMD*" compile_command CPPFLAGS=-DMINE CFLAGS=-O3
+fortified_once() { [ "$(compile_command CPPFLAGS=-D_FORTIFY_SOURCE=3 | grep -o '_FORTIFY_SOURCE=.')" = _FORTIFY_SOURCE=3 ]; }
+check "and replace the level of _FORTIFY_SOURCE" fortified_once
 check "no name collides with call_once(), which newer C libraries declare in stdlib.h" \
     gcc -D_GNU_SOURCE -DFERRY_VERSION='""' -I. -Ibuild/gen -include threads.h -fsyntax-only api/methods.c
 
 says "make demo has a setup of its own" 0 "scripts/setup demo*" make -sn MAKE=: demo
 check "without the packages of tests" not sh -c 'scripts/setup --list demo | grep -E "pytest|clang|qemu|grub"'
+check "make run installs nothing for optional features" not sh -c 'scripts/setup --list run | grep -E "rbd|sanlock|vnc|nbdkit"'
+says "make deb installs all headers" 0 "*librbd-dev*libsanlock-dev*libvncserver-dev*" scripts/setup --list deb
 cut -f 1 scripts/packages.tsv >"$work/known"
-unknown() { for goal in run demo test lint; do scripts/setup --list $goal; done | cut -d : -f 1 | grep -vxFf "$work/known"; }
+unknown() { for goal in run shell intel-lab demo test lint; do scripts/setup --list $goal; done | cut -d : -f 1 | grep -vxFf "$work/known"; }
 says "each common package has names for Fedora and Arch" 1 "" unknown
 
 mkdir "$work/bin"
@@ -31,7 +36,7 @@ fake id 'echo 0'
 fake apt-get :
 fake dpkg-query 'echo "installed gcc-renamed gcc (= 1), other"'
 fake apt-cache 'echo "  Candidate: 1.0"'
-says "a renamed package counts, and virtiofsd is installed" 0 "*installed make * passt virtiofsd qemu-utils *" env PATH="$work/bin" "$work/setup" run
+says "a renamed package counts, and virtiofsd is installed" 0 "*installed make * seabios virtiofsd bzip2 *" env PATH="$work/bin" "$work/setup" test
 fake apt-cache 'echo "  Candidate: (none)"'
-says "or QEMU's, in older releases" 0 "*installed * passt qemu-system-common qemu-utils *" env PATH="$work/bin" "$work/setup" run
+says "or QEMU's, in older releases" 0 "*installed * seabios qemu-system-common bzip2 *" env PATH="$work/bin" "$work/setup" test
 finish

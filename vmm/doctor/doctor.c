@@ -16,6 +16,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/optional_features.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_namespaces.h"
@@ -413,8 +414,11 @@ static void examine_screens(struct examination *e)
     } libraries[] = {
         {"libvncserver.so.1", "libvncserver1", "no viewer can show the screens of machines"},
         {"libpng16.so.16", "libpng16-16", "screenshots can only be PPM files"}};
-    bool missing = false;
-    for (size_t i = 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
+    bool missing = optional_feature_is_absent("vnc");
+    if (missing)
+        doctor_find(e, DOCTOR_NOTE, "screens", libraries[0].consequence,
+                    "this ferry was built without vnc");
+    for (size_t i = missing ? 1 : 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
         if (dlopen(libraries[i].file, RTLD_LAZY | RTLD_LOCAL))
             continue;
         missing = true;
@@ -430,10 +434,12 @@ static void examine_screens(struct examination *e)
 // LUN.
 static void examine_shared_disks(struct examination *e)
 {
-    if (access("/run/sanlock/sanlock.sock", F_OK) != 0) {
+    const bool is_absent = optional_feature_is_absent("sanlock");
+    if (is_absent || access("/run/sanlock/sanlock.sock", F_OK) != 0) {
         doctor_find(e, DOCTOR_NOTE, "shared disks",
                     "a cluster's machine can't write to volumes that several hosts reach",
-                    "sanlock doesn't run (Debian: apt-get install sanlock)");
+                    is_absent ? "this ferry was built without sanlock"
+                              : "sanlock doesn't run (Debian: apt-get install sanlock)");
         return;
     }
     if (access("/dev/watchdog", F_OK) == 0 && access("/run/wdmd/wdmd.sock", F_OK) == 0)

@@ -5,8 +5,9 @@ $(foreach file,$(filter-out $(wildcard $(DEFECT_SRCS)),$(DEFECT_SRCS)),\
     $(warning tests/lib/defects/*.edits change $(file), which doesn't exist: name the file that has this code now))
 DEFECT_COPIES := $(DEFECT_SRCS:%.c=$(B)/defects/%.o)
 FAILURE_POINT_OBJS := $(patsubst %.c,$(B)/obj/%.o,$(wildcard tests/lib/defects/failure_point*.c))
+DIRECTORY_LOCK_OBJ := $(B)/obj/tests/lib/defects/directory_lock_helper.o
 # To link before libferry.a, which has the same parts without defects.
-DEFECT_OBJS := $(DEFECT_COPIES) $(FAILURE_POINT_OBJS)
+DEFECT_OBJS := $(DEFECT_COPIES) $(FAILURE_POINT_OBJS) $(DIRECTORY_LOCK_OBJ)
 DEFECTS := tests/lib/defects/apply.py $(wildcard tests/lib/defects/*.edits)
 # For test programs that break rules themselves, too.
 MUTANT_LIST := $(B)/gen/tests/lib/defects/mutant_list.h
@@ -22,8 +23,8 @@ $(DEFECT_SRCS:%=$(B)/defects/%): $(B)/defects/%: % $(DEFECTS)
 
 $(DEFECT_COPIES): %.o: %.c
 	@echo "CC   $<"
-	$(Q)$(CC) $(CPPFLAGS) -include tests/lib/defects/mutant.h -include tests/lib/defects/failure_point.h \
-	    $(CFLAGS) -MMD -MP -c -o $@ $<
+	$(Q)$(CC) $(ALL_CPPFLAGS) -include tests/lib/defects/mutant.h -include tests/lib/defects/failure_point.h \
+	    $(ALL_CFLAGS) -MMD -MP -c -o $@ $<
 
 $(DEFECT_COPIES) $(MUTANT_OBJ): | $(MUTANT_LIST)
 
@@ -36,6 +37,8 @@ $(B)/defects/tests/unit/%: $(B)/obj/tests/unit/%.o $(B)/obj/tests/lib/helper_ent
 $(B)/tests/unit/test_failure_point: $(FAILURE_POINT_OBJS)
 $(B)/tests/unit/test_migrate $(B)/tests/unit/test_migrate_arbiter: $(filter-out %/snapshot_write.o,$(filter $(B)/defects/migrate/%,$(DEFECT_COPIES))) \
     $(FAILURE_POINT_OBJS) $(MUTANT_OBJ)
+
+$(B)/tests/unit/test_lock_helper: $(B)/defects/host/disks/lock_helper.o $(DIRECTORY_LOCK_OBJ)
 
 # The programs with the defects, for tests that make processes fail, and tests/cluster/mutants.py.
 DEFECT_PROGRAMS := $(B)/defects/ferry $(B)/defects/ferry-machine $(B)/defects/ferryd $(B)/defects/ferry-heartbeat

@@ -2,6 +2,8 @@
 # test: quick kvm
 # A managed machine whose disk has a lock helper instead of an epoch file. The storage of these tests' lock helper is a directory.
 . tests/lib/machine.sh
+check "the released programs have no lock for tests" not grep -q FERRY_TEST_ "$build/ferry" "$build/ferryd" "$build/ferry-machine"
+PATH=$DEFECTS:$PATH
 
 uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab
 now() { sed 's/ .*//; s/\.//; s/$/0000000/' /proc/uptime; }

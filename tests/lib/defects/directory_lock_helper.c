@@ -2,6 +2,9 @@
 // on that file is the right to write. A machine whose lock helper is killed could still write, so
 // this is for tests only. If the directory has a script `last-io`, it runs before each claim
 // succeeds, to simulate the previous owner's last write.
+//
+// The programs of build/defects lock every disk in this way if the environment has
+// FERRY_TEST_LOCK_HELPER=DIRECTORY (failure_points.edits).
 #include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
