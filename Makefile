@@ -2,6 +2,7 @@
 #
 #   make            release build: build/ferry, ferry-machine, ferryd and ferry-heartbeat
 #   make run        set up, build, boot guests (ends by itself without a terminal)
+#   make shell      a shell in which ferry runs Linux: on this host if it can, and otherwise in emulation
 #   make demo       a cluster of three hosts at work, in a quarter of a minute
 #   make demo-images   an image spreads among eight hosts
 #   make test       set up, build, run the quick tests; make check: those and most others; make soak: the long ones
@@ -128,7 +129,7 @@ clean:
 -include $(LIB_OBJS:.o=.d) $(CLI_OBJS:.o=.d)
 
 SETUPS := $(addprefix setup-,build features run shell demo test check soak lint bench deb)
-.PHONY: all clean run linux lint lint-format lint-cppcheck lint-tidy lint-shell install deb $(SETUPS)
+.PHONY: all clean run shell linux lint lint-format lint-cppcheck lint-tidy lint-shell install deb $(SETUPS)
 
 $(SETUPS): setup-%:
 	@scripts/setup $* $(if $(filter bench,$*),'$(CASE)')
@@ -144,6 +145,11 @@ run: setup-run
 	@$(MAKE) $(PARALLEL) all
 	@$(LINUX_HERE_OR_IN_LAB) || $(LINUX_IS_OPTIONAL)
 	@scripts/run-guests
+
+shell: setup-shell
+	@$(MAKE) $(PARALLEL) all
+	@$(LINUX_HERE_OR_IN_LAB) || { $(RUNS_LINUX) && $(LINUX_IS_OPTIONAL); }
+	@scripts/shell
 
 linux:
 	@scripts/linux-guest

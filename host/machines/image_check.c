@@ -15,6 +15,7 @@
 #include "devices/block/block_overlay.h"
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
+#include "vmm/cpu/kvm_device.h"
 #include "vmm/doctor/doctor.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -58,16 +59,41 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
     if (config->firmware)
         return error_set(err, ENOTSUP,
                          "this host's KVM emulates ring 0, which is too slow for firmware: use "
-                         "another host, or --force to try (see `ferry doctor`)");
+                         "another host, or --force. " KVM_DEVICE_ADVICE);
     if (!config->debug_exit)
         return error_set(err, ENOTSUP,
                          "kernel '%s': this host's KVM emulates ring 0, which is too slow for "
-                         "Linux: use another host, or --force to try (see `ferry doctor`)",
+                         "Linux: use another host, or --force. " KVM_DEVICE_ADVICE,
                          config->kernel);
     fprintf(stderr, "warning: this host's KVM emulates ring 0: '%s' will be very slow\n",
             config->kernel);
     log_warning("this host's KVM emulates ring 0");
     return 0;
+}
+
+int image_check_early(const char *runtime_dir, const struct machine_config *config,
+                      struct error *err)
+{
+    if (config->force || (config->kernel && config->debug_exit))
+        return 0;
+    // Non-blocking, so that opening a FIFO cannot block.
+    auto_close int kernel =
+        config->kernel ? path_open(config->kernel, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0) : -1;
+    if (config->kernel && kernel < 0)
+        return error_set_errno(err, -kernel, "kernel '%s'", config->kernel);
+    auto_close int kvm = kvm_device_open(err);
+    if (kvm < 0)
+        return kvm;
+    struct runtime_dir dir;
+    int r = runtime_dir_open(&dir, runtime_dir, err);
+    if (r)
+        return r;
+    struct machine_config whole = *config;
+    if (!whole.kernel && !whole.firmware)
+        whole.firmware = FIRMWARE_UEFI;
+    r = image_check(&dir, &whole, kvm, kernel, err);
+    runtime_dir_close(&dir);
+    return r;
 }
 
 static int refuse_format(const struct disk_config *disk, enum image_format format,

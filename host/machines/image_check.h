@@ -10,6 +10,10 @@
 // or -errno.
 int image_check(const struct runtime_dir *dir, const struct machine_config *config, int kvm_fd,
                 int kernel_fd, struct error *err);
+// The same refusals before an image is downloaded. A description without a kernel will use
+// firmware.
+int image_check_early(const char *runtime_dir, const struct machine_config *config,
+                      struct error *err);
 
 // Refuses files that lack their disk's format, such as an archive: the guest would see the file's
 // own contents, and could destroy them. Sets each disk's sector size to match its partition table,

@@ -21,33 +21,12 @@
 #include "host/machines/forwarding.h"
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/cpu/kvm_device.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/helpers/helper_passt.h"
 #include "vmm/machine.h"
 #include "vmm/qcow2/qcow2_helper.h"
-
-static int open_kvm(struct error *err)
-{
-    int fd = open("/dev/kvm", O_RDWR | O_CLOEXEC);
-    if (fd >= 0)
-        return fd;
-    switch (errno) {
-    case ENOENT:
-    case ENODEV:
-    case ENXIO:
-        return error_set(err, errno,
-                         "/dev/kvm: this host offers no KVM (is virtualisation on in the firmware, "
-                         "and kvm_intel or kvm_amd loaded? see `ferry doctor`)");
-    case EACCES:
-    case EPERM:
-        return error_set(err, errno,
-                         "/dev/kvm: permission denied (join the group kvm: `usermod -aG kvm USER`, "
-                         "then log in again)");
-    default:
-        return error_set_errno(err, errno, "opening /dev/kvm");
-    }
-}
 
 static int machine_files_check_disk(const struct disk_config *disk, struct error *err)
 {
@@ -81,7 +60,7 @@ static int check_shares(const struct machine_config *config, struct error *err)
 
 int machine_files_check_host(const struct machine_config *config, struct error *err)
 {
-    int fd = open_kvm(err);
+    int fd = kvm_device_open(err);
     if (fd < 0)
         return fd;
     close(fd);
@@ -340,7 +319,7 @@ static int open_devices(struct machine_files *files, const struct machine_config
         if (rc < 0)
             return rc;
     }
-    files->kvm_fd = open_kvm(err);
+    files->kvm_fd = kvm_device_open(err);
     return files->kvm_fd < 0 ? files->kvm_fd : 0;
 }
 

@@ -7,13 +7,16 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "host/machines/machine_files.h"
+#include "vmm/cpu/kvm_device.h"
 
 static int restore_check_processor(const struct cpuid_table *cpuid, struct error *err)
 {
     auto_free struct cpuid_table *supported = calloc(1, sizeof(*supported));
-    auto_close int kvm = open("/dev/kvm", O_RDWR | O_CLOEXEC);
-    if (kvm < 0 || !supported)
-        return error_set_errno(err, errno, "asking /dev/kvm for the processor's features");
+    auto_close int kvm = kvm_device_open(err);
+    if (kvm < 0)
+        return kvm;
+    if (!supported)
+        return error_set(err, ENOMEM, "out of memory");
     bool has_deadline = ioctl(kvm, KVM_CHECK_EXTENSION, KVM_CAP_TSC_DEADLINE_TIMER) > 0;
     int r = cpuid_get_supported(kvm, supported, err);
     return r ? r : cpuid_check(cpuid, supported, has_deadline, err);

@@ -135,6 +135,12 @@ static int check_before_download(const struct new_machine *machine, struct machi
     return r ? r : machine_files_check_host(config, err);
 }
 
+static bool new_machine_has_format(const char *path, enum image_format format)
+{
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    return fd >= 0 && image_format_of(fd) == format;
+}
+
 // Finds the image in the store, or downloads or imports it.
 static int new_machine_get_image(struct new_machine *machine, struct machine_config *config,
                                  const char *what, bool is_file, struct error *err)
@@ -150,6 +156,9 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     r = is_file ? 0 : check_catalogue(what, err);
     if (!r)
         r = check_before_download(machine, config, is_file, err);
+    // Other files need no download, and may bring a kernel that this host can run.
+    if (!r && (!is_file || new_machine_has_format(what, IMAGE_FORMAT_TORRENT)))
+        r = image_check_early(machine->runtime_dir, config, err);
     if (r)
         return r;
     err->code = 0;
@@ -202,8 +211,7 @@ static int new_machine_use_installer_image(struct new_machine *machine,
 
 static bool new_machine_is_installer(const struct image *image)
 {
-    auto_close int fd = *image->machine ? -1 : open(image->path, O_RDONLY | O_CLOEXEC);
-    return fd >= 0 && image_format_of(fd) == IMAGE_FORMAT_CDROM;
+    return !*image->machine && new_machine_has_format(image->path, IMAGE_FORMAT_CDROM);
 }
 
 static int new_machine_prepare_image(struct new_machine *machine, struct machine_config *config,

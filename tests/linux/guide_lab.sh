@@ -11,8 +11,10 @@
 # test[snapshots]: soak lab -- docs/guide/snapshots.md
 # test[troubleshooting]: soak lab -- docs/guide/troubleshooting.md
 # test[web]: soak lab -- docs/guide/web.md
+# test[readme]: soak lab limit=1200 -- README.md
 # test[scheduling]: soak lab -- docs/internals/scheduling.md
 # guide_lab.sh PAGE.md: runs the commands of this page in the lab.
+[ "$1" != README.md ] || exec scripts/shell --lab tests/linux/guide.sh README.md
 set -- "$1" --file "$1"
 for program in cp curl passt dnsmasq; do
     set -- "$@" --file "$(command -v $program)"

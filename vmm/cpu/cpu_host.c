@@ -6,6 +6,7 @@
 
 #include "base/cleanup.h"
 #include "vmm/cpu/cpuid.h"
+#include "vmm/cpu/kvm_device.h"
 #include "vmm/layout.h"
 
 // Before Linux 5.19, only a vCPU reports the frequency.
@@ -26,9 +27,9 @@ static int cpu_host_read_tsc_khz(struct kvm *kvm, uint32_t *tsc_khz, struct erro
 // The caller closes *fd, also after a failure.
 static int cpu_host_open(int *fd, struct kvm *kvm, struct cpuid_table *supported, struct error *err)
 {
-    *fd = open("/dev/kvm", O_RDWR | O_CLOEXEC);
+    *fd = kvm_device_open(err);
     if (*fd < 0)
-        return error_set_errno(err, errno, "opening /dev/kvm (see `ferry doctor`)");
+        return *fd;
     int r = kvm_check(kvm, *fd, err);
     return r ? r : cpuid_get_supported(*fd, supported, err);
 }

@@ -22,6 +22,7 @@
 #include "base/sandbox/sandbox_namespaces.h"
 #include "base/units.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/cpu/kvm_device.h"
 #include "vmm/doctor/doctor_noise.h"
 #include "vmm/sched/cpu_cgroup.h"
 
@@ -196,8 +197,8 @@ static void explain_no_kvm(struct examination *e, int code)
                     strerror(code));
     else if (!cpu_has_virtualisation(&which)) // loading a module would not help
         doctor_find(e, DOCTOR_BAD, "kvm",
-                    "no machine can run here, except in the lab, which emulates a host "
-                    "(docs/reference/lab.md)",
+                    "no machine can run: switch it on in the firmware. A virtual machine needs "
+                    "nested virtualisation",
                     "there is no /dev/kvm, and the CPU offers no virtualisation");
     else if (stat("/sys/module/kvm", &st) == 0)
         doctor_find(e, DOCTOR_BAD, "kvm",
@@ -463,6 +464,19 @@ static void examine_runtime_dir(struct examination *e)
                                       sizeof(available)));
 }
 
+// The report's last line, for those who read only that.
+static void doctor_conclude(struct examination *e)
+{
+    if (e->summary->ring0_native && e->summary->worst != DOCTOR_BAD)
+        doctor_find(e, DOCTOR_GOOD, "result", "", "Linux and other stock systems can run here");
+    else if (e->summary->ring0_native)
+        doctor_find(e, DOCTOR_BAD, "result", "",
+                    "stock systems can't run here: see the lines marked 'bad'");
+    else
+        doctor_find(e, DOCTOR_WARNING, "result", "",
+                    "stock systems can't run here. " KVM_DEVICE_ADVICE);
+}
+
 void doctor_examine(const struct runtime_dir *dir,
                     void (*report)(const struct doctor_finding *finding, void *opaque),
                     void *opaque, struct doctor_summary *summary)
@@ -484,4 +498,5 @@ void doctor_examine(const struct runtime_dir *dir,
     examine_runtime_dir(&e);
     if (doctor_noise_examine("", report, opaque) == 0)
         doctor_find(&e, DOCTOR_GOOD, "noise", "", "nothing was found that disturbs benchmarks");
+    doctor_conclude(&e);
 }

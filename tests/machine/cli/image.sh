@@ -35,6 +35,10 @@ says "a missing folder" 1 "*share '*nowhere': No such file*" ferry run two --sha
 says "a missing network" 1 "*$refusal*" ferry run two --net nowhere
 check "all that without a request" [ ! -s "$web/.requests" ]
 says "a program that is missing" 1 "*ssh-keygen isn't installed*" env PATH="$(dirname "$(command -v ferry)")" ferry run two
+# ferry remembers what it has found out about this host's KVM.
+mkdir -m 700 "$work/partial"
+echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/partial/.fact-ring0"
+says "and a KVM that can't run the image" 1 "*emulates ring 0*make shell*" ferry run two --runtime-dir "$work/partial"
 check "are reported before the download" [ ! -s "$web/.requests" ]
 rmdir "$FERRY_RUNTIME_DIR/.machines/web"
 

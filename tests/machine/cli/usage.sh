@@ -212,12 +212,13 @@ without_kvm() {
         mount --rbind "$0" /dev && exec "$@"' "$work/dev" "$@"
 }
 if without_kvm true 2>/dev/null; then
-    says "doctor without KVM" 1 "*bad * kvm * no machine can run*" without_kvm ferry doctor
+    says "doctor without KVM" 1 "*bad * kvm * no machine can run*result * can't run here*make shell*without-kvm)" without_kvm ferry doctor
     # shellcheck disable=SC2016
     check "doctor without KVM as JSON" sh -c \
         'echo "$1" | jq -e ".kvm_usable == false and .ring0_native == null and (.findings | length > 3)"' - \
         "$(without_kvm ferry doctor --format json)"
-    says "run without KVM" 1 "ferry: run: /dev/kvm: this host offers no KVM*" without_kvm ferry run --name web --kernel "$GUEST"
+    says "run without KVM" 1 "ferry: run: /dev/kvm: this host offers no KVM*make shell*" without_kvm ferry run --name web --kernel "$GUEST"
+    says "cpu-model without KVM" 1 "*offers no KVM*make shell*" without_kvm ferry cpu-model
 else
     skip "doctor without KVM" "this host has /dev/kvm, and no mount namespace without it can be made"
     skip "run without KVM" "this host has /dev/kvm, and no mount namespace without it can be made"

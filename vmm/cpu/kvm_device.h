@@ -1,0 +1,11 @@
+// Opens /dev/kvm, and tells users what they can do on a host without a usable KVM.
+#pragma once
+
+#include "base/error.h"
+
+// The end of each refusal for lack of KVM.
+#define KVM_DEVICE_ADVICE                                                                          \
+    "To try ferry in emulation, run `make shell` in its source (docs/guide/hosts.md#without-kvm)"
+
+// Returns a descriptor that the caller closes, or -errno with a message.
+int kvm_device_open(struct error *err);
