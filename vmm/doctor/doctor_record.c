@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "vmm/cpu/cpuid.h"
+#include "vmm/cpu/kvm_device.h"
 #include "vmm/cpu/msr.h"
 #include "vmm/doctor/doctor.h"
 #include "vmm/layout.h"
@@ -97,9 +98,9 @@ static int doctor_record_answers(FILE *out, const struct kvm *kvm, struct error 
 int doctor_record_kvm(FILE *out, struct error *err)
 {
     struct kvm kvm;
-    auto_close int kvm_fd = open("/dev/kvm", O_RDWR | O_CLOEXEC);
+    auto_close int kvm_fd = kvm_device_open(err);
     if (kvm_fd < 0)
-        return error_set_errno(err, errno, "opening /dev/kvm (see `ferry doctor`)");
+        return kvm_fd;
     if (kvm_check(&kvm, kvm_fd, err) || kvm_create_vm(&kvm, LAYOUT_KVM_IDENTITY, err))
         return -err->code;
     int r = doctor_record_answers(out, &kvm, err);
