@@ -16,11 +16,13 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/optional_features.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_namespaces.h"
 #include "base/units.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/cpu/kvm_device.h"
 #include "vmm/doctor/doctor_noise.h"
 #include "vmm/sched/cpu_cgroup.h"
 
@@ -195,8 +197,8 @@ static void explain_no_kvm(struct examination *e, int code)
                     strerror(code));
     else if (!cpu_has_virtualisation(&which)) // loading a module would not help
         doctor_find(e, DOCTOR_BAD, "kvm",
-                    "no machine can run here, except in the lab, which emulates a host "
-                    "(docs/reference/lab.md)",
+                    "no machine can run: switch it on in the firmware. A virtual machine needs "
+                    "nested virtualisation",
                     "there is no /dev/kvm, and the CPU offers no virtualisation");
     else if (stat("/sys/module/kvm", &st) == 0)
         doctor_find(e, DOCTOR_BAD, "kvm",
@@ -413,8 +415,11 @@ static void examine_screens(struct examination *e)
     } libraries[] = {
         {"libvncserver.so.1", "libvncserver1", "no viewer can show the screens of machines"},
         {"libpng16.so.16", "libpng16-16", "screenshots can only be PPM files"}};
-    bool missing = false;
-    for (size_t i = 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
+    bool missing = optional_feature_is_absent("vnc");
+    if (missing)
+        doctor_find(e, DOCTOR_NOTE, "screens", libraries[0].consequence,
+                    "this ferry was built without vnc");
+    for (size_t i = missing ? 1 : 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
         if (dlopen(libraries[i].file, RTLD_LAZY | RTLD_LOCAL))
             continue;
         missing = true;
@@ -430,10 +435,12 @@ static void examine_screens(struct examination *e)
 // LUN.
 static void examine_shared_disks(struct examination *e)
 {
-    if (access("/run/sanlock/sanlock.sock", F_OK) != 0) {
+    const bool is_absent = optional_feature_is_absent("sanlock");
+    if (is_absent || access("/run/sanlock/sanlock.sock", F_OK) != 0) {
         doctor_find(e, DOCTOR_NOTE, "shared disks",
                     "a cluster's machine can't write to volumes that several hosts reach",
-                    "sanlock doesn't run (Debian: apt-get install sanlock)");
+                    is_absent ? "this ferry was built without sanlock"
+                              : "sanlock doesn't run (Debian: apt-get install sanlock)");
         return;
     }
     if (access("/dev/watchdog", F_OK) == 0 && access("/run/wdmd/wdmd.sock", F_OK) == 0)
@@ -457,6 +464,19 @@ static void examine_runtime_dir(struct examination *e)
                                       sizeof(available)));
 }
 
+// The report's last line, for those who read only that.
+static void doctor_conclude(struct examination *e)
+{
+    if (e->summary->ring0_native && e->summary->worst != DOCTOR_BAD)
+        doctor_find(e, DOCTOR_GOOD, "result", "", "Linux and other stock systems can run here");
+    else if (e->summary->ring0_native)
+        doctor_find(e, DOCTOR_BAD, "result", "",
+                    "stock systems can't run here: see the lines marked 'bad'");
+    else
+        doctor_find(e, DOCTOR_WARNING, "result", "",
+                    "stock systems can't run here. " KVM_DEVICE_ADVICE);
+}
+
 void doctor_examine(const struct runtime_dir *dir,
                     void (*report)(const struct doctor_finding *finding, void *opaque),
                     void *opaque, struct doctor_summary *summary)
@@ -478,4 +498,5 @@ void doctor_examine(const struct runtime_dir *dir,
     examine_runtime_dir(&e);
     if (doctor_noise_examine("", report, opaque) == 0)
         doctor_find(&e, DOCTOR_GOOD, "noise", "", "nothing was found that disturbs benchmarks");
+    doctor_conclude(&e);
 }
