@@ -2,10 +2,10 @@
 
 #include <dlfcn.h>
 #include <gcrypt.h>
-#include <zstd.h>
 
 #include "base/ids.h"
 #include "base/text/hex.h"
+#include "base/zstd_library.h"
 
 enum { MAC_SIZE = RESTIC_OVERHEAD - RESTIC_NONCE_SIZE, COMPRESSION_LEVEL = 1 };
 
@@ -25,21 +25,11 @@ enum { MAC_SIZE = RESTIC_OVERHEAD - RESTIC_NONCE_SIZE, COMPRESSION_LEVEL = 1 };
     X(gcry_mac_verify)                                                                             \
     X(gcry_mac_write)                                                                              \
     X(gcry_md_hash_buffer)
-#define ZSTD_FUNCTIONS(X)                                                                          \
-    X(ZSTD_compressCCtx)                                                                           \
-    X(ZSTD_createCCtx)                                                                             \
-    X(ZSTD_createDCtx)                                                                             \
-    X(ZSTD_decompressDCtx)                                                                         \
-    X(ZSTD_freeCCtx)                                                                               \
-    X(ZSTD_freeDCtx)                                                                               \
-    X(ZSTD_getFrameContentSize)                                                                    \
-    X(ZSTD_isError)
 
 // Set by restic_codec_load(), and only read afterwards.
 static struct {
 #define MEMBER(name) __typeof__(name) *name;
     GCRYPT_FUNCTIONS(MEMBER)
-    ZSTD_FUNCTIONS(MEMBER)
 #undef MEMBER
 } library;
 
@@ -49,10 +39,8 @@ int restic_codec_load(struct error *err)
 #define FIND(name) found = found && handle && (library.name = dlsym(handle, #name));
     void *handle = dlopen("libgcrypt.so.20", RTLD_NOW | RTLD_LOCAL);
     GCRYPT_FUNCTIONS(FIND)
-    handle = dlopen("libzstd.so.1", RTLD_NOW | RTLD_LOCAL);
-    ZSTD_FUNCTIONS(FIND)
 #undef FIND
-    if (!found || !library.gcry_check_version("1.7.0"))
+    if (!found || !zstd_library_load() || !library.gcry_check_version("1.7.0"))
         return error_set(
             err, ENOSYS,
             "backups need libgcrypt and libzstd (Debian: apt-get install libgcrypt20 libzstd1)");
@@ -61,8 +49,8 @@ int restic_codec_load(struct error *err)
 
 void restic_codec_free(struct restic_codec *codec)
 {
-    library.ZSTD_freeCCtx(codec->compressor);
-    library.ZSTD_freeDCtx(codec->decompressor);
+    zstd_library.ZSTD_freeCCtx(codec->compressor);
+    zstd_library.ZSTD_freeDCtx(codec->decompressor);
 }
 
 // ---- IDs ----
@@ -157,14 +145,14 @@ void restic_compress(struct restic_codec *codec, const void *bytes, size_t lengt
                      struct byte_writer *out)
 {
     const size_t bound = ZSTD_COMPRESSBOUND(length);
-    if (!codec->compressor && !(codec->compressor = library.ZSTD_createCCtx()))
+    if (!codec->compressor && !(codec->compressor = zstd_library.ZSTD_createCCtx()))
         out->failed = true;
     uint8_t *to = byte_writer_reserve(out, bound);
     if (!to)
         return;
-    size_t used =
-        library.ZSTD_compressCCtx(codec->compressor, to, bound, bytes, length, COMPRESSION_LEVEL);
-    if (library.ZSTD_isError(used))
+    size_t used = zstd_library.ZSTD_compressCCtx(codec->compressor, to, bound, bytes, length,
+                                                 COMPRESSION_LEVEL);
+    if (zstd_library.ZSTD_isError(used))
         out->failed = true;
     else
         out->length -= bound - used;
@@ -173,17 +161,17 @@ void restic_compress(struct restic_codec *codec, const void *bytes, size_t lengt
 int restic_decompress(struct restic_codec *codec, const void *bytes, size_t length, size_t limit,
                       struct byte_writer *out)
 {
-    const unsigned long long declared = library.ZSTD_getFrameContentSize(bytes, length);
+    const unsigned long long declared = zstd_library.ZSTD_getFrameContentSize(bytes, length);
     if (!declared || (declared > limit && declared != ZSTD_CONTENTSIZE_UNKNOWN))
         return -EBADMSG;
     const size_t bound = declared < limit ? declared : limit;
     if (!codec->decompressor)
-        codec->decompressor = library.ZSTD_createDCtx();
+        codec->decompressor = zstd_library.ZSTD_createDCtx();
     uint8_t *to = byte_writer_reserve(out, bound);
     if (!to || !codec->decompressor)
         return -ENOMEM;
-    size_t used = library.ZSTD_decompressDCtx(codec->decompressor, to, bound, bytes, length);
-    if (library.ZSTD_isError(used))
+    size_t used = zstd_library.ZSTD_decompressDCtx(codec->decompressor, to, bound, bytes, length);
+    if (zstd_library.ZSTD_isError(used))
         return -EBADMSG;
     out->length -= bound - used;
     return 0;
