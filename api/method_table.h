@@ -331,13 +331,12 @@ const struct api_method_entry api_methods[] = {
             {"offline", API_BOOLEAN, "for a stopped machine: migrate its local disks", OPTIONAL},
             {"no_snapshots", API_BOOLEAN, "leave local snapshots behind on the current host",
              OPTIONAL},
-            {"downtime_ns", API_INTEGER,
-             "maximum downtime (10 ms, and up to 1 s if that is necessary)", OPTIONAL,
+            {"downtime_ns", API_INTEGER, "maximum downtime (1 s); ferry aims at 10 ms", OPTIONAL,
              .min = 1000000, .max = INT64_C(60000000000)},
             {"bandwidth", API_INTEGER, "maximum bytes per second (no limit)", OPTIONAL,
              .min = 64 << 10, .max = INT64_C(1) << 40, .is_size = true},
             {"throttle_limit", API_INTEGER,
-             "thousandths of the vCPUs' time that may be taken if the guest writes too fast (990)",
+             "thousandths of the vCPUs' time that may be taken if the guest writes too fast (999)",
              OPTIONAL, .max = 990}),
      RESULT({"to", API_STRING, "the target", OPTIONAL}, OPERATION)},
     {"vm.cancel_migration", CHANGE(api_vm_cancel_migration, api_read_machine), API_OPERATOR,
@@ -593,7 +592,8 @@ const struct api_method_entry api_methods[] = {
      RESULT({"text", API_STRING, ""})},
     {"vm.migration", METHOD(api_vm_migration), API_VIEWER, .slow = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/machines/{name}/migration", .machine = "migrate.status",
-     .summary = "Returns the [progress of a migration](control.md#the-status-of-a-migration). "
+     .summary = "Returns the [progress of a migration](control.md#the-status-of-a-migration), "
+                "or the result of the last one. "
                 "Fails with `no-migration` if the machine hasn't migrated.",
      PARAMS(MACHINE, {"from", API_STRING, "the source host, for a completed migration", OPTIONAL,
                       .min = 1, .max = NAME_LIMIT})},

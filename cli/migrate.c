@@ -24,10 +24,10 @@
 #include "host/outgoing/migration_request.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/channel.h"
+#include "migrate/migration_limits.h"
 #include "migrate/source.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
-#define NOT_GIVEN UINT64_MAX
 
 struct migrate_options {
     struct vm_options vm;
@@ -47,10 +47,9 @@ enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
 static const char *const on_timeout_names[] = {"cancel", "force", NULL};
 
 static const struct option_spec options[] = {
-    DURATION_OPTION(
-        "downtime", "TIME", struct migrate_options, downtime_ns,
-        "longest pause of the guest at the switch (10ms; in a cluster up to 1s if necessary)",
-        .excludes = "offline"),
+    DURATION_OPTION("downtime", "TIME", struct migrate_options, downtime_ns,
+                    "longest pause of the guest at the switch (1s); ferry aims at 10ms",
+                    .excludes = "offline"),
     SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
                 "maximum bytes per second (no limit)"),
     NUMBER_OPTION("streams", "N", struct migrate_options, streams, "data connections, 1 to 16 (1)",
@@ -68,7 +67,7 @@ static const struct option_spec options[] = {
                   .scope = OPTION_HERE),
     NUMBER_OPTION("throttle", "PERCENT", struct migrate_options, throttle,
                   "slow the guest down by up to this much if it writes faster than the link "
-                  "carries (0; in a cluster 99)",
+                  "carries (99.9)",
                   .max = THROTTLE_MOST, .excludes = "offline"),
     FLAG_OPTION("dry-run", struct migrate_options, dry_run,
                 "by SSH: only check both hosts, and print the plan", .excludes = "detach",
@@ -139,28 +138,13 @@ static bool has_phase(const json_t *status, const char *phase)
     return strcmp(output_text_of(status, "phase"), phase) == 0;
 }
 
-static void print_completed(const char *name, const json_t *status)
-{
-    char sent[32];
-    printf("%s migrated to %s: %s in %" PRIu64 ".%03" PRIu64 " s, downtime %" PRIu64 ".%03" PRIu64
-           " ms\n",
-           name, output_text_of(status, "target"),
-           units_format_size(output_number_of(status, "bytes") +
-                                 output_number_of(status, "snapshot_bytes"),
-                             sent, sizeof(sent)),
-           output_number_of(status, "elapsed_ms") / 1000,
-           output_number_of(status, "elapsed_ms") % 1000,
-           output_number_of(status, "downtime_us") / 1000,
-           output_number_of(status, "downtime_us") % 1000);
-}
-
 static int print_end(const char *name, const json_t *status, int format)
 {
     bool completed = has_phase(status, "completed");
     if (format == OUTPUT_JSON) {
         output_json_line(status);
     } else if (completed) {
-        print_completed(name, status);
+        migration_progress_print_result(stdout, name, status);
     }
     if (!completed)
         fprintf(stderr, "ferry: migrate: %s: %s\n", name, output_text_of(status, "error"));
@@ -234,17 +218,15 @@ struct migrate_way {
     struct tls_files files; // with `tls`
 };
 
-// The parameters that migrate.start and vm.migrate share. Each method has its own defaults.
-static json_t *migrate_limits(const struct migrate_options *o)
+// The parameters that migrate.start and vm.migrate share. `machine` is NULL for vm.migrate.
+static json_t *migrate_limits(const struct migrate_options *o, const struct control_client *machine)
 {
-    json_t *params = json_object();
-    if (o->downtime_ns != NOT_GIVEN)
-        json_object_set_new(params, "downtime_ns", json_integer((json_int_t)o->downtime_ns));
-    if (o->bandwidth)
-        json_object_set_new(params, "bandwidth", json_integer((json_int_t)o->bandwidth));
-    if (o->throttle != NOT_GIVEN)
-        json_object_set_new(params, "throttle_limit", json_integer((json_int_t)o->throttle * 10));
-    return params;
+    const struct migration_limits limits = {
+        .downtime_ns = o->downtime_ns,
+        .throttle = o->throttle == MIGRATION_DEFAULT ? MIGRATION_DEFAULT : o->throttle * 10,
+        .bandwidth = o->bandwidth,
+    };
+    return migration_limits_to_json(&limits, machine);
 }
 
 static int migrate_send_start(struct control_client *client, const char *name,
@@ -255,7 +237,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
         "{s:s, s:s, s:s, s:I, s:I, s:b}", "to", way->to, "token", o->token ? o->token : "", "disks",
         migrate_disks_names[o->disks], "timeout_ns", (json_int_t)o->vm.timeout, "streams",
         (json_int_t)o->streams, "force_on_timeout", o->on_timeout == ON_TIMEOUT_FORCE);
-    json_object_update_new(params, migrate_limits(o));
+    json_object_update_new(params, migrate_limits(o, client));
     if (way->host)
         json_object_set_new(params, "host", json_string(way->host));
     const struct migration_start start = {.runtime_dir = o->vm.common.runtime_dir,
@@ -521,7 +503,7 @@ static void migrate_print_status(const char *name, const json_t *status, int for
     if (format == OUTPUT_JSON)
         output_json(status);
     else if (has_phase(status, "completed"))
-        print_completed(name, status);
+        migration_progress_print_result(stdout, name, status);
     else if (fault[0])
         printf("%s: migration to %s %s: %s\n", name, output_text_of(status, "target"), phase,
                fault);
@@ -534,12 +516,21 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
                                struct error *err)
 {
     json_t *status = NULL;
-    int r = machine_client_call(dir, name, "migrate.status", &status, err);
+    struct control_client *client = NULL;
+    int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
+    if (!r) {
+        r = control_client_call(client, "migrate.status", json_pack("{s:b}", "or_incoming", true),
+                                NULL, 0, ACCESS_TIMEOUT_MS, &status, err);
+        if (r)
+            error_prefix(err, "'%s'", name);
+    }
+    control_client_close(client);
     // The machine's socket closes a moment before its process ends.
     bool ends = r == -EAGAIN || r == -ECONNRESET;
     if (r == -ESRCH || (ends && machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS))) {
         json_t *end = runtime_dir_read_exit(dir, name);
-        status = json_incref(json_object_get(end, "migration"));
+        status = json_incref(json_object_get(end, "migration")
+                                 ?: json_object_get(end, "incoming_migration"));
         json_decref(end);
         r = status ? 0 : r;
     }
@@ -607,7 +598,7 @@ static int migrate_in_cluster(const char *name, void *opaque, struct error *err)
     if (o->to)
         o->vm.host = o->to;
     if (!o->status && !o->vm.cancel) {
-        json_t *choices = migrate_limits(o);
+        json_t *choices = migrate_limits(o, NULL);
         if (o->no_snapshots)
             json_object_set_new(choices, "no_snapshots", json_true());
         return vm_migrate(&o->vm, name, choices, err);
@@ -674,8 +665,8 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
 static int migrate(const struct subcommand *command, int argc, char **argv)
 {
     struct migrate_options o = {.vm.wait = !command->cluster_only,
-                                .downtime_ns = NOT_GIVEN,
-                                .throttle = NOT_GIVEN,
+                                .downtime_ns = MIGRATION_DEFAULT,
+                                .throttle = MIGRATION_DEFAULT,
                                 .streams = 1};
     char **arguments;
     if (grants_init(&o.changes) != 0)

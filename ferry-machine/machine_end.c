@@ -54,6 +54,9 @@ void machine_end_write(const struct machine_end *end, int status)
     json_t *migration = migrate_control_status(end->migrate);
     if (migration)
         json_object_set_new(object, "migration", migration);
+    json_t *incoming = migrate_control_incoming_status(end->migrate);
+    if (incoming)
+        json_object_set_new(object, "incoming_migration", incoming);
     if (!object || runtime_machine_write_exit(end->runtime, object, &err) != 0)
         log_error("%s", err.message);
 }

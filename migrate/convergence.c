@@ -1,19 +1,27 @@
 #include "migrate/convergence.h"
 
-#include "base/clock.h"
+#include <sys/param.h>
 
 enum {
     // Thousandths of what the round transferred that the guest wrote in the meantime.
     FLAT = 750,   // from here on rounds hardly get smaller
+    STEEP = 500,  // up to here another round is worth its time
     WANTED = 400, // a slowed guest may write as much as this share of the link's rate
     LEAST_WANTED = 50,
     FLAT_ROUNDS = 2, // this many in a row, where single rounds are too short to be significant
     LEAST_DISK_LIMIT = 64 << 10,
     MOST_DISK_STEPS = 16,
-    STALLED_ROUNDS = 10, // however long rounds take, slowing the guest needs several to work
+    STALLED_ROUNDS = 5, // however long rounds take, a step needs several to work
+    // The search for a low point may take this many times the pause that it could save.
+    PATIENCE_FACTOR = 20,
 };
 #define SIGNIFICANT_ROUND (100 * NSEC_PER_MSEC)
-#define PATIENCE          (5 * NSEC_PER_SEC) // without progress, before the downtime grows
+#define PATIENCE_LIMIT    NSEC_PER_SEC
+
+static uint64_t add_saturated(uint64_t a, uint64_t b)
+{
+    return a > UINT64_MAX - b ? UINT64_MAX : a + b;
+}
 
 static uint64_t time_for(uint64_t bytes, uint64_t bandwidth)
 {
@@ -26,10 +34,11 @@ static uint64_t time_for(uint64_t bytes, uint64_t bandwidth)
 }
 
 // The expected downtime for that many bytes.
-static uint64_t downtime_for(const struct convergence *c, uint64_t bytes, uint64_t bandwidth)
+static uint64_t downtime_for(const struct convergence_sample *sample, uint64_t bytes,
+                             uint64_t bandwidth)
 {
-    uint64_t transfer = time_for(bytes, bandwidth);
-    return transfer > UINT64_MAX - c->fixed_cost_ns ? UINT64_MAX : transfer + c->fixed_cost_ns;
+    return add_saturated(time_for(bytes, bandwidth),
+                         add_saturated(sample->latency_ns, CONVERGENCE_FIXED_COST));
 }
 
 // The guest's writes during the round, in thousandths of what the link transferred. A page counts
@@ -42,13 +51,56 @@ static uint64_t written_share(const struct convergence_sample *sample)
     return share > UINT32_MAX ? UINT32_MAX : (uint64_t)share;
 }
 
+// Gives the rounds new time, after progress or a step.
+static void convergence_restart_wait(struct convergence *c, const struct convergence_sample *sample)
+{
+    c->progress_ns = sample->elapsed_ns;
+    c->stalled_rounds = 0;
+}
+
+// Progress is a round that leaves a quarter less than the last such round.
+static bool convergence_note_progress(struct convergence *c,
+                                      const struct convergence_sample *sample)
+{
+    bool is_first = c->rounds++ == 0;
+    if (is_first || c->expected_downtime_ns < c->lowest_downtime_ns)
+        c->lowest_downtime_ns = c->expected_downtime_ns;
+    if (!is_first && sample->remaining >= c->least_remaining / 4 * 3) {
+        c->stalled_rounds++;
+        return false;
+    }
+    c->least_remaining = sample->remaining;
+    convergence_restart_wait(c, sample);
+    return true;
+}
+
+// Allows a little more than the lowest downtime so far, and twice as much with each further step.
+static void convergence_grow_downtime(struct convergence *c,
+                                      const struct convergence_sample *sample)
+{
+    uint64_t lowest = c->lowest_downtime_ns;
+    uint64_t patience = MIN(lowest, PATIENCE_LIMIT / PATIENCE_FACTOR) * PATIENCE_FACTOR;
+    if (c->grown_downtime_ns >= c->downtime_limit_ns ||
+        sample->elapsed_ns - c->progress_ns < patience)
+        return;
+    uint64_t grown = MAX(add_saturated(lowest, lowest / 4),
+                         add_saturated(c->grown_downtime_ns, c->grown_downtime_ns));
+    c->grown_downtime_ns = MIN(grown, c->downtime_limit_ns);
+    convergence_restart_wait(c, sample);
+}
+
 // Whether the guest must be slowed: another round would also leave too much, and hardly less than
 // now.
 static bool is_flat(struct convergence *c, const struct convergence_sample *sample, uint64_t share)
 {
-    uint64_t left = (uint64_t)((unsigned __int128)sample->remaining * share / 1000);
-    bool enough = share < 1000 && downtime_for(c, left, sample->bandwidth) <= c->downtime_ns;
-    if (share <= FLAT || enough) {
+    uint64_t left = sample->remaining;
+    if (share < 1000)
+        left = (uint64_t)((unsigned __int128)left * share / 1000);
+    bool enough = downtime_for(sample, left, sample->bandwidth) <= c->downtime_limit_ns;
+    // Then the limit is below the cost of any switch, and slowing would only harm the guest.
+    bool is_negligible = time_for(left, sample->bandwidth) <= CONVERGENCE_FIXED_COST &&
+                         downtime_for(sample, 0, 0) > c->downtime_limit_ns;
+    if (share <= FLAT || enough || is_negligible) {
         c->flat_rounds = 0;
         return false;
     }
@@ -57,72 +109,72 @@ static bool is_flat(struct convergence *c, const struct convergence_sample *samp
 
 // Slows the guest down. Its writes are assumed to be proportional to its CPU time. If less time has
 // changed nothing, the guest writes far more than the dirty log shows, the same pages again and
-// again. Then the step is doubled.
-static void slow_down(struct convergence *c, const struct convergence_sample *sample,
+// again. Then the step is doubled. Returns false if the limit was reached already.
+static bool slow_down(struct convergence *c, const struct convergence_sample *sample,
                       uint64_t share)
 {
+    if (c->throttle >= c->throttle_limit)
+        return false;
     unsigned has = 1000 - c->throttle;
     unsigned used = sample->cpu_share && sample->cpu_share < has ? sample->cpu_share : has;
     unsigned wanted = WANTED;
     for (unsigned i = 0; i < c->steps && wanted > LEAST_WANTED; i++)
         wanted /= 2;
     uint64_t left = (uint64_t)used * wanted / share;
-    unsigned throttle = left < 1 ? 999 : 1000 - (unsigned)left;
-    c->throttle = throttle < c->throttle_limit ? throttle : c->throttle_limit;
-    c->flat_rounds = 0;
+    unsigned most = c->throttle_limit;
+    if (c->throttle < CONVERGENCE_STRONG_THROTTLE)
+        most = MIN(most, CONVERGENCE_STRONG_THROTTLE);
+    c->throttle = MIN(1000 - (unsigned)left, most);
     c->steps++;
+    return true;
 }
 
-// Unlike the guest's CPU time, this is exact: the limit counts what has to be sent again.
-static void slow_disks(struct convergence *c, const struct convergence_sample *sample)
+// Unlike the guest's CPU time, this is exact: the limit counts what has to be sent again. Returns
+// false if the disks aren't the reason, or can't be slowed any more.
+static bool slow_disks(struct convergence *c, const struct convergence_sample *sample)
 {
-    uint64_t limit = sample->bandwidth / 1000 * WANTED >> c->disk_steps;
-    c->disk_limit = limit > LEAST_DISK_LIMIT ? limit : LEAST_DISK_LIMIT;
-    c->disk_steps += c->disk_steps < MOST_DISK_STEPS;
-    c->flat_rounds = 0;
-}
-
-// Progress is a round that leaves a quarter less than the last such round.
-static void convergence_note_progress(struct convergence *c,
-                                      const struct convergence_sample *sample)
-{
-    if (!c->least_remaining || sample->remaining < c->least_remaining / 4 * 3) {
-        c->least_remaining = sample->remaining;
-        c->progress_ns = sample->elapsed_ns;
-        c->stalled_rounds = 0;
-        return;
-    }
-    c->stalled_rounds++;
-    if (c->downtime_ns < c->downtime_limit_ns && sample->elapsed_ns - c->progress_ns >= PATIENCE) {
-        bool fits = c->downtime_ns && c->downtime_ns < c->downtime_limit_ns / 2;
-        c->downtime_ns = fits ? 2 * c->downtime_ns : c->downtime_limit_ns;
-        c->progress_ns = sample->elapsed_ns;
-    }
+    if (sample->disks <= sample->remaining / 2 || c->disk_limit == LEAST_DISK_LIMIT ||
+        c->disk_steps == MOST_DISK_STEPS)
+        return false;
+    c->disk_limit = MAX(sample->bandwidth / 1000 * WANTED >> c->disk_steps, LEAST_DISK_LIMIT);
+    c->disk_steps++;
+    return true;
 }
 
 enum convergence_decision convergence_decide(struct convergence *c,
                                              const struct convergence_sample *sample)
 {
-    convergence_note_progress(c, sample);
-    c->expected_downtime_ns = downtime_for(c, sample->remaining, sample->bandwidth);
-    if (c->expected_downtime_ns <= c->downtime_ns || sample->remaining == 0)
-        return CONVERGENCE_SWITCH;
-    if (c->timeout_ns && sample->elapsed_ns >= c->timeout_ns)
-        return c->force_on_timeout ? CONVERGENCE_FORCE : CONVERGENCE_TIMEOUT;
-    uint64_t share = written_share(sample);
+    const uint64_t share = written_share(sample);
+    const uint64_t aim =
+        MIN(add_saturated(c->downtime_aim_ns, sample->latency_ns), c->downtime_limit_ns);
+    const bool is_late = c->timeout_ns && sample->elapsed_ns >= c->timeout_ns;
+    c->expected_downtime_ns =
+        downtime_for(sample, sample->remaining, sample->sure_bandwidth ?: sample->bandwidth);
+    const bool progressed = convergence_note_progress(c, sample);
     // After a burst of writes, rounds may shrink quickly and still be larger than an earlier one.
-    if (c->stall_timeout_ns && share > FLAT && c->downtime_ns >= c->downtime_limit_ns &&
-        c->stalled_rounds >= STALLED_ROUNDS &&
+    const bool shrinks = sample->remaining > 0 && share <= FLAT;
+    if (progressed || !shrinks)
+        c->is_stuck = share > FLAT || !progressed;
+    if (!progressed)
+        convergence_grow_downtime(c, sample);
+
+    const bool falls_steeply = progressed && share <= STEEP;
+    if (c->expected_downtime_ns <= aim ||
+        (c->expected_downtime_ns <= c->grown_downtime_ns && !falls_steeply) ||
+        (c->expected_downtime_ns <= c->downtime_limit_ns && is_late))
+        return CONVERGENCE_SWITCH;
+    if (is_late)
+        return c->force_on_timeout ? CONVERGENCE_FORCE : CONVERGENCE_TIMEOUT;
+
+    if (is_flat(c, sample, share) && (slow_disks(c, sample) || slow_down(c, sample, share))) {
+        c->flat_rounds = 0;
+        c->grown_downtime_ns = c->downtime_limit_ns;
+        convergence_restart_wait(c, sample);
+    }
+    const bool will_force = c->timeout_ns && c->force_on_timeout;
+    if (c->stall_timeout_ns && !will_force && !shrinks &&
+        c->grown_downtime_ns >= c->downtime_limit_ns && c->stalled_rounds >= STALLED_ROUNDS &&
         sample->elapsed_ns - c->progress_ns >= c->stall_timeout_ns)
         return CONVERGENCE_STALLED;
-    bool disks = sample->disks > sample->remaining / 2;
-    bool may_slow =
-        c->throttle < c->throttle_limit && c->expected_downtime_ns > c->downtime_limit_ns;
-    if ((disks || may_slow) && is_flat(c, sample, share)) {
-        if (disks)
-            slow_disks(c, sample);
-        else
-            slow_down(c, sample, share);
-    }
     return CONVERGENCE_ROUND;
 }

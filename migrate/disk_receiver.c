@@ -90,16 +90,16 @@ static int disk_receiver_zero(struct disk_receiver *r, struct arriving_disk *dis
 // ---- what a connection brings ----
 
 // Receives the beginning of a frame: a disk, and an offset.
-static int receive_disk_position(struct channel *channel, uint8_t *contents, size_t size,
+static int receive_disk_position(struct unpacker *unpacker, uint8_t *contents, size_t size,
                                  uint32_t *disk, uint64_t *offset, struct error *err)
 {
-    int rc = channel_receive(channel, contents, size);
+    int rc = unpacker_receive(unpacker, contents, size);
     *disk = bytes_get_u32(contents);
     *offset = bytes_get_u64(contents + 4);
     return rc < 0 ? channel_exchange_error(rc, "receiving a disk from the source", err) : 0;
 }
 
-int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, uint32_t length,
+int disk_receiver_take_data(struct disk_receiver *r, struct unpacker *unpacker, uint32_t length,
                             uint8_t *buffer, struct error *err)
 {
     uint8_t header[MIGRATE_DISK_POSITION_SIZE];
@@ -107,14 +107,14 @@ int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, ui
     uint64_t offset;
     if (length <= sizeof(header) || length - sizeof(header) > MIGRATE_DISK_DATA_LIMIT)
         return disk_receiver_refuse(err, "a piece has an invalid length");
-    int rc = receive_disk_position(channel, header, sizeof(header), &index, &offset, err);
+    int rc = receive_disk_position(unpacker, header, sizeof(header), &index, &offset, err);
     if (rc < 0)
         return rc;
     length -= (uint32_t)sizeof(header);
     struct arriving_disk *disk = find_disk(r, index, offset, length);
     if (!disk)
         return disk_receiver_refuse(err, "a piece is outside the disks being copied");
-    rc = channel_receive(channel, buffer, length);
+    rc = unpacker_receive(unpacker, buffer, length);
     if (rc < 0)
         return channel_exchange_error(rc, "receiving a disk from the source", err);
     rc = file_range_write(disk->fd, buffer, length, offset);
@@ -128,7 +128,7 @@ int disk_receiver_take_data(struct disk_receiver *r, struct channel *channel, ui
     return 0;
 }
 
-int disk_receiver_take_zeroes(struct disk_receiver *r, struct channel *channel, uint32_t length,
+int disk_receiver_take_zeroes(struct disk_receiver *r, struct unpacker *unpacker, uint32_t length,
                               struct error *err)
 {
     uint8_t contents[MIGRATE_DISK_ZERO_SIZE];
@@ -136,7 +136,7 @@ int disk_receiver_take_zeroes(struct disk_receiver *r, struct channel *channel, 
     uint64_t offset;
     if (length != sizeof(contents))
         return disk_receiver_refuse(err, "a run of zeroes has an invalid length");
-    int rc = receive_disk_position(channel, contents, sizeof(contents), &index, &offset, err);
+    int rc = receive_disk_position(unpacker, contents, sizeof(contents), &index, &offset, err);
     if (rc < 0)
         return rc;
     uint64_t run = bytes_get_u64(contents + MIGRATE_DISK_POSITION_SIZE);

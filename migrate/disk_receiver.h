@@ -12,7 +12,7 @@
 #include "base/error.h"
 #include "devices/block/block_map.h"
 #include "devices/block/block_reader.h"
-#include "migrate/channel.h"
+#include "migrate/packing/unpacker.h"
 #include "vmm/machine.h"
 
 struct arriving_disk {
@@ -36,9 +36,9 @@ void disk_receiver_destroy(struct disk_receiver *receiver);
 
 // Each connection's thread calls these two with a frame of which only the header was read. `buffer`
 // has MIGRATE_DISK_DATA_LIMIT bytes. 0 or -errno with a message.
-int disk_receiver_take_data(struct disk_receiver *receiver, struct channel *channel,
+int disk_receiver_take_data(struct disk_receiver *receiver, struct unpacker *unpacker,
                             uint32_t length, uint8_t *buffer, struct error *err);
-int disk_receiver_take_zeroes(struct disk_receiver *receiver, struct channel *channel,
+int disk_receiver_take_zeroes(struct disk_receiver *receiver, struct unpacker *unpacker,
                               uint32_t length, struct error *err);
 // Answers a DISK_COMPARE. `machine` has opened the disks, and no data has arrived yet. 0 or -errno
 // with a message.

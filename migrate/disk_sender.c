@@ -98,35 +98,27 @@ static size_t find_piece(const uint8_t *bytes, size_t length, bool *is_zero)
     return end;
 }
 
-static int send_data(struct channel *channel, struct send_rate *rate, const struct copy *copy,
-                     uint64_t offset, uint8_t *bytes, size_t length)
+static int send_data(struct packer *packer, const struct copy *copy, uint64_t offset,
+                     const uint8_t *bytes, size_t length)
 {
-    uint8_t header[FRAME_HEADER_SIZE + MIGRATE_DISK_POSITION_SIZE];
-    bytes_put_u32(header, MIGRATE_DISK_DATA);
-    bytes_put_u32(header + 4, (uint32_t)length + MIGRATE_DISK_POSITION_SIZE);
-    bytes_put_u32(header + 8, copy->index);
-    bytes_put_u64(header + 12, offset);
-    struct iovec iov[2] = {{header, sizeof(header)}, {bytes, length}};
-    send_rate_take(rate, sizeof(header) + length);
-    return channel_send(channel, iov, 2);
+    uint8_t position[MIGRATE_DISK_POSITION_SIZE];
+    bytes_put_u32(position, copy->index);
+    bytes_put_u64(position + 4, offset);
+    return packer_send(packer, MIGRATE_DISK_DATA, position, sizeof(position), bytes, length);
 }
 
-static int disk_sender_send_zeroes(struct channel *channel, struct send_rate *rate,
-                                   const struct copy *copy, uint64_t offset, size_t length)
+static int disk_sender_send_zeroes(struct packer *packer, const struct copy *copy, uint64_t offset,
+                                   size_t length)
 {
-    uint8_t contents[MIGRATE_DISK_ZERO_SIZE];
-    struct byte_writer w;
-    byte_writer_init_fixed(&w, contents, sizeof(contents));
-    byte_writer_u32(&w, copy->index);
-    byte_writer_u64(&w, offset);
-    byte_writer_u64(&w, length);
-    send_rate_take(rate, FRAME_HEADER_SIZE + sizeof(contents));
-    return channel_send_frame(channel, MIGRATE_DISK_ZERO, &w);
+    uint8_t range[MIGRATE_DISK_ZERO_SIZE];
+    bytes_put_u32(range, copy->index);
+    bytes_put_u64(range + 4, offset);
+    bytes_put_u64(range + MIGRATE_DISK_POSITION_SIZE, length);
+    return packer_send(packer, MIGRATE_DISK_ZERO, range, sizeof(range), NULL, 0);
 }
 
 static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t offset, size_t length,
-                    struct channel *channel, struct send_rate *rate, uint8_t *buffer,
-                    struct error *err)
+                    struct packer *packer, uint8_t *buffer, struct error *err)
 {
     if (length > copy->size - offset)
         length = (size_t)(copy->size - offset);
@@ -138,10 +130,10 @@ static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t off
         piece = find_piece(buffer + done, length - done, &is_zero);
         // NOLINTNEXTLINE(clang-analyzer-core.uninitialized.Branch): the rest isn't empty
         if (is_zero) {
-            rc = disk_sender_send_zeroes(channel, rate, copy, offset + done, piece);
+            rc = disk_sender_send_zeroes(packer, copy, offset + done, piece);
         } else {
-            piece = send_rate_piece(rate, piece);
-            rc = send_data(channel, rate, copy, offset + done, buffer + done, piece);
+            piece = send_rate_piece(packer->rate, piece);
+            rc = send_data(packer, copy, offset + done, buffer + done, piece);
         }
     }
     return rc < 0 ? channel_exchange_error(rc, "sending a disk to the target", err) : 0;
@@ -167,8 +159,8 @@ static struct copy *disk_sender_next(struct disk_sender *s, uint64_t *word)
     return found;
 }
 
-int disk_sender_run(struct disk_sender *s, struct channel *channel, struct send_rate *rate,
-                    uint8_t *buffer, struct error *err)
+int disk_sender_run(struct disk_sender *s, struct packer *packer, uint8_t *buffer,
+                    struct error *err)
 {
     for (;;) {
         uint64_t word = 0;
@@ -180,10 +172,10 @@ int disk_sender_run(struct disk_sender *s, struct channel *channel, struct send_
             unsigned first = (unsigned)__builtin_ctzll(dirty), count = 0;
             for (; count < RUN && first + count < 64 && dirty >> (first + count) & 1; count++)
                 dirty &= ~(UINT64_C(1) << (first + count));
-            if (atomic_load(&rate->cancelled))
+            if (atomic_load(&packer->rate->cancelled))
                 return error_set(err, ECANCELED, "cancelled");
             int rc = send_run(s, copy, word * BLOCK_CHANGES_WORD + first * DIRTY_BLOCK_SIZE,
-                              count * DIRTY_BLOCK_SIZE, channel, rate, buffer, err);
+                              count * DIRTY_BLOCK_SIZE, packer, buffer, err);
             if (rc < 0)
                 return rc;
         }

@@ -9,9 +9,8 @@
 #include <stdint.h>
 
 #include "base/error.h"
-#include "migrate/channel.h"
+#include "migrate/packing/packer.h"
 #include "migrate/protocol.h"
-#include "migrate/send_rate.h"
 #include "vmm/machine_migration.h"
 
 struct disk_sender;
@@ -29,8 +28,8 @@ void disk_sender_begin_round(struct disk_sender *sender);
 // Sends what no other thread has sent in this round. `buffer` has DISK_SENDER_BUFFER bytes, aligned
 // to a page. Each connection's thread calls it. Returns 0 or -errno with a message.
 enum { DISK_SENDER_BUFFER = MIGRATE_DISK_DATA_LIMIT };
-int disk_sender_run(struct disk_sender *sender, struct channel *channel, struct send_rate *rate,
-                    uint8_t *buffer, struct error *err);
+int disk_sender_run(struct disk_sender *sender, struct packer *packer, uint8_t *buffer,
+                    struct error *err);
 // How many bytes the next round would send, at most. Any thread. NULL is allowed.
 uint64_t disk_sender_left(const struct disk_sender *sender);
 // Limits how many bytes all disks together may change by in a second. Main thread.

@@ -9,6 +9,7 @@
 #include "base/filter/thread_filter.h"
 #include "base/json_fields.h"
 #include "migrate/change_control.h"
+#include "migrate/convergence.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/source.h"
 #include "migrate/target.h"
@@ -53,7 +54,7 @@ static int read_params(const json_t *object, struct migration_params *params, st
 {
     const char *to = json_string_value(json_object_get(object, "to"));
     const char *token = json_string_value(json_object_get(object, "token"));
-    uint64_t streams = 1, throttle = 0;
+    uint64_t streams = 1, throttle = 0, downtime = 0;
     const uint64_t any = INT64_MAX;
     if (!to)
         return error_set(err, EINVAL, "migrate.start needs \"to\": \"tcp://HOST:PORT\"");
@@ -67,23 +68,25 @@ static int read_params(const json_t *object, struct migration_params *params, st
     if (!migrate_disks_names[params->disks])
         return error_set(err, EINVAL, "\"disks\" must be \"auto\", \"shared\" or \"copy\"");
     params->force_on_timeout = json_is_true(json_object_get(object, "force_on_timeout"));
-    int rc = read_number(object, "downtime_ns", 10000000, 0, any, &params->downtime_ns, err);
+    int rc = read_number(object, "downtime_ns", CONVERGENCE_DOWNTIME_LIMIT, 0, any, &downtime, err);
     if (rc == 0)
-        rc = read_number(object, "downtime_limit_ns", 0, 0, any, &params->downtime_limit_ns, err);
+        rc = read_number(object, "downtime_limit_ns", downtime, 0, any, &params->downtime_limit_ns,
+                         err);
     if (rc == 0)
         rc = read_number(object, "timeout_ns", 0, 0, any, &params->timeout_ns, err);
     if (rc == 0)
-        rc = read_number(object, "stall_timeout_ns", 0, 0, any, &params->stall_timeout_ns, err);
+        rc = read_number(object, "stall_timeout_ns", CONVERGENCE_STALL_TIMEOUT, 0, any,
+                         &params->stall_timeout_ns, err);
     if (rc == 0)
         rc = read_number(object, "bandwidth", 0, 0, any, &params->bandwidth, err);
     if (rc == 0)
         rc = read_number(object, "streams", 1, 1, MIGRATE_STREAMS_LIMIT, &streams, err);
     if (rc == 0)
-        rc = read_number(object, "throttle_limit", 0, 0, 990, &throttle, err);
+        rc = read_number(object, "throttle_limit", CONVERGENCE_THROTTLE_LIMIT, 0,
+                         CONVERGENCE_THROTTLE_LIMIT, &throttle, err);
     if (rc < 0)
         return rc;
-    if (params->downtime_limit_ns < params->downtime_ns)
-        params->downtime_limit_ns = params->downtime_ns;
+    params->downtime_aim_ns = CONVERGENCE_DOWNTIME_AIM;
     params->streams = (unsigned)streams;
     params->throttle_limit = (unsigned)throttle;
     rc = channel_address_parse_numeric(to, &params->target, err);
@@ -328,11 +331,14 @@ static void migrate_control_start(void *opaque, struct control_request *request,
 static void status(void *opaque, struct control_request *request, json_t *params)
 {
     struct migrate_control *mc = opaque;
-    (void)params;
-    if (!mc->source)
-        control_request_fail(request, "no-migration", "this machine has not been migrated");
+    json_t *result = migrate_control_status(mc);
+    // Only on request: other clients would take "completed" to mean that the machine has left.
+    if (!result && json_is_true(json_object_get(params, "or_incoming")))
+        result = migrate_control_incoming_status(mc);
+    if (result)
+        control_request_reply(request, result);
     else
-        control_request_reply(request, migration_source_status(mc->source));
+        control_request_fail(request, "no-migration", "this machine has not been migrated");
 }
 
 static void migrate_control_processor(void *opaque, struct control_request *request, json_t *params)
@@ -472,9 +478,9 @@ static const struct control_method methods[] = {
     {"migration.decide", migrate_control_decide},
     {NULL, NULL},
 };
-static const char *const features[] = {"migrate",           "migrate-connector", "migrate-signer",
-                                       "migrate-snapshots", "migrate-stall",     "snapshot",
-                                       "snapshot-files",    "snapshot-layers",   NULL};
+static const char *const features[] = {
+    "migrate",       "migrate-connector", "migrate-policy", "migrate-signer",  "migrate-snapshots",
+    "migrate-stall", "snapshot",          "snapshot-files", "snapshot-layers", NULL};
 
 // ---- life ----
 
@@ -499,6 +505,11 @@ int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct
 json_t *migrate_control_status(const struct migrate_control *mc)
 {
     return mc && mc->source ? migration_source_status(mc->source) : NULL;
+}
+
+json_t *migrate_control_incoming_status(const struct migrate_control *mc)
+{
+    return mc && mc->target ? migration_target_status(mc->target) : NULL;
 }
 
 bool migrate_control_is_busy(const struct migrate_control *mc)

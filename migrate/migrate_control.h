@@ -30,6 +30,8 @@ int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct
                            struct error *err);
 // Returns the status of the present or last migration from here as a new object, or NULL.
 json_t *migrate_control_status(const struct migrate_control *mc);
+// The same for the migration that has brought the machine here.
+json_t *migrate_control_incoming_status(const struct migrate_control *mc);
 // Whether a migration is under way. Its thread may access the machine at any moment.
 bool migrate_control_is_busy(const struct migrate_control *mc);
 // The machine has stopped. A migration that has not reached the switch ends soon.

@@ -58,6 +58,10 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_SNAPSHOTS] = "SNAPSHOTS",
         [MIGRATE_NETWORK_KEY] = "NETWORK_KEY",
         [MIGRATE_CHANGES] = "CHANGES",
+        [MIGRATE_PACKED] = "PACKED",
+        [MIGRATE_PING] = "PING",
+        [MIGRATE_PONG] = "PONG",
+        [MIGRATE_RESULT] = "RESULT",
     };
     return type < sizeof(names) / sizeof(names[0]) && names[type] ? names[type]
                                                                   : "an unknown frame";

@@ -13,6 +13,8 @@
 //                                                               which are new and want a copy
 //   DISK_CHECK...               ->                              of read-only disks that aren't
 //                               <-      DISK_SUMS
+//   PING...                     ->                              if READY has offered that
+//                               <-      PONG
 //   SNAPSHOTS...                <->                             if READY has offered that
 //   HELLO (data) each           ->                              no answer
 //   HELLO (network) each        ->                              for each card of a `user` network;
@@ -23,18 +25,22 @@
 //                               <-      DISK_MISSING
 //   CHANGES...                  ->                              before each round, also the last
 //   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
-//                                                               DISK_DATA, DISK_ZERO of new disks
+//                                                               DISK_DATA, DISK_ZERO of new disks;
+//                                                               PACKED has several of these
 //                               <-      ROUND_DONE n            all data connections passed round n
 //   ... machine frozen ...
 //   DISK_CHECK                  ->                              of disks that carry no probe lock
 //                               <-      DISK_SUMS
+//   PAUSED                      ->
 //   data: last round            ->
-//   PAUSED, STATE                ->
+//   STATE                       ->                              to older targets after ROUND_DONE
+//                               <-      ROUND_DONE n
 //                               <-      LOADED or REFUSE
 //   ... disks flushed and unlocked, arbiter asked ...
 //   COMMIT                      ->                              from its first byte it counts as
 //   sent
 //                               <-      STARTED or NOT_STARTED
+//   RESULT                      ->
 //
 // Before COMMIT either side may send ABORT or REFUSE with a reason, or close its connections. After
 // a lost connection the source asks with HELLO (query) of the same id: the answer is STARTED or
@@ -76,6 +82,14 @@ enum {
     MIGRATE_DISK_POSITION_SIZE = 12,    // of disk and offset
     MIGRATE_DISK_DATA_LIMIT = 64 << 10, // bytes of a disk in one DISK_DATA or DISK_ZERO frame
     MIGRATE_DISK_ZERO_SIZE = 20,
+    MIGRATE_PACKED_LIMIT = 2 << 20, // bytes of a PACKED frame, and of the frames inside it
+};
+
+// What a target offers in READY.
+enum migrate_feature {
+    MIGRATE_FEATURE_PACKED = 1 << 0,       // its host has libzstd
+    MIGRATE_FEATURE_SHORT_SWITCH = 1 << 1, // PING, and STATE before the last ROUND_DONE
+    MIGRATE_FEATURE_RESULT = 1 << 2,
 };
 
 enum migrate_frame {
@@ -83,7 +97,7 @@ enum migrate_frame {
     MIGRATE_WELCOME = 2,
     MIGRATE_REFUSE = 3,      // string reason
     MIGRATE_DESCRIBE = 4,    // JSON
-    MIGRATE_READY = 5,       // u16 port for data; optional: u8 the target takes snapshots
+    MIGRATE_READY = 5,       // u16 port for data; optional: u8 takes snapshots, u8 features
     MIGRATE_IMAGE = 6,       // u8 which, u64 offset, bytes
     MIGRATE_PAGES = 7,       // u64 gpa, then the pages' bytes
     MIGRATE_ZERO = 8,        // u64 gpa, u64 pages
@@ -110,6 +124,10 @@ enum migrate_frame {
     MIGRATE_SNAPSHOTS = 27,    // snapshot_relay.h
     MIGRATE_NETWORK_KEY = 28,  // 32 bytes; the last frame of its connection
     MIGRATE_CHANGES = 29,      // u32 disk, u8 last one, a part of its map of changes
+    MIGRATE_PACKED = 30,       // u32 size, zstd data: whole frames of a data connection
+    MIGRATE_PING = 31,
+    MIGRATE_PONG = 32,
+    MIGRATE_RESULT = 33, // result.h
 };
 
 enum migrate_disk_state {

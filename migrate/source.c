@@ -6,6 +6,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -17,8 +18,6 @@
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_state.h"
-
-#define FIXED_COST (2 * NSEC_PER_MSEC) // time of a switch without any page: state, LOADED, COMMIT
 
 enum { WATCHDOG_MS = 100 };
 
@@ -43,10 +42,10 @@ int source_interruption(struct migration_source *s, struct error *err)
     pthread_mutex_lock(&s->lock);
     bool cancelled = s->cancelled, timed_out = s->timed_out, frozen = s->phase >= PHASE_FROZEN;
     pthread_mutex_unlock(&s->lock);
+    if (timed_out && frozen)
+        return error_set(err, ETIMEDOUT, "the target took too long at the switch");
     if (timed_out)
-        return error_set(err, ETIMEDOUT, "%s",
-                         frozen ? "the target took too long at the switch"
-                                : "the timeout expired in the middle of a round");
+        return source_explain_failure(s, true, err);
     if (cancelled && atomic_load(&s->abandoned))
         return error_set(err, ECANCELED,
                          "the machine has ended during the migration (`ferry why` says how)");
@@ -60,184 +59,6 @@ static void cut_connections(struct migration_source *s)
     channel_shutdown(&s->network);
     for (unsigned i = 0; i < s->params.streams; i++)
         channel_shutdown(&s->data[i]);
-}
-
-// ---- rounds ----
-
-static void track_disks_on_main(void *opaque)
-{
-    struct migration_source *s = opaque;
-    s->result = disk_sender_create(&s->disk_sender, s->machine, s->new_disks, &s->err);
-}
-
-static int start_disks(struct migration_source *s, struct error *err)
-{
-    if (!s->new_disks)
-        return 0;
-    loop_call(s->main, track_disks_on_main, s);
-    if (s->result < 0)
-        return s->result;
-    disk_sender_find_data(s->disk_sender);
-    int rc = source_find_difference(s, err);
-    pthread_mutex_lock(&s->lock);
-    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++)
-        if (s->new_disks & 1u << i)
-            s->to_send[i] = block_changes_bytes(disk_sender_changes(s->disk_sender, i));
-    pthread_mutex_unlock(&s->lock);
-    return rc;
-}
-
-static int start_log(struct migration_source *s, struct error *err)
-{
-    struct guest_memory *memory = machine_memory(s->machine);
-    int rc = page_bitmap_init(&s->pages, memory);
-    if (rc < 0)
-        return error_set_errno(err, -rc, "preparing to send RAM");
-    page_bitmap_fill(&s->pages, memory);
-    rc = dirty_log_start(&s->log, machine_kvm(s->machine), memory, err);
-    if (rc < 0)
-        return rc;
-    s->log_started = true;
-    struct ram_sender *sender;
-    rc = ram_sender_start(&sender, memory, s->disk_sender, s->data, s->params.streams,
-                          s->params.bandwidth, s->target_minor >= MIGRATE_MINOR_COMING, err);
-    if (rc < 0)
-        return rc;
-    pthread_mutex_lock(&s->lock);
-    s->sender =
-        sender; // from now on a cancel finds it; an earlier cancel has closed the connections
-    s->rounds_ns = clock_monotonic_ns();
-    pthread_mutex_unlock(&s->lock);
-    return 0;
-}
-
-// Sends the set as one more round and empties it.
-static int source_send_round(struct migration_source *s, bool capped, struct error *err)
-{
-    int rc = source_send_changes(s, err);
-    if (rc == 0)
-        rc = ram_sender_round(s->sender, &s->pages, ++s->round, capped, err);
-    if (rc < 0) {
-        // The target sends its reason over the control connection, if it can.
-        struct byte_writer frame;
-        struct error reason = {0};
-        byte_writer_init(&frame);
-        channel_set_limit(&s->control, NSEC_PER_SEC);
-        if (source_expect(s, MIGRATE_ROUND_DONE, &frame, &reason) == -ECONNREFUSED)
-            *err = reason;
-        byte_writer_free(&frame);
-        int interrupted = source_interruption(s, err);
-        return interrupted < 0 ? interrupted : rc;
-    }
-    page_bitmap_clear(&s->pages);
-    return 0;
-}
-
-static int wait_round_done(struct migration_source *s, struct error *err)
-{
-    struct byte_writer frame;
-    byte_writer_init(&frame);
-    int rc = source_expect(s, MIGRATE_ROUND_DONE, &frame, err);
-    if (rc == 0 && (frame.length != 4 || bytes_get_u32(frame.data) != s->round))
-        rc = error_set(err, EPROTO, "the target confirmed the wrong round");
-    byte_writer_free(&frame);
-    return rc;
-}
-
-static void note_round(struct migration_source *s, const struct convergence_sample *sample)
-{
-    pthread_mutex_lock(&s->lock);
-    s->bandwidth = sample->bandwidth;
-    s->dirty_rate =
-        sample->round_ns
-            ? (uint64_t)((unsigned __int128)sample->remaining * NSEC_PER_SEC / sample->round_ns)
-            : 0;
-    s->throttle = s->convergence.throttle;
-    pthread_mutex_unlock(&s->lock);
-    log_info("migration: round %u: %" PRIu64 " bytes in %" PRIu64 " us, %" PRIu64
-             " bytes dirty, expected downtime %" PRIu64 " us, writers used %u, throttled by %u",
-             s->round, sample->sent, sample->round_ns / NSEC_PER_USEC, sample->remaining,
-             s->convergence.expected_downtime_ns / NSEC_PER_USEC, sample->cpu_share,
-             s->convergence.throttle);
-}
-
-static void source_limit_disks(void *opaque)
-{
-    struct migration_source *s = opaque;
-    log_info("migration: the guest may change %" PRIu64 " KiB of its disks a second",
-             s->convergence.disk_limit >> 10);
-    disk_sender_limit(s->disk_sender, s->convergence.disk_limit);
-}
-
-// Sends one round, then decides how to continue.
-static int run_round(struct migration_source *s, uint64_t *bandwidth,
-                     enum convergence_decision *decision, struct error *err)
-{
-    uint64_t start = clock_monotonic_ns(), sent_before = ram_sender_totals(s->sender).bytes;
-    // Both dirty logs are cleared before the first page is read.
-    int rc = dirty_log_take(&s->log, &s->pages, err);
-    if (rc == 0)
-        rc = source_send_round(s, true, err);
-    if (rc == 0)
-        rc = wait_round_done(s, err);
-    if (rc < 0)
-        return rc;
-    uint64_t now = clock_monotonic_ns();
-    struct convergence_sample sample = {
-        .elapsed_ns = now - s->started_ns,
-        .sent = ram_sender_totals(s->sender).bytes - sent_before,
-        .round_ns = now - start,
-        .cpu_share = machine_writers_share(s->machine),
-    };
-    // Rounds of a few pages measure the latency, not the bandwidth.
-    if (sample.sent >= 1 << 20 || *bandwidth == 0)
-        *bandwidth =
-            (uint64_t)((unsigned __int128)sample.sent * NSEC_PER_SEC / (sample.round_ns | 1));
-    sample.bandwidth = *bandwidth;
-    rc = dirty_log_take(&s->log, &s->pages, err);
-    if (rc < 0)
-        return rc;
-    sample.disks = disk_sender_left(s->disk_sender);
-    sample.remaining = page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE + sample.disks;
-    unsigned throttle_before = s->convergence.throttle;
-    uint64_t disk_limit_before = s->convergence.disk_limit;
-    *decision = convergence_decide(&s->convergence, &sample);
-    if (s->convergence.throttle != throttle_before)
-        machine_throttle(s->machine, s->convergence.throttle);
-    if (s->convergence.disk_limit != disk_limit_before)
-        loop_call(s->main, source_limit_disks, s);
-    note_round(s, &sample);
-    return 0;
-}
-
-static int run_rounds(struct migration_source *s, struct error *err)
-{
-    uint64_t bandwidth = 0;
-    enum convergence_decision decision = CONVERGENCE_ROUND;
-    source_set_phase(s, PHASE_ROUNDS);
-    int rc = start_disks(s, err);
-    if (rc == 0)
-        rc = start_log(s, err);
-    while (rc == 0 && decision == CONVERGENCE_ROUND) {
-        rc = run_round(s, &bandwidth, &decision, err);
-        if (rc == 0)
-            rc = source_interruption(s, err);
-    }
-    if (rc == 0 && decision == CONVERGENCE_TIMEOUT)
-        rc = error_set(err, ETIMEDOUT,
-                       "the guest writes faster than the link carries: after %" PRIu64
-                       " s a switch would take %" PRIu64 " ms (allow more with --downtime, let "
-                       "its vCPUs be slowed with --throttle, or force the switch with --on-timeout "
-                       "force)",
-                       (clock_monotonic_ns() - s->started_ns) / NSEC_PER_SEC,
-                       s->convergence.expected_downtime_ns / NSEC_PER_MSEC);
-    if (rc == 0 && decision == CONVERGENCE_STALLED) // short, so that it fits a cluster's record
-        rc = error_set(err, ETIMEDOUT,
-                       "the guest writes faster than %s: a switch would take %" PRIu64
-                       " ms (allow more with --downtime)",
-                       s->params.bandwidth ? "--bandwidth allows" : "the link carries",
-                       s->convergence.expected_downtime_ns / NSEC_PER_MSEC);
-    return rc;
 }
 
 // ---- the switch ----
@@ -304,8 +125,7 @@ static int send_paused_time(struct migration_source *s, struct error *err)
     if (s->target_minor < MIGRATE_MINOR_PAUSED)
         return 0;
     byte_writer_init_fixed(&w, bytes, sizeof(bytes));
-    byte_writer_u64(&w, clock_boottime_ns() - s->clock_read_ns +
-                            channel_round_trip_ns(&s->control) / 2);
+    byte_writer_u64(&w, clock_boottime_ns() - s->clock_read_ns + s->round_trip_ns / 2);
     return source_send(s, MIGRATE_PAUSED, &w, err);
 }
 
@@ -313,13 +133,17 @@ static int send_rest(struct migration_source *s, struct error *err)
 {
     struct byte_writer frame;
     byte_writer_init(&frame);
-    int rc = source_send_round(s, false, err);
+    const bool is_short = s->target_features & MIGRATE_FEATURE_SHORT_SWITCH;
+    // Behind the last round, PAUSED would wait in the link's queues for an unknown time.
+    int rc = send_paused_time(s, err);
     if (rc == 0)
-        rc = wait_round_done(s, err);
-    if (rc == 0)
-        rc = send_paused_time(s, err);
+        rc = source_send_round(s, false, err);
+    if (rc == 0 && !is_short)
+        rc = source_wait_round_done(s, err);
     if (rc == 0)
         rc = source_send(s, MIGRATE_STATE, &s->state, err);
+    if (rc == 0 && is_short)
+        rc = source_wait_round_done(s, err);
     if (rc == 0)
         rc = source_expect(s, MIGRATE_LOADED, &frame, err);
     s->loaded_ns = clock_boottime_ns();
@@ -394,7 +218,7 @@ static void *source_main(void *opaque)
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     int rc = source_prepare(s, &s->err);
     if (rc == 0)
-        rc = run_rounds(s, &s->err);
+        rc = source_run_rounds(s, &s->err);
     if (rc == 0)
         rc = switch_over(s, &s->err);
     s->result = rc;
@@ -409,11 +233,13 @@ static void *source_main(void *opaque)
         dirty_log_stop(&s->log);
     pthread_mutex_lock(&s->lock);
     s->ended_ns = now;
-    s->downtime_ns = rc == 0 && s->was_running ? now - s->frozen_ns : 0;
+    if (rc == 0 && s->was_running) // the guest ran while STARTED was on its way
+        s->downtime_ns = now - s->frozen_ns - MIN(s->round_trip_ns, now - s->frozen_ns) / 2;
     pthread_mutex_unlock(&s->lock);
     if (rc == 0)
-        log_info("migration: completed; downtime at most %" PRIu64 " us",
-                 s->downtime_ns / NSEC_PER_USEC);
+        source_send_result(s);
+    if (rc == 0)
+        log_info("migration: completed; downtime %" PRIu64 " us", s->downtime_ns / NSEC_PER_USEC);
     else
         log_error("migration: %s", s->err.message);
     if (s->params.tls) // no handshake follows
@@ -505,13 +331,12 @@ int migration_source_start(struct migration_source **source, struct machine *mac
         s->data[i].fd = -1;
     s->started_ns = clock_monotonic_ns();
     s->convergence = (struct convergence){
-        .downtime_ns = params->downtime_ns,
+        .downtime_aim_ns = params->downtime_aim_ns,
         .downtime_limit_ns = params->downtime_limit_ns,
         .timeout_ns = params->timeout_ns,
         .stall_timeout_ns = params->stall_timeout_ns,
         .force_on_timeout = params->force_on_timeout,
         .throttle_limit = params->throttle_limit,
-        .fixed_cost_ns = FIXED_COST,
     };
     pthread_mutex_init(&s->lock, NULL);
     send_rate_init(&s->snapshot_rate, params->bandwidth);

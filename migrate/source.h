@@ -36,8 +36,8 @@ extern const char *const migrate_disks_names[]; // by value; ends with NULL
 struct migration_params {
     struct channel_address target;
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
-    uint64_t downtime_ns;           // the downtime that the user wants at most
-    uint64_t downtime_limit_ns;     // not shorter; allowed when the rounds don't get smaller
+    uint64_t downtime_aim_ns;       // see convergence.h
+    uint64_t downtime_limit_ns;     // no switch begins that is expected to take longer
     uint64_t timeout_ns;            // 0 = none
     uint64_t stall_timeout_ns;      // for rounds that don't get smaller; 0 = none
     enum migrate_disks disks;

@@ -271,6 +271,9 @@ int source_prepare(struct migration_source *s, struct error *err)
     }
     if (rc == 0)
         rc = source_check_disks(s, err);
+    s->target_features = rc == 0 && frame.length > 3 ? frame.data[3] : 0;
+    if (rc == 0)
+        rc = source_check_latency(s, err);
     if (rc == 0)
         rc = source_send_snapshots(s, &frame, err);
     if (rc == 0)

@@ -203,13 +203,26 @@ int source_check_disks(struct migration_source *s, struct error *err)
     return rc;
 }
 
+static bool needs_frozen_check(const struct migration_source *s, unsigned index)
+{
+    return !s->same_disk[index] && !(s->new_disks & 1u << index);
+}
+
+unsigned source_count_frozen_checks(const struct migration_source *s)
+{
+    unsigned checks = 0;
+    for (unsigned i = 0; i < machine_config(s->machine)->disk_count; i++)
+        checks += needs_frozen_check(s, i);
+    return checks;
+}
+
 int source_check_frozen_disks(struct migration_source *s, struct error *err)
 {
     unsigned count = machine_config(s->machine)->disk_count;
     struct disk_call call = {.source = s, .err = err};
     int rc = 0;
     for (call.index = 0; call.index < count && rc == 0; call.index++) {
-        if (s->same_disk[call.index] || s->new_disks & 1u << call.index)
+        if (!needs_frozen_check(s, call.index))
             continue;
         loop_call(s->main, sample_on_main, &call);
         rc = compare_ranges(s, &call, err);

@@ -1,6 +1,6 @@
-// Shared by the files of a migration's source: phases, rounds and freeze (source.c), connections
-// (source_connect.c), the switch (source_commit.c), disks (source_disks.c) and the status
-// (source_status.c).
+// Shared by the files of a migration's source: phases and freeze (source.c), connections
+// (source_connect.c), rounds (source_rounds.c), the switch (source_commit.c), disks
+// (source_disks.c) and the status (source_status.c).
 #pragma once
 
 #include <pthread.h>
@@ -58,6 +58,8 @@ struct migration_source {
 
     struct channel control;
     uint16_t target_minor; // version, from WELCOME
+    uint8_t target_features; // enum migrate_feature, from READY
+    uint64_t round_trip_ns;  // the shortest one so far
     struct channel data[MIGRATE_STREAMS_LIMIT];
     struct channel network;                                   // until a relay has it
     unsigned user_cards[MACHINE_NETS_LIMIT], user_card_count; // numbers of those with passt
@@ -69,7 +71,6 @@ struct migration_source {
     bool log_started;
     struct page_bitmap pages; // for the next round
     uint32_t round;
-    struct convergence convergence;
     uint64_t probes[MACHINE_DISKS_LIMIT]; // on the disks, for the target to find
     bool same_disk[MACHINE_DISKS_LIMIT];  // the target has proved that it has this disk
     unsigned offered_disks;               // one bit for each disk that may be copied
@@ -79,7 +80,7 @@ struct migration_source {
     struct disk_sender *disk_sender; // NULL without such disks
     // The generation of each disk's map of changes that is sent next; 0: no map is sent.
     uint32_t next_generations[MACHINE_DISKS_LIMIT];
-    bool was_running, frozen, disks_released, held;
+    bool is_paused, was_running, frozen, disks_released, held;
     struct arbiter arbiter;
     bool was_heard; // a question may have reached the arbiter
     atomic_bool abandoned;
@@ -96,7 +97,8 @@ struct migration_source {
     _Atomic uint64_t uncompared;           // bytes of the similar disks
     uint64_t to_send[MACHINE_DISKS_LIMIT]; // bytes of each disk in the first round
     struct progress progress;
-    unsigned throttle;
+    struct convergence convergence; // only the migration's thread writes it
+    uint64_t slowed_ns;             // when vCPUs or disks were first slowed; 0: never
 };
 
 extern const char *const source_phase_names[];
@@ -122,6 +124,18 @@ int source_open(struct migration_source *s, struct channel *channel,
 // while the guest runs.
 int source_prepare(struct migration_source *s, struct error *err);
 
+// source_rounds.c: measures the link's round trip, and fails if that alone exceeds the downtime.
+int source_check_latency(struct migration_source *s, struct error *err);
+// Sends rounds until it is time for the switch.
+int source_run_rounds(struct migration_source *s, struct error *err);
+// Sends the set as one more round and empties it. `capped` false ignores the bandwidth limit.
+int source_send_round(struct migration_source *s, bool capped, struct error *err);
+int source_wait_round_done(struct migration_source *s, struct error *err);
+// Says why the rounds haven't led to a switch, and which option would help. Returns -ETIMEDOUT.
+int source_explain_failure(const struct migration_source *s, bool timed_out, struct error *err);
+// source_status.c: tells the target the figures of the completed migration, if it can.
+void source_send_result(struct migration_source *s);
+
 // source_disks.c: what the target may use or get of a disk. Also sets the disk's probe lock. Main
 // thread.
 struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned index);
@@ -132,6 +146,8 @@ int source_check_disks(struct migration_source *s, struct error *err);
 int source_find_difference(struct migration_source *s, struct error *err);
 // Checks the remaining disks when the guest is frozen.
 int source_check_frozen_disks(struct migration_source *s, struct error *err);
+// How many disks that is. Each takes a round trip.
+unsigned source_count_frozen_checks(const struct migration_source *s);
 // source_changes.c: brings the target's maps of changes up to date.
 int source_send_changes(struct migration_source *s, struct error *err);
 

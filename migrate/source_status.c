@@ -1,6 +1,7 @@
 // Describes a migration at its source (docs/reference/control.md, "The status of a migration").
 #include <stdio.h>
 
+#include "migrate/result.h"
 #include "migrate/source_internal.h"
 #include "vmm/machine_migration.h"
 
@@ -47,19 +48,21 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
         totals = ram_sender_totals(s->sender);
         // No round is measured yet, and the first one is the longest.
         if (bandwidth == 0)
-            bandwidth = (uint64_t)((unsigned __int128)totals.bytes * NSEC_PER_SEC /
+            bandwidth = (uint64_t)((unsigned __int128)totals.plain_bytes * NSEC_PER_SEC /
                                    ((now - s->rounds_ns) | 1));
     }
     if (totals.round)
         progress_update(&s->progress,
                         &(struct progress_sample){.round = totals.round,
-                                                  .sent = totals.bytes,
+                                                  .sent = totals.plain_bytes,
                                                   .memory = totals.left,
                                                   .disks = disk_sender_left(s->disk_sender)});
     const struct progress_sample *shown = &s->progress.shown;
-    source_status_set(status, "round", totals.round);
-    source_status_set(status, "percent", s->phase == PHASE_COMPLETED ? 100 : s->progress.percent);
-    source_status_set(status, "bytes", totals.bytes);
+    const bool is_stuck = s->convergence.is_stuck && s->phase != PHASE_COMPLETED;
+    json_object_set_new(status, "converging", json_boolean(!is_stuck));
+    if (!is_stuck)
+        source_status_set(status, "percent",
+                          s->phase == PHASE_COMPLETED ? 100 : s->progress.percent);
     source_status_set(status, "pages", totals.pages);
     source_status_set(status, "zero_pages", totals.zero_pages);
     source_status_set(status, "bytes_per_second", bandwidth);
@@ -72,22 +75,56 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
     }
 }
 
+// The figures until `end`. The caller holds the lock.
+static struct migration_result source_result(const struct migration_source *s, uint64_t end)
+{
+    struct ram_sender_totals totals = {0};
+    if (s->sender)
+        totals = ram_sender_totals(s->sender);
+    return (struct migration_result){
+        .elapsed_ms = (end - s->started_ns) / NSEC_PER_MSEC,
+        .downtime_us = s->downtime_ns / NSEC_PER_USEC,
+        .rounds = totals.round,
+        .bytes = totals.bytes,
+        .plain_bytes = totals.plain_bytes,
+        .snapshot_bytes = atomic_load(&s->snapshot_rate.bytes),
+        .throttle = s->convergence.throttle,
+        .slowed_ms = s->slowed_ns ? (end - s->slowed_ns) / NSEC_PER_MSEC : 0,
+    };
+}
+
+void source_send_result(struct migration_source *s)
+{
+    if (!(s->target_features & MIGRATE_FEATURE_RESULT))
+        return;
+    pthread_mutex_lock(&s->lock);
+    const struct migration_result result = source_result(s, s->ended_ns);
+    pthread_mutex_unlock(&s->lock);
+    struct byte_writer w;
+    byte_writer_init(&w);
+    migration_result_encode(&result, &w);
+    channel_set_limit(&s->control, NSEC_PER_SEC);
+    channel_send_frame(&s->control, MIGRATE_RESULT, &w); // the target has its own figures, too
+    byte_writer_free(&w);
+}
+
 json_t *migration_source_status(struct migration_source *s)
 {
     pthread_mutex_lock(&s->lock);
     uint64_t end = s->ended_ns ? s->ended_ns : clock_monotonic_ns();
     json_t *status = json_pack("{s:s, s:s}", "phase", source_phase_names[s->phase], "target",
                                s->params.target.text);
-    source_status_set(status, "elapsed_ms", (end - s->started_ns) / NSEC_PER_MSEC);
+    const struct migration_result result = source_result(s, end);
+    migration_result_describe(&result, status);
     source_add_progress(s, end, status);
-    source_status_set(status, "snapshot_bytes", atomic_load(&s->snapshot_rate.bytes));
     json_object_set_new(status, "snapshots_sent",
                         json_boolean(atomic_load(&s->has_sent_snapshots)));
     source_status_set(status, "dirty_bytes_per_second", s->dirty_rate);
     source_status_set(status, "expected_downtime_us",
                       s->convergence.expected_downtime_ns / NSEC_PER_USEC);
-    source_status_set(status, "downtime_us", s->downtime_ns / NSEC_PER_USEC);
-    source_status_set(status, "throttle", s->throttle);
+    source_status_set(status, "allowed_downtime_us",
+                      s->convergence.grown_downtime_ns / NSEC_PER_USEC);
+    source_status_set(status, "disk_bytes_per_second_limit", s->convergence.disk_limit);
     json_object_set_new(status, "breaks_connections_of", broken_networks(s));
     if (s->phase >= PHASE_FAILED)
         json_object_set_new(status, "error", json_string(s->err.message));

@@ -14,6 +14,8 @@
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
 #include "base/loop_call.h"
+#include "base/wait_ready.h"
+#include "base/zstd_library.h"
 #include "migrate/acceptor.h"
 #include "migrate/target_internal.h"
 #include "vmm/machine_guest.h"
@@ -66,6 +68,17 @@ void migration_target_refuse(struct migration_target *t, const struct error *why
 int target_source_error(int code, struct error *err)
 {
     return channel_exchange_error(code, "communicating with the source", err);
+}
+
+static int target_take_abort(struct migration_target *t, const struct byte_writer *frame,
+                             struct error *err)
+{
+    char reason[MIGRATE_TEXT_LIMIT + 4];
+    struct byte_reader r;
+    byte_reader_init(&r, frame->data, frame->length);
+    byte_reader_string(&r, reason, sizeof(reason));
+    t->source_notified = true;
+    return error_set(err, ECANCELED, "the source gave up: %s", reason);
 }
 
 struct machine_offer *migration_target_offer(struct migration_target *t)
@@ -235,6 +248,10 @@ static int answer_early(struct migration_target *t, struct error *err)
         rc = target_answer_of_disks(t, type, &frame, err);
     else if (rc == 0 && type == MIGRATE_SNAPSHOTS)
         rc = target_relay_snapshots(t, err);
+    else if (rc == 0 && type == MIGRATE_PING)
+        target_send(t, MIGRATE_PONG, NULL); // a failure shows on the connection
+    else if (rc == 0 && type == MIGRATE_ABORT)
+        rc = target_take_abort(t, &frame, err);
     else
         rc = error_set(err, EPROTO, "the source gave up before its data connections were made");
     byte_writer_free(&frame);
@@ -267,6 +284,7 @@ static void on_ram_failed(void *opaque, const struct error *err)
     struct migration_target *t = opaque;
     pthread_mutex_lock(&t->err_lock);
     t->ram_err = *err;
+    pthread_cond_signal(&t->round_ended);
     pthread_mutex_unlock(&t->err_lock);
 }
 
@@ -285,6 +303,10 @@ static void on_round_done(void *opaque, uint32_t round)
         return;
     }
     target_send(t, MIGRATE_ROUND_DONE, &w); // a failure shows on the control connection
+    pthread_mutex_lock(&t->err_lock);
+    t->confirmed_round = round;
+    pthread_cond_signal(&t->round_ended);
+    pthread_mutex_unlock(&t->err_lock);
 }
 
 static int ram_failure(struct migration_target *t, struct error *err)
@@ -297,11 +319,51 @@ static int ram_failure(struct migration_target *t, struct error *err)
     return -code;
 }
 
-// Waits for a frame on control while RAM arrives. The source counts as alive as long as bytes
-// arrive.
+// The source counts as alive as long as bytes arrive.
+struct liveness {
+    uint64_t bytes, since_ns;
+};
+
+static int check_receiver(struct migration_target *t, struct liveness *seen, struct error *err)
+{
+    const uint64_t bytes = ram_receiver_bytes(t->receiver), now = clock_monotonic_ns();
+    int rc = ram_failure(t, err);
+    if (bytes != seen->bytes || !seen->since_ns)
+        *seen = (struct liveness){bytes, now};
+    if (rc == 0 && now - seen->since_ns > SILENCE_LIMIT)
+        rc = error_set(err, ETIMEDOUT, "the source has been silent for %" PRIu64 " s",
+                       SILENCE_LIMIT / NSEC_PER_SEC);
+    return rc;
+}
+
+// The state may overtake the last round. Waits until that round is complete, and on the disks.
+static int wait_last_round(struct migration_target *t, uint32_t round, struct error *err)
+{
+    struct liveness seen = {0};
+    for (;;) {
+        pthread_mutex_lock(&t->err_lock);
+        if (round > t->confirmed_round && !t->ram_err.code)
+            wait_condition(&t->round_ended, &t->err_lock,
+                           clock_monotonic_ns() + DECISION_POLL_MS * NSEC_PER_MSEC);
+        const uint32_t confirmed = t->confirmed_round;
+        pthread_mutex_unlock(&t->err_lock);
+        if (round == confirmed)
+            return 0;
+        // The round before may be confirmed on the wire, and not yet here.
+        if (round - confirmed > 2)
+            return error_set(err, EPROTO, "the machine's state came before the end of its RAM");
+        if (atomic_load(&t->ending))
+            return error_set(err, ECANCELED, "the process is ending");
+        int rc = check_receiver(t, &seen, err);
+        if (rc < 0)
+            return rc;
+    }
+}
+
+// Waits for a frame on control while RAM arrives.
 static int wait_control(struct migration_target *t, struct error *err)
 {
-    uint64_t last_bytes = 0, last_moved = clock_monotonic_ns();
+    struct liveness seen = {0};
     for (;;) {
         int rc = wait_sockets(t);
         if (rc < 0)
@@ -313,17 +375,9 @@ static int wait_control(struct migration_target *t, struct error *err)
                 "the source lost the link, and knows that the machine is not started here");
         if (rc > 0)
             return 0;
-        rc = ram_failure(t, err);
+        rc = check_receiver(t, &seen, err);
         if (rc < 0)
             return rc;
-        uint64_t bytes = ram_receiver_bytes(t->receiver), now = clock_monotonic_ns();
-        if (bytes != last_bytes) {
-            last_bytes = bytes;
-            last_moved = now;
-        }
-        if (now - last_moved > SILENCE_LIMIT)
-            return error_set(err, ETIMEDOUT, "the source has been silent for %" PRIu64 " s",
-                             SILENCE_LIMIT / NSEC_PER_SEC);
     }
 }
 
@@ -377,12 +431,7 @@ static int expect(struct migration_target *t, uint32_t wanted, size_t limit,
     if (type != MIGRATE_ABORT)
         return error_set(err, EPROTO, "the source sent %s where %s was expected",
                          migrate_frame_name(type), migrate_frame_name(wanted));
-    char reason[MIGRATE_TEXT_LIMIT + 4];
-    struct byte_reader r;
-    byte_reader_init(&r, frame->data, frame->length);
-    byte_reader_string(&r, reason, sizeof(reason));
-    t->source_notified = true;
-    return error_set(err, ECANCELED, "the source gave up: %s", reason);
+    return target_take_abort(t, frame, err);
 }
 
 struct main_call {
@@ -561,9 +610,8 @@ static int target_receive(struct migration_target *t, bool *running, struct erro
         rc = expect(t, MIGRATE_STATE, MIGRATE_STATE_LIMIT, &frame, err);
     if (rc == 0 && frame.length < 5)
         rc = error_set(err, EPROTO, "the machine's state is truncated");
-    // The source sends the state only after the last round was confirmed.
-    if (rc == 0 && ram_receiver_round(t->receiver) != bytes_get_u32(frame.data))
-        rc = error_set(err, EPROTO, "the machine's state came before the end of its RAM");
+    if (rc == 0)
+        rc = wait_last_round(t, bytes_get_u32(frame.data), err);
     if (rc == 0) {
         *running = frame.data[4] != 0;
         loop_call(t->main, load_on_main, &call);
@@ -580,6 +628,8 @@ static int target_run(struct migration_target *t, struct error *err)
     byte_writer_init(&frame);
     byte_writer_u16(&frame, channel_address_port(&t->params.listen));
     byte_writer_u8(&frame, t->snapshots != 0);
+    byte_writer_u8(&frame, MIGRATE_FEATURE_SHORT_SWITCH | MIGRATE_FEATURE_RESULT |
+                               (zstd_library_load() ? MIGRATE_FEATURE_PACKED : 0));
     int rc = target_send(t, MIGRATE_READY, &frame);
     if (rc < 0)
         rc = target_source_error(rc, err);
@@ -606,14 +656,15 @@ static int target_run(struct migration_target *t, struct error *err)
     if (rc < 0)
         return rc;
     t->outcome = OUTCOME_STARTED;
+    target_measure_result(t, running);
     target_send(t, MIGRATE_STARTED, NULL); // if it gets lost, the source asks
     return 0;
 }
 
 // ---- the end ----
 
-// Reads control after the end. An ABORT of the source shows that it knows of the failure. Otherwise
-// the link is gone.
+// Reads control after the end. An ABORT of the source shows that it knows of the failure. RESULT
+// follows a success. Otherwise the link is gone.
 static void read_final_message(struct migration_target *t)
 {
     struct byte_writer frame;
@@ -624,6 +675,8 @@ static void read_final_message(struct migration_target *t)
         channel_close(&t->control); // from now on poll() ignores it
     else if (type == MIGRATE_ABORT)
         t->source_notified = true;
+    else if (type == MIGRATE_RESULT)
+        target_take_result(t, &frame);
     byte_writer_free(&frame);
 }
 
@@ -762,6 +815,7 @@ void migration_target_free(struct migration_target *t)
     pthread_mutex_destroy(&t->send_lock);
     arbiter_destroy(&t->arbiter);
     pthread_mutex_destroy(&t->err_lock);
+    pthread_cond_destroy(&t->round_ended);
     free(t);
 }
 

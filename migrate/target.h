@@ -14,6 +14,7 @@
 // drives the attempt and calls into the main thread to access the machine.
 #pragma once
 
+#include <jansson.h>
 #include <stdbool.h>
 #include <uv.h>
 
@@ -106,3 +107,6 @@ void migration_target_free(struct migration_target *target);
 void migration_target_decide(struct migration_target *target, enum arbiter_question question,
                              enum arbiter_decision decision);
 const uint8_t *migration_target_id(const struct migration_target *target);
+// A new object with the result (docs/reference/control.md, "The status of a migration"). NULL until
+// the machine has started here.
+json_t *migration_target_status(struct migration_target *target);

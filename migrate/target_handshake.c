@@ -101,6 +101,7 @@ static struct migration_target *new_target(const struct migration_target_params 
     pthread_mutex_init(&t->accepted_lock, NULL);
     pthread_mutex_init(&t->send_lock, NULL);
     pthread_mutex_init(&t->err_lock, NULL);
+    pthread_cond_init(&t->round_ended, NULL);
     arbiter_init(&t->arbiter);
     return t;
 }
@@ -120,6 +121,7 @@ static int target_handshake_take_control(struct migration_target *t, struct erro
     byte_writer_init(&w);
     byte_writer_u16(&w, MIGRATE_VERSION_MAJOR);
     byte_writer_u16(&w, MIGRATE_VERSION_MINOR);
+    t->accepted_ns = clock_monotonic_ns();
     channel_set_limit(&t->control, SILENCE_LIMIT);
     int rc = target_send(t, MIGRATE_WELCOME, &w);
     byte_writer_free(&w);

@@ -9,6 +9,7 @@
 #include "base/loop_call.h"
 #include "migrate/arbiter.h"
 #include "migrate/ram/ram_receiver.h"
+#include "migrate/result.h"
 #include "migrate/snapshot_relay.h"
 #include "migrate/target.h"
 #include "vmm/machine_clock.h"
@@ -59,8 +60,13 @@ struct migration_target {
     struct ram_receiver *receiver;
     pthread_mutex_t
         send_lock; // guards sending on control: ROUND_DONE comes from a receiver's thread
-    pthread_mutex_t err_lock; // guards ram_err
+    pthread_mutex_t err_lock; // guards the next four
     struct error ram_err;
+    uint32_t confirmed_round; // the last one whose ROUND_DONE was sent
+    bool has_result;
+    struct migration_result result;
+    pthread_cond_t round_ended; // by ROUND_DONE or a failure
+    uint64_t accepted_ns;       // when the source connected
     struct machine_gap gap; // how long the guest's clock has been stopped
     bool loaded;            // LOADED may have been sent: the source may come to be in doubt
     bool source_notified;   // the source knows that the attempt failed
@@ -79,6 +85,9 @@ int target_send(struct migration_target *t, uint32_t type, const struct byte_wri
 void target_send_text(struct channel *channel, uint32_t type, const char *text);
 // Describes the error `code` of an exchange with the source, and returns it.
 int target_source_error(int code, struct error *err);
+// target_result.c: records this side's own figures. The source's RESULT replaces them.
+void target_measure_result(struct migration_target *t, bool running);
+void target_take_result(struct migration_target *t, const struct byte_writer *frame);
 // target_disks.c: answers a frame about disks that arrived before the expected frame.
 int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err);

@@ -337,14 +337,27 @@ static int read_ended_migration(struct api_call *call, const char *uuid)
                         "no migration of this machine has begun on '%s'", call->api->host);
 }
 
+// Asks the machine. Between migrations, it reports the one that has brought it to its host.
+static int ask_for_migration(struct api_call *call, const struct machine_entry *entry)
+{
+    char host[NAME_LIMIT + 1];
+    snprintf(host, sizeof(host), "%s", entry->owner.host);
+    const bool is_leaving = entry->machine.migrate_to[0] || migration_is_under_way(&entry->owner);
+    int r =
+        call_machine(call, call->method->machine, json_pack("{s:b}", "or_incoming", !is_leaving));
+    if (!r && json_is_true(json_object_get(call->result, "incoming")))
+        json_object_set_new(call->result, "target", json_string(host));
+    return r;
+}
+
 int api_vm_migration(struct api_call *call)
 {
     const char *from = api_text(call, "from");
-    const struct machine_entry *entry = from ? live_find_machine(call) : NULL;
-    if (!from)
-        return call_machine(call, call->method->machine, NULL);
+    const struct machine_entry *entry = live_find_machine(call);
     if (!entry)
         return -call->err.code;
+    if (!from)
+        return ask_for_migration(call, entry);
     if (strcmp(from, call->api->host) == 0)
         return read_ended_migration(call, entry->uuid);
     return ask_host(call, from, "vm.migration",

@@ -51,7 +51,7 @@ def console_text(path):
         return file.read()
 
 
-def ferry(rate, work, streams, tls=False, options=()):
+def ferry(rate, work, streams, tls=False):
     want_memory(work.memory, 2)
     hosts = Hosts(rate)
     consoles = [os.path.join(side, "bench/console.log") for side in hosts.sides]
@@ -69,7 +69,7 @@ def ferry(rate, work, streams, tls=False, options=()):
         began = time.monotonic_ns()
         status = json.loads(run(*hosts.command(
             0, FERRY, "migrate", "bench", place, "--runtime-dir", hosts.sides[0], "--streams", str(streams), "--downtime",
-            f"{work.downtime_ms}ms", "--timeout", "100s", "--format", "json", *keys, *options), limit=10 * LIMIT))
+            f"{work.downtime_ms}ms", "--timeout", "100s", "--format", "json", *keys), limit=10 * LIMIT))
         result = figures(status["bytes"], status["elapsed_ms"], status["downtime_us"] / 1000,
                          (time.monotonic_ns() - began) / 1e6, rate)
         if work.asked:
@@ -136,7 +136,7 @@ def under_load(percent):
                 f"A move over 1 Gbit/s of a guest that writes {percent} % of that to 256 MiB; 300 ms of downtime allowed",
                 [TIMES[0], Metric("downtime_ms", "ms", goal=300), Metric("guest_share", "of what it wanted to write"),
                  Metric("slowdown_ms_per_gib", "ms more for each GiB written", goal=(1, "qemu"))], {
-                     "ferry": lambda: ferry(8 * LINK, work, 1, options=["--throttle", "99"]),
+                     "ferry": lambda: ferry(8 * LINK, work, 1),
                      "qemu": lambda: qemu(8 * LINK, work, 1, converge=True),
                  }, rounds=3)
 

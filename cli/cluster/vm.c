@@ -13,6 +13,7 @@
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/text/migration_progress.h"
 #include "cli/text/output.h"
 #include "cluster/records/records.h"
 
@@ -284,6 +285,32 @@ int vm_change_and_print(const struct vm_options *o, const char *name, const char
 
 // ---- migrate ----
 
+struct migration_watch {
+    const struct vm_options *options;
+    const char *name;
+    struct migration_progress_display display;
+    uint64_t next_ns; // when the machine may be asked again
+};
+
+// Says which steps the migration has taken, and at the end its result. Neither is worth a long wait
+// for a host that hangs.
+static void vm_report_migration(struct migration_watch *watch, bool is_done)
+{
+    enum { ASK_MS = 1000, SILENT_HOST_MS = 10000 };
+    json_auto_t *status = NULL;
+    if (watch->options->offline || (!is_done && clock_monotonic_ns() < watch->next_ns))
+        return;
+    int r = daemon_call_for(&watch->options->common, ASK_MS, "vm.migration",
+                            json_pack("{s:s}", "name", watch->name), &status, &(struct error){0});
+    const uint64_t pause_ms = r == -ETIMEDOUT ? SILENT_HOST_MS : ASK_MS / 2;
+    watch->next_ns = clock_monotonic_ns() + pause_ms * NSEC_PER_MSEC;
+    const char *phase = output_text_of(status, "phase");
+    if (is_done && strcmp(phase, "completed") == 0)
+        migration_progress_print_result(stderr, watch->name, status);
+    else if (strcmp(phase, "rounds") == 0)
+        migration_progress_print_steps(&watch->display, status);
+}
+
 // Returns -EIO if the migration was aborted, and -ECANCELED if it has ended in another way.
 static int vm_check_migration(void *opaque, const json_t *operation, struct error *err)
 {
@@ -295,6 +322,8 @@ static int vm_check_migration(void *opaque, const json_t *operation, struct erro
     const int code = strcmp(state, "running") == 0  ? EAGAIN
                      : strcmp(state, "failed") == 0 ? EIO
                                                     : ECANCELED;
+    if (code == EAGAIN)
+        vm_report_migration(opaque, false);
     error_set(err, code, "%s", output_text_of(operation, "message"));
     return code == EAGAIN ? 1 : -code;
 }
@@ -323,9 +352,13 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, s
 static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *result,
                               struct error *err)
 {
+    struct migration_watch watch = {
+        .options = o, .name = name, .next_ns = clock_monotonic_ns() + NSEC_PER_SEC / 2};
     int r = daemon_await(&o->common, o->timeout, "operation.show",
                          json_pack("{s:s}", "id", output_text_of(result, "operation")),
-                         vm_check_migration, NULL, err);
+                         vm_check_migration, &watch, err);
+    if (!r && o->common.format != OUTPUT_JSON)
+        vm_report_migration(&watch, true);
     if (r == -EIO || r == -ETIMEDOUT)
         vm_explain_migration(o, name, err);
     if (r == -ETIMEDOUT)

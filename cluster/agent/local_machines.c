@@ -25,6 +25,7 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/worker_program.h"
 #include "host/machines/machine_program.h"
+#include "migrate/migration_limits.h"
 #include "vmm/control/migration_sockets.h"
 
 enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
@@ -641,19 +642,6 @@ int local_outbound_path(const struct local_machines *machines, const char *uuid,
     return length < PATH_MAX ? 0 : -ENAMETOOLONG;
 }
 
-// A drain has to finish without an operator. So by default the downtime may grow and the guest may
-// be throttled. If that doesn't help, the migration fails. The machine refuses values out of range.
-static json_t *local_migration_limits(const struct migration_options *options)
-{
-    enum { STALL_SECONDS = 20, LEAST_CPU_KEPT = 10 };
-    return json_pack("{s:I, s:I, s:I, s:I}",
-                     options->downtime_ns ? "downtime_ns" : "downtime_limit_ns",
-                     (json_int_t)(options->downtime_ns ? options->downtime_ns : NSEC_PER_SEC),
-                     "bandwidth", (json_int_t)options->bandwidth, "throttle_limit",
-                     1000 - (json_int_t)(options->cpu_kept ? options->cpu_kept : LEAST_CPU_KEPT),
-                     "stall_timeout_ns", (json_int_t)(STALL_SECONDS * NSEC_PER_SEC));
-}
-
 // The worker continues in a detached process before it touches storage, so the wait is short.
 int local_start_snapshot_sender(struct local_machines *machines, const struct local_start *start,
                                 struct error *err)
@@ -705,8 +693,13 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
         migration_snapshots_add(client, params, snapshots, fds, &fd_count);
     else if (snapshots >= 0)
         close(snapshots);
+    const struct migration_limits limits = {
+        .downtime_ns = options->downtime_ns ?: MIGRATION_DEFAULT,
+        .throttle = options->cpu_kept ? 1000 - options->cpu_kept : MIGRATION_DEFAULT,
+        .bandwidth = options->bandwidth,
+    };
     if (!r)
-        json_object_update_new(params, local_migration_limits(options));
+        json_object_update_new(params, migration_limits_to_json(&limits, client));
     if (!r && machines->ca && !departs) {
         const struct tls_files files = {tls_source(machines->certificate),
                                         tls_source(machines->key), tls_source(machines->ca)};
@@ -738,7 +731,9 @@ static void describe_progress(const json_t *status, char text[RECORD_TEXT_SIZE])
 {
     json_int_t left = json_integer_value(json_object_get(status, "remaining_bytes"));
     json_int_t rate = json_integer_value(json_object_get(status, "bytes_per_second"));
-    if (rate > 0 && left / rate >= 60)
+    if (json_is_false(json_object_get(status, "converging")))
+        snprintf(text, RECORD_TEXT_SIZE, "migrating, but the guest writes as fast as it is copied");
+    else if (rate > 0 && left / rate >= 60)
         snprintf(text, RECORD_TEXT_SIZE, "migrating, about %d minutes left",
                  (int)(left / rate / 60) + 1);
 }

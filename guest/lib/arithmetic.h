@@ -13,3 +13,11 @@ static inline uint64_t multiply_divide(uint64_t a, uint64_t b, uint64_t c)
     __asm__("divq %4" : "=a"(quotient), "=d"(remainder) : "a"(low), "d"(high), "rm"(c));
     return quotient;
 }
+
+// The next number of a xorshift sequence. `state` is the last one, and not 0.
+static inline uint64_t noise_next(uint64_t state)
+{
+    state ^= state << 13;
+    state ^= state >> 7;
+    return state ^ state << 17;
+}

@@ -1,6 +1,7 @@
 // dirty: writes to memory at a rate, to load a migration. Parameters: rate= MB/s (10^6 bytes; 0: no
 // limit), size= working set, order=sequential or random, bytes= written in each page (8), report=
 // seconds between lines. With writers=N only N vCPUs write (default: all), and the others count.
+// fill=random first fills the working set with noise, which a migration can't compress.
 #include "guest/lib/arithmetic.h"
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
@@ -25,6 +26,16 @@ static void page_write(uint64_t address, uint64_t bytes, uint64_t value)
     volatile uint64_t *words = (volatile uint64_t *)address;
     for (uint64_t i = 0; i < bytes / 8; i++)
         words[i] = value + i;
+}
+
+static void writer_fill(void *argument)
+{
+    const struct writer *writer = argument;
+    uint64_t *words = (uint64_t *)writer->part.start, state = writer->part.start;
+    if (this_cpu()->index >= writer_count)
+        return;
+    for (uint64_t i = 0; i < writer->part.pages * PAGE_BYTES / 8; i++)
+        words[i] = state = noise_next(state);
 }
 
 static void writers_report(uint64_t *last_pages, uint64_t *last, uint64_t now, uint64_t start)
@@ -99,6 +110,8 @@ bool test_dirty(void)
             .end = end,
             .random = option_is("order", "random"),
         };
+    if (option_is("fill", "random"))
+        cpu_run(cpus, writer_fill, writers, sizeof(writers[0]));
     console_line("dirty ready gpa=0x%lx pages=%lu cpus=%u", range.start, range.pages, cpus);
     cpu_run(cpus, writer_job, writers, sizeof(writers[0]));
     uint64_t pages = 0, us = time_tsc_to_ns(time_tsc() - start) / 1000;

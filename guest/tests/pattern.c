@@ -2,6 +2,7 @@
 // each page. Whenever the machine is stopped, the first bytes of a part therefore have at most one
 // step, of height one (modulo 256). A lost, old or misplaced page breaks that rule.
 // docs/internals/guest.md describes the layout for checks from outside.
+#include "guest/lib/arithmetic.h"
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
 #include "guest/lib/options.h"
@@ -22,7 +23,7 @@ struct marker {
     uint64_t position; // pages done in this pass, never more than the real number
 };
 
-// The contents of a page: its own address, and with fill=random also random words that depend on
+// The contents of a page: its own address, and with fill= also random words that depend on
 // the address.
 struct page {
     uint8_t count, unused[7];
@@ -40,7 +41,7 @@ struct walk {
     uint64_t end; // TSC value; 0: no limit
     uint64_t rate, check_every;
     uint64_t spoil_after; // passes after which one page is left out, to test the check; 0: never
-    bool noise;
+    uint64_t noise;       // the bits of each word that are random
     volatile bool failed;
     volatile uint64_t passes;
 };
@@ -52,23 +53,18 @@ static struct marker *walk_marker(const struct walk *walk)
     return (struct marker *)(walk->part.start + 64);
 }
 
-static uint64_t noise_next(uint64_t state)
-{
-    state ^= state << 13;
-    state ^= state >> 7;
-    return state ^ state << 17;
-}
-
-static void page_fill(struct page *page, bool noise)
+static void page_fill(struct page *page, uint64_t noise)
 {
     page->count = 0;
     page->address = (uint64_t)page;
     uint64_t state = (uint64_t)page;
-    for (unsigned i = NOISE_FIRST; noise && i < NOISE_END; i++)
-        page->words[i] = state = noise_next(state);
+    for (unsigned i = NOISE_FIRST; noise && i < NOISE_END; i++) {
+        state = noise_next(state);
+        page->words[i] = state & noise;
+    }
 }
 
-static bool page_holds(const volatile struct page *page, uint8_t count, bool noise)
+static bool page_holds(const volatile struct page *page, uint8_t count, uint64_t noise)
 {
     if (page->count != count || page->address != (uint64_t)page) {
         console_line("pattern error gpa=0x%lx count=%u expected=%u address=0x%lx", (uint64_t)page,
@@ -78,10 +74,10 @@ static bool page_holds(const volatile struct page *page, uint8_t count, bool noi
     uint64_t state = (uint64_t)page;
     for (unsigned i = NOISE_FIRST; noise && i < NOISE_END; i++) {
         state = noise_next(state);
-        if (page->words[i] == state)
+        if (page->words[i] == (state & noise))
             continue;
         console_line("pattern error gpa=0x%lx word=%u value=0x%lx expected=0x%lx", (uint64_t)page,
-                     i, page->words[i], state);
+                     i, page->words[i], state & noise);
         return false;
     }
     return true;
@@ -168,6 +164,13 @@ static void walk_job(void *argument)
     }
 }
 
+static uint64_t pattern_noise(void)
+{
+    if (option_is("fill", "text")) // compresses to about a third, much like the memory of Linux
+        return 0xffff;
+    return option_is("fill", "random") ? ~0ul : 0;
+}
+
 bool test_pattern(void)
 {
     static struct walk walks[CPU_MAX];
@@ -183,7 +186,7 @@ bool test_pattern(void)
             .rate = option_number("rate", 0) * 1000000 / cpus,
             .check_every = option_number("check", 1),
             .spoil_after = i == 0 ? option_number("spoil", 0) : 0,
-            .noise = option_is("fill", "random"),
+            .noise = pattern_noise(),
         };
     cpu_run(cpus, walk_prepare, walks, sizeof(walks[0]));
     for (unsigned i = 0; i < cpus; i++) {

@@ -14,7 +14,7 @@
 
 struct stream {
     struct ram_receiver *receiver;
-    struct channel *channel;
+    struct unpacker unpacker;
     pthread_t thread;
     bool started;
     bool later;                    // beyond the first round
@@ -73,7 +73,7 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     if (length < sizeof(gpa) || (length - sizeof(gpa)) % GUEST_PAGE_SIZE ||
         (length - sizeof(gpa)) / GUEST_PAGE_SIZE > MIGRATE_RUN_LIMIT)
         return bad(err, "a run of pages has an invalid length");
-    int rc = channel_receive(t->channel, gpa, sizeof(gpa));
+    int rc = unpacker_receive(&t->unpacker, gpa, sizeof(gpa));
     if (rc < 0)
         return receive_failed(rc, err);
     uint64_t pages = (length - sizeof(gpa)) / GUEST_PAGE_SIZE;
@@ -81,7 +81,7 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     if (!hva)
         return bad(err, "a run of pages lies outside of RAM");
     ram_receiver_populate(t, hva, pages);
-    rc = channel_receive(t->channel, hva, pages * GUEST_PAGE_SIZE);
+    rc = unpacker_receive(&t->unpacker, hva, pages * GUEST_PAGE_SIZE);
     return rc < 0 ? receive_failed(rc, err) : 0;
 }
 
@@ -91,7 +91,7 @@ static int receive_coming(struct stream *t, uint32_t length, struct error *err)
     uint8_t range[16];
     if (length != sizeof(range))
         return bad(err, "an announcement of pages has an invalid length");
-    int rc = channel_receive(t->channel, range, sizeof(range));
+    int rc = unpacker_receive(&t->unpacker, range, sizeof(range));
     if (rc < 0)
         return receive_failed(rc, err);
     uint64_t pages = bytes_get_u64(range + 8);
@@ -112,7 +112,7 @@ static int receive_zero(struct stream *t, uint32_t length, struct error *err)
     uint8_t run[16];
     if (length != sizeof(run))
         return bad(err, "a run of zero pages has an invalid length");
-    int rc = channel_receive(t->channel, run, sizeof(run));
+    int rc = unpacker_receive(&t->unpacker, run, sizeof(run));
     if (rc < 0)
         return receive_failed(rc, err);
     uint64_t pages = bytes_get_u64(run + 8);
@@ -155,7 +155,7 @@ static int receive_round(struct stream *t, uint32_t length, struct error *err)
     uint8_t number[4];
     if (length != sizeof(number))
         return bad(err, "a barrier has an invalid length");
-    int rc = channel_receive(t->channel, number, sizeof(number));
+    int rc = unpacker_receive(&t->unpacker, number, sizeof(number));
     if (rc < 0)
         return receive_failed(rc, err);
     ram_prefault_stop(t->prefault);
@@ -167,15 +167,13 @@ static int receive_round(struct stream *t, uint32_t length, struct error *err)
 static int receive_one(struct stream *t, struct error *err)
 {
     uint32_t type, length;
-    int rc = channel_receive_header(t->channel, &type, &length);
+    int rc = unpacker_next(&t->unpacker, &type, &length, err);
     if (rc < 0)
-        return receive_failed(rc, err);
-    atomic_fetch_add_explicit(&t->receiver->bytes, length + FRAME_HEADER_SIZE,
-                              memory_order_relaxed);
+        return rc;
     if (t->buffer && type == MIGRATE_DISK_DATA)
-        return disk_receiver_take_data(t->receiver->disks, t->channel, length, t->buffer, err);
+        return disk_receiver_take_data(t->receiver->disks, &t->unpacker, length, t->buffer, err);
     if (t->buffer && type == MIGRATE_DISK_ZERO)
-        return disk_receiver_take_zeroes(t->receiver->disks, t->channel, length, err);
+        return disk_receiver_take_zeroes(t->receiver->disks, &t->unpacker, length, err);
     switch (type) {
     case MIGRATE_PAGES:
         return receive_pages(t, length, err);
@@ -216,7 +214,7 @@ static int ram_receiver_start_stream(struct ram_receiver *r, struct stream *t,
                                      struct channel *channel)
 {
     t->receiver = r;
-    t->channel = channel;
+    t->unpacker = (struct unpacker){.channel = channel, .wire_bytes = &r->bytes};
     t->buffer = r->disks ? malloc(MIGRATE_DISK_DATA_LIMIT) : NULL;
     if (r->disks && !t->buffer)
         return -ENOMEM;
@@ -255,14 +253,6 @@ uint64_t ram_receiver_bytes(const struct ram_receiver *r)
     return atomic_load_explicit(&r->bytes, memory_order_relaxed);
 }
 
-uint32_t ram_receiver_round(struct ram_receiver *r)
-{
-    pthread_mutex_lock(&r->lock);
-    uint32_t round = r->round;
-    pthread_mutex_unlock(&r->lock);
-    return round;
-}
-
 void ram_receiver_stop(struct ram_receiver *r)
 {
     if (!r)
@@ -272,12 +262,13 @@ void ram_receiver_stop(struct ram_receiver *r)
     pthread_cond_broadcast(&r->changed);
     pthread_mutex_unlock(&r->lock);
     for (unsigned i = 0; i < r->stream_count; i++)
-        if (r->streams[i].channel)
-            channel_shutdown(r->streams[i].channel);
+        if (r->streams[i].unpacker.channel)
+            channel_shutdown(r->streams[i].unpacker.channel);
     for (unsigned i = 0; i < r->stream_count; i++) {
         if (r->streams[i].started)
             pthread_join(r->streams[i].thread, NULL);
         free(r->streams[i].buffer);
+        unpacker_free(&r->streams[i].unpacker);
     }
     pthread_mutex_destroy(&r->lock);
     pthread_cond_destroy(&r->changed);

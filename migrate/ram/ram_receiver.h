@@ -31,7 +31,5 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
                        const struct ram_receiver_events *events, struct error *err);
 // Any thread: bytes received so far, which shows whether the source is alive.
 uint64_t ram_receiver_bytes(const struct ram_receiver *receiver);
-// Any thread: the last round that all connections have finished.
-uint32_t ram_receiver_round(struct ram_receiver *receiver);
 // Shuts down the channels and ends the threads. No callback follows. NULL is allowed.
 void ram_receiver_stop(struct ram_receiver *receiver);

@@ -25,7 +25,7 @@ enum {
 
 struct stream {
     struct ram_sender *sender;
-    struct channel *channel;
+    struct packer packer;
     pthread_t thread;
     bool started;
     uint8_t *buffer;  // for disks; NULL without any
@@ -40,6 +40,7 @@ struct ram_sender {
     struct page_bitmap nonzero; // pages of which the target has the contents
     uint64_t piece_count;
     struct disk_sender *disks; // NULL for none
+    struct ram_sender_options options;
     struct send_rate rate;
 
     pthread_mutex_t lock; // guards what follows, except the atomics
@@ -49,7 +50,6 @@ struct ram_sender {
     unsigned busy; // streams that have not finished the round
     const struct page_bitmap *pages;
     bool first_round;
-    bool announce; // the target understands COMING
 
     _Atomic uint64_t next_piece;
     _Atomic uint64_t page_total, zero_total;
@@ -150,34 +150,28 @@ static enum page_kind classify(const struct piece *p, const uint8_t *hva, unsign
     return bit(p->nonzero, i) ? PAGE_ZERO : PAGE_SKIP;
 }
 
-static int send_full(struct stream *t, uint64_t gpa, uint8_t *hva, unsigned count)
+static int send_full(struct stream *t, uint64_t gpa, const uint8_t *hva, unsigned count)
 {
-    struct ram_sender *s = t->sender;
-    size_t length = (size_t)count * GUEST_PAGE_SIZE;
-    uint8_t header[FRAME_HEADER_SIZE + 8];
-    bytes_put_u32(header, MIGRATE_PAGES);
-    bytes_put_u32(header + 4, (uint32_t)(length + 8));
-    bytes_put_u64(header + 8, gpa);
-    struct iovec iov[2] = {{header, sizeof(header)}, {hva, length}};
-    send_rate_take(&s->rate, length + sizeof(header));
-    int rc = channel_send(t->channel, iov, 2);
-    atomic_fetch_add_explicit(&s->page_total, count, memory_order_relaxed);
-    return rc;
+    uint8_t head[8];
+    bytes_put_u64(head, gpa);
+    atomic_fetch_add_explicit(&t->sender->page_total, count, memory_order_relaxed);
+    return packer_send(&t->packer, MIGRATE_PAGES, head, sizeof(head), hva,
+                       (size_t)count * GUEST_PAGE_SIZE);
+}
+
+// Sends a frame that only names pages.
+static int send_range(struct stream *t, uint32_t type, uint64_t gpa, unsigned count)
+{
+    uint8_t range[16];
+    bytes_put_u64(range, gpa);
+    bytes_put_u64(range + 8, count);
+    return packer_send(&t->packer, type, range, sizeof(range), NULL, 0);
 }
 
 static int send_zero(struct stream *t, uint64_t gpa, unsigned count)
 {
-    struct ram_sender *s = t->sender;
-    uint8_t frame[FRAME_HEADER_SIZE + 16];
-    bytes_put_u32(frame, MIGRATE_ZERO);
-    bytes_put_u32(frame + 4, 16);
-    bytes_put_u64(frame + 8, gpa);
-    bytes_put_u64(frame + 16, count);
-    struct iovec iov = {frame, sizeof(frame)};
-    send_rate_take(&s->rate, sizeof(frame));
-    int rc = channel_send(t->channel, &iov, 1);
-    atomic_fetch_add_explicit(&s->zero_total, count, memory_order_relaxed);
-    return rc;
+    atomic_fetch_add_explicit(&t->sender->zero_total, count, memory_order_relaxed);
+    return send_range(t, MIGRATE_ZERO, gpa, count);
 }
 
 static int send_piece(struct stream *t, const struct piece *p)
@@ -227,16 +221,9 @@ static bool is_full(const struct ram_sender *s, const struct piece *p)
 static int announce(struct stream *t, const struct piece *p)
 {
     struct ram_sender *s = t->sender;
-    uint8_t frame[FRAME_HEADER_SIZE + 16];
-    if (!s->announce || !s->first_round || !is_full(s, p))
+    if (!s->options.announce || !s->first_round || !is_full(s, p))
         return 0;
-    bytes_put_u32(frame, MIGRATE_COMING);
-    bytes_put_u32(frame + 4, 16);
-    bytes_put_u64(frame + 8, piece_gpa(s, p));
-    bytes_put_u64(frame + 16, p->pages);
-    struct iovec iov = {frame, sizeof(frame)};
-    send_rate_take(&s->rate, sizeof(frame));
-    return channel_send(t->channel, &iov, 1);
+    return send_range(t, MIGRATE_COMING, piece_gpa(s, p), p->pages);
 }
 
 // ---- rounds ----
@@ -260,7 +247,7 @@ static int send_pages(struct stream *t)
 {
     struct ram_sender *s = t->sender;
     struct piece pieces[AHEAD + 1]; // ring of the pieces that are claimed and not sent yet
-    unsigned claimed = 0, sent = 0, ahead = s->announce && s->first_round ? AHEAD : 0;
+    unsigned claimed = 0, sent = 0, ahead = s->options.announce && s->first_round ? AHEAD : 0;
     for (;;) {
         int rc = 0;
         while (rc == 0 && claimed - sent <= ahead &&
@@ -284,7 +271,8 @@ static int send_pages(struct stream *t)
 static int ram_sender_send_round(struct stream *t, uint32_t round, struct error *err)
 {
     struct ram_sender *s = t->sender;
-    int rc = s->disks ? disk_sender_run(s->disks, t->channel, &s->rate, t->buffer, err) : 0;
+    packer_begin_round(&t->packer);
+    int rc = s->disks ? disk_sender_run(s->disks, &t->packer, t->buffer, err) : 0;
     if (rc < 0)
         return rc;
     rc = send_pages(t);
@@ -294,7 +282,9 @@ static int ram_sender_send_round(struct stream *t, uint32_t round, struct error 
     byte_writer_init_fixed(&w, number, sizeof(number));
     w.length = sizeof(number);
     if (rc == 0)
-        rc = channel_send_frame(t->channel, MIGRATE_ROUND, &w);
+        rc = packer_flush(&t->packer);
+    if (rc == 0)
+        rc = channel_send_frame(t->packer.channel, MIGRATE_ROUND, &w);
     return rc < 0 ? channel_exchange_error(rc, "sending RAM to the target", err) : 0;
 }
 
@@ -365,13 +355,22 @@ int ram_sender_round(struct ram_sender *s, const struct page_bitmap *pages, uint
     return -code;
 }
 
+void ram_sender_note_drain(struct ram_sender *s, uint64_t ns)
+{
+    pthread_mutex_lock(&s->lock);
+    for (unsigned i = 0; i < s->stream_count; i++)
+        packer_note_drain(&s->streams[i].packer, ns);
+    pthread_mutex_unlock(&s->lock);
+}
+
 // ---- life ----
 
 static int ram_sender_start_stream(struct ram_sender *s, struct channel *channel)
 {
     struct stream *t = &s->streams[s->stream_count++];
     t->sender = s;
-    t->channel = channel;
+    t->packer =
+        (struct packer){.channel = channel, .rate = &s->rate, .may_pack = s->options.may_pack};
     if (s->disks && posix_memalign((void **)&t->buffer, GUEST_PAGE_SIZE, DISK_SENDER_BUFFER))
         return -ENOMEM;
     int rc = -pthread_create(&t->thread, NULL, ram_sender_stream_main, t);
@@ -381,7 +380,7 @@ static int ram_sender_start_stream(struct ram_sender *s, struct channel *channel
 
 int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memory,
                      struct disk_sender *disks, struct channel *channels, unsigned count,
-                     uint64_t bandwidth, bool announce, struct error *err)
+                     const struct ram_sender_options *options, struct error *err)
 {
     struct ram_sender *s = calloc(1, sizeof(*s));
     int rc = s ? page_bitmap_init(&s->nonzero, memory) : -ENOMEM;
@@ -391,8 +390,8 @@ int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memo
     }
     s->memory = memory;
     s->disks = disks;
-    send_rate_init(&s->rate, bandwidth);
-    s->announce = announce;
+    send_rate_init(&s->rate, options->bandwidth);
+    s->options = *options;
     s->pagemap_fd = open("/proc/self/pagemap", O_RDONLY | O_CLOEXEC);
     for (unsigned i = 0; i < memory->count; i++)
         s->piece_count +=
@@ -415,6 +414,7 @@ struct ram_sender_totals ram_sender_totals(const struct ram_sender *s)
     int64_t left = atomic_load(&s->pages_left);
     return (struct ram_sender_totals){
         .bytes = atomic_load(&s->rate.bytes),
+        .plain_bytes = atomic_load(&s->rate.plain_bytes),
         .pages = atomic_load(&s->page_total),
         .zero_pages = atomic_load(&s->zero_total),
         .round = round,
@@ -439,6 +439,7 @@ void ram_sender_stop(struct ram_sender *s)
         if (s->streams[i].started)
             pthread_join(s->streams[i].thread, NULL);
         free(s->streams[i].buffer);
+        packer_free(&s->streams[i].packer);
     }
     if (s->pagemap_fd >= 0)
         close(s->pagemap_fd);

@@ -21,23 +21,31 @@ struct ram_sender;
 
 struct ram_sender_totals {
     uint64_t bytes;      // on the wire, frames and disks included
+    uint64_t plain_bytes; // the same before compression
     uint64_t pages;      // sent with their contents
     uint64_t zero_pages; // sent as zero
     uint32_t round;      // the current or last one; 0 before the first
     uint64_t left;       // bytes of RAM that this round, or a later one, has yet to send
 };
 
-// `channels` must be connected and outlive the sender, as `disks` (NULL for none). `bandwidth`
-// limits all of them together, in bytes per second; 0 = no limit. `announce`: the target
-// understands COMING.
+struct ram_sender_options {
+    uint64_t bandwidth; // of all connections together, in bytes per second; 0 = no limit
+    bool announce;      // the target understands COMING
+    bool may_pack;      // the target understands PACKED
+};
+
+// `channels` must be connected and outlive the sender, as `disks` (NULL for none).
 int ram_sender_start(struct ram_sender **sender, const struct guest_memory *memory,
                      struct disk_sender *disks, struct channel *channels, unsigned count,
-                     uint64_t bandwidth, bool announce, struct error *err);
+                     const struct ram_sender_options *options, struct error *err);
 // Sends what changed on the disks, the set and the barrier on every connection. Returns when the
 // kernel has accepted the last byte. `capped` false ignores the bandwidth limit, for the switch.
 // Fails if a connection failed or ram_sender_cancel() was called.
 int ram_sender_round(struct ram_sender *sender, const struct page_bitmap *pages, uint32_t round,
                      bool capped, struct error *err);
+// Reports for how many ns the link was still busy with the last round after ram_sender_round() had
+// returned. Call it between rounds.
+void ram_sender_note_drain(struct ram_sender *sender, uint64_t ns);
 // Any thread. The numbers need not match each other exactly.
 struct ram_sender_totals ram_sender_totals(const struct ram_sender *sender);
 // Any thread. Makes the current round fail soon; the caller must also shut down the channels.

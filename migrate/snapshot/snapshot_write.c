@@ -21,12 +21,9 @@
 
 enum {
     RUN_LIMIT = 256,      // pages in one write
-    THROTTLE_LIMIT = 990, // thousandths by which a guest is slowed that writes too fast
     GATE_POLL_MS = 100,   // how soon a wait at the gate notices a cancellation
     SIGNIFICANT = 1 << 20 // bytes; smaller rounds measure no bandwidth
 };
-#define PAUSE_WANTED (10 * NSEC_PER_MSEC)
-#define PAUSE_FIXED  (2 * NSEC_PER_MSEC)  // of a pause that copies nothing
 #define ROUNDS_LIMIT (30 * NSEC_PER_SEC)  // after the first one; then the pause takes what it needs
 #define GATE_LIMIT   (120 * NSEC_PER_SEC) // a client that hangs must not block migrations for ever
 
@@ -57,11 +54,11 @@ struct snapshot_writer {
 };
 
 static const struct convergence first_convergence = {
-    .downtime_ns = PAUSE_WANTED,
+    .downtime_aim_ns = CONVERGENCE_DOWNTIME_AIM,
+    .downtime_limit_ns = CONVERGENCE_DOWNTIME_AIM,
     .timeout_ns = ROUNDS_LIMIT,
     .force_on_timeout = true,
-    .throttle_limit = THROTTLE_LIMIT,
-    .fixed_cost_ns = PAUSE_FIXED,
+    .throttle_limit = CONVERGENCE_STRONG_THROTTLE,
 };
 
 static uint64_t align_up(uint64_t v, uint64_t to)

@@ -33,7 +33,7 @@ move() { # NAME: to the next host
 }
 
 # A guest that writes faster than the link carries. The first migration goes on during the next checks.
-on 1 vm create writer --kernel "$guest" --append "test=dirty size=2M rate=20 bytes=512 seconds=0" --memory 64M --wait >/dev/null
+on 1 vm create writer --kernel "$guest" --append "test=dirty size=2M rate=20 bytes=512 fill=random seconds=0" --memory 64M --wait >/dev/null
 there=$(machine_field writer host | tr -d h)
 writes() { on "$there" vm logs writer | grep -q 'dirty ms='; }
 await writes

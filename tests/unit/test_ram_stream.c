@@ -91,9 +91,9 @@ START_TEST(test_all_arrives)
     page_bitmap_fill(&pages, &from.memory);
     ck_assert_int_eq(
         ram_receiver_start(&receiver, &to.memory, NULL, to.channels, streams, &events, &err), 0);
-    ck_assert_int_eq(
-        ram_sender_start(&sender, &from.memory, NULL, from.channels, streams, 0, announce, &err),
-        0);
+    ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, streams,
+                                      &(struct ram_sender_options){.announce = announce}, &err),
+                     0);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
     AWAIT(atomic_load(&done) == 1);
     ck_assert_int_eq(memcmp(from.hva, to.hva, SIZE), 0);
@@ -163,8 +163,9 @@ START_TEST(test_announcements)
     ck_assert_int_eq(page_bitmap_init(&pages, &from.memory), 0);
     page_bitmap_fill(&pages, &from.memory);
     pthread_create(&reader, NULL, read_wire, &wire);
-    ck_assert_int_eq(
-        ram_sender_start(&sender, &from.memory, NULL, from.channels, 1, 0, _i == 1, &err), 0);
+    ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, 1,
+                                      &(struct ram_sender_options){.announce = _i == 1}, &err),
+                     0);
     ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
     AWAIT_CALL(pthread_join(reader, NULL));
     ck_assert_uint_eq(wire.frames, _i == 1 ? 3 : 0);

@@ -40,8 +40,9 @@ check "its pages come back as zeroes" passed b full
 check "another machine" start late "size=64M"
 await says_console a late "balloon ready"
 receive b
-at a ferry migrate late "$place" --downtime 3s --bandwidth 16M --detach >/dev/null 2>&1
-sent() { [ "$(at a ferry migrate late --status --format json | jq .bytes)" -gt 12000000 ]; }
+# Its pages are nearly empty, and shrink to a hundredth.
+at a ferry migrate late "$place" --downtime 3s --bandwidth 64K --detach >/dev/null 2>&1
+sent() { [ "$(at a ferry migrate late --status --format json | jq .uncompressed_bytes)" -gt 12000000 ]; }
 check "of which a part is sent" await sent
 check "is asked to give its memory away then" at a ferry balloon late 64M
 check "and arrives" await is_at b late running

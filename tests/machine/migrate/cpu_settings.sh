@@ -6,11 +6,11 @@
 
 setting() { at "$1" ferry cpu m --format json | jq -e "$2"; }
 
-check "a machine with a share of its own" at a run m "dirty size=8M rate=0 seconds=0" --cpu-weight 300 --cpu-cap 0=90% --cpu-backend own
+check "a machine with a share of its own" at a run m "dirty size=2M rate=0 fill=random seconds=0" --cpu-weight 300 --cpu-cap 0=90% --cpu-backend own
 check "with memory in use" await grep -q 'dirty ms=' "$work/a/m/console.log"
 receive b
 # More than a minute for the first round alone.
-at a ferry migrate m "$place" --bandwidth 128K --downtime 1ms --timeout 10m --detach >/dev/null
+at a ferry migrate m "$place" --bandwidth 32K --downtime 1ms --timeout 10m --detach >/dev/null
 says "can't be changed while it migrates" 1 "ferry: cpu: 'm': CPU time can't be changed while a migration*" \
     at a ferry cpu m --cpu-weight 50
 check "but looked at" setting a '.weight == 300'

@@ -76,7 +76,7 @@ works_on a busy
 take b
 check "a guest that writes faster than the link carries migrates" move a busy --bandwidth 256K --downtime 500ms
 check "it says first how much of the disk it sends" grep '^disk0 (2 MiB) is copied: .*iB to send' "$work/output"
-check "the progress has disks and memory" grep '^copying in round .*%: disks .* and memory .* left' "$work/output"
+check "the progress has disks and memory" grep '^copying in round 1, .*%: disks .* and memory .* left' "$work/output"
 check "because its writes were slowed" grep -q 'the guest may change' "$work/a/busy/log"
 check "which they aren't afterwards" works_on b busy
 at b ferry kill busy >/dev/null
@@ -95,7 +95,7 @@ await watch
 says "there is a status at each moment, also while the process ends" 0 "" cat "$work/complaints"
 # shellcheck disable=SC2016 # for jq
 check "the progress never runs backwards" jq -se '.[-1].percent == 100 and ([.[:-1], .[1:]] | transpose | all(. as [$a, $b] |
-    $a.percent <= $b.percent and ($a.round < $b.round or $a.remaining_bytes >= $b.remaining_bytes)))' "$work/statuses"
+    (($b.converging | not) or $a.percent <= $b.percent) and ($a.round < $b.round or $a.remaining_bytes >= $b.remaining_bytes)))' "$work/statuses"
 check "untouched memory doesn't count" jq -se 'all(.remaining_bytes < 256 * 1024 * 1024)' "$work/statuses"
 at b ferry kill watched >/dev/null
 

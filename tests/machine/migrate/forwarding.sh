@@ -18,7 +18,7 @@ require "a machine publishes ports" start web "" --net user,tcp=8080:7,udp=8080:
 require "a client connects" stream_open first hub 10.9.0.1 8080
 passt=$(processes_on 1 'passt.*')
 check "the relay has no TLS library yet" not grep -q gnutls "/proc/$(processes_on 1 ferry-relay)/maps"
-says "a migration fails" 1 "*timeout*" on 1 migrate web 2 --bandwidth 16K --timeout 1s
+says "a migration fails" 1 "*timeout*" on 1 migrate web 2 --bandwidth 4K --timeout 1s
 check "and leaves no link" await not links 1 2
 check "nor helpers on the target" await has_no_helpers 2
 await test ! -e "$work/2/web/lock"
@@ -28,7 +28,7 @@ says "the old host shows what it forwards" 0 "*web*migrated to 2*1 connection, t
 invariant "the connection goes on" streams_work first
 check "the port answers on the old host" port_answers 10.9.0.1
 check "and on the new one" stream_open second hub 10.9.0.2 8080
-says "a return fails" 1 "*timeout*" on 2 migrate web 1 --bandwidth 16K --timeout 1s
+says "a return fails" 1 "*timeout*" on 2 migrate web 1 --bandwidth 4K --timeout 1s
 await test ! -e "$work/1/web/lock"
 invariant "which breaks nothing" streams_work first second
 

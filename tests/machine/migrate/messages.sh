@@ -3,7 +3,7 @@
 # What people read about a migration.
 . tests/lib/migration.sh
 
-at a run web "pattern size=1M" >/dev/null
+at a run web "pattern size=1M rate=1 check=0 fill=random" >/dev/null
 await grep -q 'pattern ready' "$work/a/web/console.log"
 says "another cluster is no target" 1 "*'paris:' means another cluster, but 'web' is a machine of this host*" at a ferry migrate web paris:
 says "no receiver" 1 "*nothing listens at tcp://127.0.0.1:1: start \`ferry receive\` there*" at a ferry migrate web tcp://127.0.0.1:1
@@ -17,8 +17,11 @@ sed "s/$escape\[K/\n/g" "$work/terminal" >"$work/drawn"
 check "the progress is shown" grep -q "^copying in round 1, [0-9]*%: .* left" "$work/drawn"
 check "no line of it is wider than the terminal" sh -c "! grep '^copying' '$work/drawn' | grep -E '^.{80}'"
 check "no line is only the name of a phase" not grep -xE '[a-z]+' "$work/drawn"
-check "it is one line, and the result follows" [ "$(wc -l <"$work/terminal")" = 1 ]
+check "it is one line, and the result follows" [ "$(grep -vc 'allowing a pause' "$work/terminal")" = 1 ]
 says "the result stays on this host" 0 "web migrated to $place: *downtime*" at a ferry migrate web --status
+result_at() { at "$1" ferry migrate web --status | cut -d: -f2- | sed 's,^//[^ ]*,,'; }
+has_same_result() { [ "$(result_at a)" = "$(result_at b)" ]; }
+check "the target has it, too" await has_same_result
 check "also for programs" [ "$(phase a web)" = completed ]
 
 for words in "--status --bandwidth 1M" "--status --cancel" "--cancel --wait" "b --to c" "b --token t" "b --on-timeout force" \

@@ -98,7 +98,7 @@ check "the log has what came before, in order" sh -c \
 check "as its tail does" sh -c "ferry logs keys --tail 100 --runtime-dir '$work/b' | grep -q 'line=\"before\"'"
 
 # ---- paused, cancelled, late ----
-at a run p "pattern size=1M" >/dev/null
+at a run p "pattern size=1M fill=random check=0" >/dev/null
 find_parts a p
 at a ferry pause p >/dev/null
 check "a paused machine migrates" move a b p
@@ -120,7 +120,7 @@ check "the machine runs" is_at b p running
 check "the receiver has ended" await gone "$receiver"
 check "and left nothing" nothing_left a p
 says "what a timeout does, in the middle of a round" 1 "*timeout*" move b a p --bandwidth 64K --timeout 1s
-says "what a timeout does, between rounds" 1 "*time*" move b a p --downtime 0ms --bandwidth 4M --timeout 2s
+says "what a timeout does, between rounds" 1 "*--downtime*" move b a p --downtime 0ms --bandwidth 4M --timeout 2s
 check "the machine still runs" moves_on b p
 check "forced at the timeout" move b a p --downtime 0ms --bandwidth 4M --timeout 2s --on-timeout force
 check "it runs there" moves_on a p
@@ -132,8 +132,9 @@ before=$(date +%s)
 check "a bandwidth cap" move a b p --bandwidth 256K --downtime 60s
 check "holds" [ $(($(date +%s) - before)) -ge 3 ]
 
-at a run ends idle >/dev/null
+at a run ends "pattern size=1M fill=random rate=1 check=0" >/dev/null
 receive b
+await grep -q 'pattern ready' "$work/a/ends/console.log"
 at a ferry migrate ends "$place" --bandwidth 4K >"$work/ended" 2>&1 &
 await phase_is a ends rounds
 at a ferry kill ends >/dev/null

@@ -5,7 +5,7 @@
 
 # ferry_steal HOST N: steal time of vCPU N that ferry caused, in ns. The sum migrates with the machine.
 ferry_steal() { at "$1" ferry stats w --format json | jq ".vcpus[$2].ferry_steal_ns"; }
-writer() { at a run w "dirty size=16M rate=0 bytes=512 seconds=0 writers=1" --memory 64M --cpus 3 >/dev/null && await grep -q 'dirty ms=' "$work/a/w/console.log"; }
+writer() { at a run w "dirty size=8M rate=0 bytes=512 fill=random seconds=0 writers=1" --memory 64M --cpus 3 >/dev/null && await grep -q 'dirty ms=' "$work/a/w/console.log"; }
 
 check "one vCPU that writes, and two that don't" writer
 # On a busy computer the guest may be slow enough by itself for the link below. For this one it never is.

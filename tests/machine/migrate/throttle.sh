@@ -6,8 +6,8 @@
 
 # 4 MiB again and again at full speed, and 5 MB/s that may be sent: after each round all is written again, also by a guest
 # that a busy host gives a hundredth of a CPU, and the switch may take 1 MB. With 512 bytes in each page the stand-in's
-# guests write about as many pages as KVM's do, which fault at each.
-writer() { at a run "$1" "dirty size=$2 rate=0 bytes=512 seconds=0" --memory 64M --cpus "$3" >/dev/null && await grep -q 'dirty ms=' "$work/a/$1/console.log"; }
+# guests write about as many pages as KVM's do, which fault at each. The rest of each page doesn't compress.
+writer() { at a run "$1" "dirty size=$2 rate=0 bytes=512 fill=random seconds=0" --memory 64M --cpus "$3" >/dev/null && await grep -q 'dirty ms=' "$work/a/$1/console.log"; }
 slow_link="--bandwidth 5M --downtime 200ms"
 
 # numbers HOST NAME: steal time that ferry caused, and CPU time used, of all its vCPUs, in ns.
@@ -29,7 +29,8 @@ has_used() { set -- "$3" $(numbers "$1" "$2") && [ "$3" -ge "$1" ]; }
 check "a fast writer" writer w 4M 2
 receive b
 # shellcheck disable=SC2086 # several options
-says "doesn't migrate where it mayn't be slowed" 1 "*round 3, *%: *ferry: migrate: w: *" at a ferry migrate w "$place" $slow_link --timeout 4s
+says "doesn't migrate where it mayn't be slowed" 1 "*not catching up: guest writes */s, copying */s*ferry: migrate: w: *--throttle*" \
+    at a ferry migrate w "$place" $slow_link --throttle 0 --timeout 4s
 check "was never slowed" not_throttled a w
 receive b
 # By a fifth, and little of a link: not enough to let it migrate, however busy the host is, so it is slowed until a command
@@ -45,7 +46,7 @@ at a ferry rm w
 
 # A hundredth of a CPU, which is what a vCPU keeps at least, writes some 16 MB/s: a link that carries 40 takes it away.
 slowed_move() { at a ferry migrate w "$place" --bandwidth 40M --downtime 100ms --throttle 99 --timeout 10m --format json >"$work/moved"; }
-check "another one" writer w 16M 1
+check "another one" writer w 8M 1
 receive b
 check "slowed as far as necessary, it migrates" slowed_move
 if jq -e '.throttle > 0' "$work/moved" >/dev/null; then

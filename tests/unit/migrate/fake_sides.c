@@ -483,7 +483,7 @@ void start_source(struct source_side *side, const struct channel_address *addres
     side->params = (struct migration_params){.connector = -1,
                                              .target = *address,
                                              .streams = streams,
-                                             .downtime_ns = NSEC_PER_SEC,
+                                             .downtime_aim_ns = NSEC_PER_SEC,
                                              .downtime_limit_ns = NSEC_PER_SEC};
     ck_assert_int_eq(migration_source_start(&side->source, side->machine, &side->loop,
                                             &side->params, &listener, &side->err),
