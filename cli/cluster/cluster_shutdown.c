@@ -89,7 +89,7 @@ static int cluster_shutdown_with_store(const struct subcommand *command,
     json_auto_t *result = NULL;
     int r = daemon_call_for(common, STORE_ANSWER_MS, "cluster.status", NULL, &result, err);
     if (r)
-        return r;
+        return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "the store doesn't answer") : r;
     const char *host = output_text_of(result, "host");
     uint64_t drain_ns = output_number_of(result, "drain_at_shutdown_ns");
     if (drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))

@@ -110,7 +110,9 @@ void host_pools_list_failed(const struct host_pools *pools, const json_t *facts,
     names[0] = 0;
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *name = json_field_text(pool, "name");
-        if (json_object_get(json_object_get(pools->space, name), "error"))
+        const json_t *space = json_object_get(pools->space, name);
+        const bool is_full = json_field_number(space, "size") && !json_field_number(space, "free");
+        if (is_full || json_object_get(space, "error"))
             text_list_add(names, RECORD_TEXT_SIZE, " ", "%s", name);
     }
 }

@@ -19,7 +19,8 @@ void host_pools_poll(struct host_pools *pools, struct local_machines *machines,
                      const json_t *facts);
 // Returns a new copy of the facts in which the pools have "size" and "free", or "error".
 json_t *host_pools_add(const struct host_pools *pools, const json_t *facts);
-// Writes the names of the pools that have an error, separated by spaces.
+// Writes the names of the pools that have an error or less than 1 % of free space, separated by
+// spaces.
 void host_pools_list_failed(const struct host_pools *pools, const json_t *facts,
                             char names[RECORD_TEXT_SIZE]);
 void host_pools_close(struct host_pools *pools);

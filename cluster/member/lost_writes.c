@@ -25,14 +25,13 @@ void lost_writes_stop_member(struct member *member, const char *what)
     // that.
     if (host_file_write(member->options.directory, MARKER_FILE, text, &err))
         log_error("%s", err.message);
-    member_end(
-        member, EUCLEAN,
-        "%s. Other members rely on that data, so this member must not continue: remove it "
-        "from the cluster (`ferry store members remove %016" PRIx64
-        "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
-        "new member. If it was the only voter, first restore the cluster from another member "
-        "(`ferry cluster backup` there)",
-        text, member->id, member->options.directory);
+    member_end(member, EUCLEAN,
+               "%s. Other members rely on that data, so this member must not continue: remove it "
+               "from the cluster (`ferry store members remove %016" PRIx64
+               "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
+               "new member. If it was the only voter, restore the cluster from a backup "
+               "instead (`ferry cluster restore`)",
+               text, member->id, member->options.directory);
 }
 
 int lost_writes_check(const char *directory, struct error *err)

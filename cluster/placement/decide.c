@@ -611,7 +611,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
     static const char *const doubts[] = {
         [DOUBT_NONE] = "",
         [DOUBT_HOST] = ", but only as the last resort: the host is degraded",
-        [DOUBT_POOL] = ", but only as the last resort: a pool doesn't work there",
+        [DOUBT_POOL] = ", but only as the last resort: a pool fails or is full there",
         [DOUBT_HAS_FAILED] = ", but only as the last resort: the machine has failed there",
     };
     snprintf(v->text, sizeof(v->text),

@@ -61,7 +61,7 @@ const char *host_health_describe(const struct host_entry *host, char text[HOST_P
     if (about->disk_full)
         text_list_add(text, size, "; ", "the disk of ferryd's data directory is full");
     if (about->failed_pools[0])
-        text_list_add(text, size, "; ", "pools that don't work: %s", about->failed_pools);
+        text_list_add(text, size, "; ", "pools that fail or are full: %s", about->failed_pools);
     if (about->failed_start.is_confirmed)
         text_list_add(text, size, "; ", "'%s' started on another host, but not there: %s",
                       about->failed_start.name, about->failed_start.reason);

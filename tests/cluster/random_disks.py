@@ -429,7 +429,7 @@ class World:
     def reboot(self, _dice):
         self.log.append("(h2 loses power, and boots)")
         self.hosts.power_off(2)
-        wait_until("h2 counts as dead", lambda: self.hosts.alive() == 1)
+        wait_until("h2 counts as dead", lambda: any(host["state"] == "dead" for host in self.hosts.call_any("cluster.hosts")["hosts"]))
         self.hosts.boot(2)
         wait_until("both hosts are alive", lambda: self.hosts.alive() == 2)
         for machine in self.machines:

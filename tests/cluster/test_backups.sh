@@ -81,6 +81,7 @@ quiet on 1 device add db --disk data:1M
 scribble db
 newer=$(disk_of db)
 cp "$newer" "$work/newer"
+await eval '[ "$(leading_host 1)" = 1 ]' # the vote is back after the drain
 power_off 2
 await hosts_alive 1
 says "ferry vm why names the backup and the command" 0 \

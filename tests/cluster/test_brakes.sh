@@ -26,7 +26,8 @@ done
 check "a host that renews its lease can't be declared dead" refuses "is alive" on 1 cluster declare-dead h2 --yes
 silent=$(on 1 cluster hosts --format json | jq -r 'map(select(.role == "client"))[0].name')
 check "a silent one can" quiet on 1 cluster declare-dead "$silent" --yes
-check "which fences only that host" await hosts_alive 22
+hosts_dead() { [ "$(on 1 cluster hosts --format json | jq 'map(select(.state == "dead")) | length')" = "$1" ]; }
+check "which fences only that host" await hosts_dead 1
 kill -CONT "$simulator"
 is_released() { hosts_alive 23 && ! status_warns "aren't fenced"; }
 check "the hosts come back" await is_released

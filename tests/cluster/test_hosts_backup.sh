@@ -36,7 +36,8 @@ check "a backup that was cut short is refused" refuses "damaged or cut short" on
 check "and one with a wrong byte" refuses "damaged or cut short" on 1 cluster restore "$work/rotten"
 check "and what is none" refuses "isn't a backup" on 1 cluster restore "$guest"
 check "the right one is taken" on 1 cluster restore "$work/saved"
-check "nothing is released before the old leases are over" refuses "leases of the old cluster" on 1 cluster release
+check "nothing is released before the old leases are over" refuses "leases of the old cluster" on 1 cluster release --yes
+check "the command names the machines that may still run" test "$(grep -c '^  [ap]$' "$work/output")" = 2
 host_boot 2
 sleep 4
 check "the host of the old cluster isn't let in" test "$(on 1 cluster hosts --format json | jq -c '[.[].state]')" = '["alive","unreported"]'
@@ -45,7 +46,7 @@ check "a client that followed events learns that it missed some" refuses "has no
 check "a missing host isn't removed" refuses "hasn't joined since the restore" on 1 cluster remove h2
 check "machines wait for a person's word" test "$(machine_field a host)$(machine_field p host)" = ""
 check "its last host is known, because its disks may be there" test "$(last_host a)" = "$home"
-check "which can be given after a lease" await on 1 cluster release
+check "which can be given after a lease" await on 1 cluster release --yes
 check "then it runs" await machine_is a running
 check "under an epoch of the new generation" test "$(machine_field a epoch)" -gt $((old + 4294967296))
 power_off 2

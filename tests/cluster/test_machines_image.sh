@@ -90,7 +90,7 @@ echo more >>"$web/test.qcow2"
 rm -rf "$work"/images?
 create wrong idle >/dev/null
 check "a wrong checksum is reported" await why wrong "checksum"
-check "as a failure" machine_is wrong failed
+check "as a failure" await machine_is wrong failed
 publish
 check "the next machine gets the new version" create web idle --wait --disk-size 32M
 check "with a disk of the size that was asked for" test "$(stat -c %s "$(directory web)/disk")" = 33554432

@@ -66,6 +66,7 @@ on 1 cluster undrain h1
 invariant "to one where an old copy was" works_on h2
 check "and the other host still has one, too" test "$(copies | wc -w)" = 2
 await machine_runs_with roams ".deadline == false"
+await eval '[ "$(leading_host 1)" = 1 ]' # the vote is back after the drain
 power_off 2
 await on 1 vm declare-dead roams --yes
 waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*no host fits" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }

@@ -43,7 +43,7 @@ check "the others go on" await store_works 2
 member_start "$one"
 check "it comes back" await store_works 3
 
-# A full disk: an error to clients where it is the leader's, no damage, and it continues when there is free space.
+# A full disk: the leader passes its leadership on, nothing is damaged, and it continues when there is free space.
 leads() {
     store move-leader "m$1" >/dev/null 2>&1
     [ "$(leader)" = "$1" ]
@@ -56,6 +56,10 @@ dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
 # The member notices it when its log has used up the segments that it has. On a busy host, the clients need long for that.
 history_start 300 2
 check "a member says that its disk is full" await is_full
+check "and passes the leadership on" await leads_not 3
+names_the_disk() { store members --format json | jq -e '.[] | select(.name == "m3") | .problems[0] | test("disk.*full")' >/dev/null; }
+check "the new leader names the disk" await names_the_disk
+check "and accepts writes" await store_works 5
 sleep 4
 check "a member with a full disk lives" alive 3
 rm "$work/data3/filler"

@@ -1,0 +1,80 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# Planned work on a cluster of two hosts, of which only one votes: a drain, a stop of the whole cluster, a shutdown without the
+# store, and a voter whose disk is rolled back.
+. tests/lib/hosts.sh
+lease_times="--lease 5s --deadline 4s --stop 500ms --renew 500ms"
+
+require "two hosts form a cluster" hosts_start 2 1
+create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=power" --memory 32M; }
+console_says() { grep -qs "$3" "$work/run$1/$2/console.log"; } # HOST UUID WORDS
+has_the_vote() { [ "$(on "$1" cluster status --format json | jq -r '[.members[] | select(.role != "learner") | .name + " " + .role] | join(",")')" = "h$1 leader" ]; }
+both_run() { machine_is web running && machine_is db running; }
+
+web=$(create web --host h1)
+db=$(create db --host h2)
+quiet on 1 vm set web --any-host
+
+# ---- the voter reboots ----
+
+says "a drain of the only voter needs no warning" 0 "" on 1 cluster drain h1 --wait
+check "because the other host has the vote" has_the_vote 2
+await machine_runs_with web '.deadline and .host == "h2"' 2
+epoch=$(machine_field web epoch 2)
+power_off 1
+check "so the cluster works without the drained host" await hosts_alive_at 2 1
+check "and no machine is paused" machine_runs_with web ".epoch == $epoch" 2
+host_boot 1
+await on 2 cluster undrain h1
+check "the vote returns afterwards" await has_the_vote 1
+await hosts_alive 2
+
+# ---- the whole cluster stops ----
+
+await console_says 2 "$db" "power ready"
+check "the whole cluster stops" quiet on 1 cluster stop
+check "its guests have seen their power buttons" console_says 2 "$db" "presses=1"
+says "no machine has started elsewhere" 0 "" eval 'on 1 ps -q; on 2 ps -q'
+check "and starts again" eval 'on 2 cluster start && await both_run'
+quiet on 1 cluster stop
+for i in 2 1; do
+    check "host $i shuts down" on "$i" cluster shutdown
+    power_off "$i"
+done
+host_boot 1
+host_boot 2
+check "machines also start again with the hosts" await both_run
+
+# ---- an operator has chosen the voter ----
+
+await has_the_vote 1
+ferryd_stop 1
+cp -a "$work/data1" "$work/snapshot"
+ferryd_continue 1
+quiet on 1 cluster voter add h1
+says "a drain warns if the host keeps a vote that the store needs" 0 "*warning: host 'h1' is drained, but the store needs its vote*" \
+    on 1 cluster drain h1 --wait
+
+# ---- a host shuts down without the store ----
+
+await machine_runs_with web '.deadline and .host == "h2"'
+await machine_runs_with db '.deadline == false'
+await console_says 2 "$db" "power ready"
+power_off 1
+is_paused() { [ "$(process_field "$web" 2 state)" = lease-lost ]; }
+await is_paused
+says "without the store, a shutdown says what is left" 1 "*without the cluster*0 ignored*1 stay paused*" on 2 cluster shutdown
+check "it has shut the running guest down" console_says 2 "$db" "presses=1"
+invariant "a guest that is paused at its deadline stays paused" is_paused
+
+# ---- the voter comes back with an older disk ----
+
+rm -r "$work/data1"
+mv "$work/snapshot" "$work/data1"
+: >"$work/log1"
+host_boot 1
+check "a voter that was rolled back stops" await not ferryd_runs 1
+check "because the other member reminds it" grep -q "its disk has forgotten entries" "$work/log1"
+invariant "before it has started a machine" not grep -q "starting, epoch" "$work/log1"
+check "no machine ran twice" check_traces
+finish
