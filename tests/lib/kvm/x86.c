@@ -746,9 +746,22 @@ static void emulate_slowly(void)
         continue;
 }
 
+// ferry times the loop `dec %ecx; jnz` to find out whether ring 0 runs natively. On a slow
+// computer, the interpreter is too near the speed of KVM's emulator. So it skips to that loop's
+// last turn.
+static void skip_delay_loop(struct vcpu *v)
+{
+    static const uint8_t loop[] = {0xff, 0xc9, 0x75, 0xfc};
+    const struct slot *slot = memory_slot(v, v->rip, sizeof(loop));
+    if (v->sregs.cs.l && slot && memcmp(slot->hva + (v->rip - slot->gpa), loop, sizeof(loop)) == 0)
+        v->gpr[RCX] = 1;
+}
+
 void x86_run(struct vcpu *v, unsigned budget)
 {
     v->stop = STOP_NONE;
+    if (!recording.emulates_ring0)
+        skip_delay_loop(v);
     if (setjmp(v->escape)) {
         if (v->stop != STOP_EXCEPTION)
             return;
