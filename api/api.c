@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "api/audit.h"
+#include "api/balance/survey.h"
 #include "api/events/change_waiters.h"
 #include "api/methods.h"
 #include "api/record_rules.h"
@@ -250,6 +251,14 @@ struct placement *api_placement(struct api_call *call, const struct machine_entr
         pthread_mutex_lock(&call->api->placement->lock);
     call->holds_cache = true;
     return placement_cache_get(call->api->placement, call->api->shared, tried);
+}
+
+struct placement *api_take_placement(struct api_call *call, const struct machine_entry *tried)
+{
+    const struct placement *placement = api_placement(call, tried);
+    struct placement *copy = placement ? placement_copy(placement) : NULL;
+    release_view(call);
+    return copy;
 }
 
 int api_read_record(struct api_call *call, enum record_kind kind, const char *name)
@@ -543,7 +552,8 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     api->audit = calloc(1, sizeof(*api->audit));
     api->jobs = calloc(1, sizeof(*api->jobs));
     api->budgets = calloc(1, sizeof(*api->budgets));
-    if (!api->budgets || !api->tokens || !api->audit || !api->jobs)
+    api->surveys = survey_cache_create();
+    if (!api->surveys || !api->budgets || !api->tokens || !api->audit || !api->jobs)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&api->jobs->waiting);
     TAILQ_INIT(&api->jobs->limited);
@@ -594,6 +604,8 @@ void api_free(struct api *api)
         tenant_budgets_free(api->budgets);
     free(api->budgets);
     api->budgets = NULL;
+    survey_cache_destroy(api->surveys);
+    api->surveys = NULL;
     free(api->tokens);
     free(api->audit);
     free(api->jobs);

@@ -82,6 +82,7 @@ struct api {
     struct token_cache *tokens;     // (tokens.h)
     struct audit *audit;            // (audit.h)
     struct tenant_budgets *budgets; // (tenant_budget.h)
+    struct survey_cache *surveys;   // (balance/survey.h)
 };
 
 // Returns the identity and rights of a valid certificate's owner. The peer address isn't set.
@@ -226,6 +227,9 @@ void api_all_end(struct api_call *call, const struct record_view *own);
 // `tried` isn't NULL, it replaces the machine with its UUID. The placement is valid until the next
 // call of this function, or the next read.
 struct placement *api_placement(struct api_call *call, const struct machine_entry *tried);
+// Like api_placement(), but the caller owns the result, and may change it and take its time. If
+// call->view is the shared view, it is released, and is empty afterwards.
+struct placement *api_take_placement(struct api_call *call, const struct machine_entry *tried);
 // Adds one more record to the view of api_read_machine(), or to an empty one. Returns 1, 0 if the
 // store doesn't have it, or an error.
 int api_read_record(struct api_call *call, enum record_kind kind, const char *name);

@@ -53,6 +53,25 @@ enum { OPTIONAL = true };
             "the revision from `vm.show`; the call fails with `changed` if it is outdated",        \
             OPTIONAL                                                                               \
     }
+#define USE_ROOM                                                                                   \
+    {                                                                                              \
+        "use_room", API_BOOLEAN,                                                                   \
+            "start even if that uses up the room for a failure; not for tenants", OPTIONAL         \
+    }
+#define REFILL                                                                                     \
+    {                                                                                              \
+        "refill", API_STRING,                                                                      \
+            "also migrate machines to this host, until it is as full as the others", OPTIONAL,     \
+            .min = 1, .max = NAME_LIMIT                                                            \
+    }
+#define BALANCE_PLAN                                                                               \
+    {"mode", API_STRING, "the cluster's setting `balance`", .values = "off|propose|auto"},         \
+        {"overloaded", API_OBJECTS, "up to 16 hosts whose guests suffer",                          \
+         .fields = overload_fields},                                                               \
+        {"moves", API_OBJECTS, "", .fields = move_fields},                                         \
+    {                                                                                              \
+        "refill_obstacle", API_STRING, "why the host `refill` gets no machines, or \"\""           \
+    }
 #define TENANT                                                                                     \
     {                                                                                              \
         "tenant", API_STRING, "the tenant's name", .min = 1, .max = NAME_LIMIT                     \
@@ -167,8 +186,46 @@ static const struct api_field settings_fields[] = {
     {"next_deadline_ns", API_INTEGER, "the new deadline, likewise"},
     {"next_renew_ns", API_INTEGER, "the new renewal interval, likewise"},
     {"failsafe", API_BOOLEAN, "machines may continue without the store"},
+    {"keep_room", API_BOOLEAN, "new starts may not use up the room for a failure"},
+    {"balance", API_STRING, "what happens if guests suffer", .values = "off|propose|auto"},
+    {"balance_after_ns", API_INTEGER, "how long guests must suffer before a machine migrates"},
     {0},
 };
+
+static const struct api_field stranded_fields[] = {
+    {"name", API_STRING, "of the machine, with its tenant"},
+    {"bound", API_BOOLEAN, "more room wouldn't help"},
+    {"reason", API_STRING, ""},
+    {0},
+};
+
+static const struct api_field room_fields[] = {
+    {"host", API_STRING, "the host whose loss was played"},
+    {"machines", API_INTEGER, "that would have to start again"},
+    {"unplaced", API_INTEGER, "how many of them would find no place"},
+    {"bound", API_INTEGER, "how many others can't leave the host by themselves"},
+    {"stranded", API_OBJECTS, "up to 20 of each kind", .fields = stranded_fields},
+    {0},
+};
+
+static const struct api_field overload_fields[] = {
+    {"host", API_STRING, ""},
+    {"symptom", API_STRING, "what the guests suffer from"},
+    {"obstacle", API_STRING, "why no machine leaves the host, or \"\""},
+    {0},
+};
+
+static const struct api_field move_fields[] = {
+    {"name", API_STRING, "of the machine, with its tenant"},
+    {"uuid", API_STRING, ""},
+    {"from", API_STRING, "its host"},
+    {"to", API_STRING, "the target"},
+    {"disk_bytes", API_INTEGER, "size of the local disks that are copied"},
+    {"reason", API_STRING, ""},
+    {0},
+};
+
+static const struct api_field balance_fields[] = {BALANCE_PLAN, {0}};
 
 static const struct api_field member_fields[] = {
     {"id", API_STRING, ""},

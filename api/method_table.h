@@ -34,7 +34,13 @@ const struct api_method_entry api_methods[] = {
          {"machines", API_INTEGER, "number"}, {"machines_running", API_INTEGER, ""},
          {"machines_deleted", API_INTEGER, "deleted machines with pending cleanup"},
          {"migrations", API_INTEGER, "migrations in progress"},
-         {"migrations_waiting", API_INTEGER, ""})},
+         {"migrations_waiting", API_INTEGER, ""},
+         {"room", API_OBJECTS,
+          "what the loss of each host would mean. In a large cluster, this and `balance` may be "
+          "half a minute old",
+          .fields = room_fields},
+         {"balance", API_OBJECT, "as from `cluster.balance_plan`", .fields = balance_fields})},
+#include "api/balance/balance_methods.h"
     {"cluster.hosts", METHOD(api_cluster_hosts), API_VIEWER, .for_tenants = true, .verb = "GET",
      .path = "/v1/hosts", .summary = "Lists the hosts. Tenants see only names, states and pools.",
      RESULT({"hosts", API_OBJECTS, "", .fields = host_fields})},
@@ -147,7 +153,7 @@ const struct api_method_entry api_methods[] = {
          {"ssh_keys", API_STRINGS, "with an image: public keys that may log in", OPTIONAL},
          {"user_data", API_STRING, "with an image: text for cloud-init", OPTIONAL, .min = 1,
           .max = 64 << 10},
-         {"start", API_BOOLEAN, "start the machine (true)", OPTIONAL},
+         {"start", API_BOOLEAN, "start the machine (true)", OPTIONAL}, USE_ROOM,
          {"host", API_STRING, "the only host that the machine may run on", OPTIONAL, .min = 1,
           .max = NAME_LIMIT},
          {"restart", API_STRING, "the restart policy (on-failure)", OPTIONAL,
@@ -235,6 +241,11 @@ const struct api_method_entry api_methods[] = {
             {"force", API_BOOLEAN,
              "use the disks on the machine's host, even if they are outdated or aren't the disks "
              "that it last used",
+             OPTIONAL},
+            USE_ROOM,
+            {"is_restart", API_BOOLEAN,
+             "the machine was stopped for a restart in the last ten minutes, so it may use the "
+             "room for a failure",
              OPTIONAL}),
      RESULT(OPERATION)},
     {"vm.restore", CHANGE(api_vm_restore, api_read_tenant), API_OPERATOR, .verb = "POST",
@@ -772,7 +783,8 @@ const struct api_method_entry api_methods[] = {
      RESULT({"hosts_left", API_INTEGER, "repeat the call until this is 0"})},
     {"cluster.set", CHANGE(api_cluster_set, NULL), API_LOCAL, API_MEMBERS_ONLY,
      .summary = "Changes the cluster's settings: the [failsafe mode](../internals/failsafe.md), "
-                "and the [times of the lease](../internals/heartbeat.md#changing-the-times).",
+                "the [times of the lease](../internals/heartbeat.md#changing-the-times), and "
+                "[room and balancing](../guide/healthy-cluster.md).",
      PARAMS(
          {"failsafe", API_BOOLEAN,
           "keep machines running without the store, as long as every host that could take them "
@@ -781,7 +793,17 @@ const struct api_method_entry api_methods[] = {
          {"lease_ns", API_INTEGER, "a host that is silent for longer is fenced", OPTIONAL,
           .min = 1},
          {"deadline_ns", API_INTEGER, "how long machines run after a renewal", OPTIONAL, .min = 1},
-         {"renew_ns", API_INTEGER, "time between two renewals", OPTIONAL, .min = 1})},
+         {"renew_ns", API_INTEGER, "time between two renewals", OPTIONAL, .min = 1},
+         {"keep_room", API_BOOLEAN,
+          "refuse new starts that would use up the room for the failure of a host", OPTIONAL,
+          .is_setting = true},
+         {"balance", API_STRING,
+          "if guests suffer from their host's load: measure nothing, propose migrations, or carry "
+          "them out",
+          OPTIONAL, .values = "off|propose|auto"},
+         {"balance_after_ns", API_INTEGER,
+          "how long guests must suffer before a machine migrates (1 min)", OPTIONAL,
+          .min = 3 * NSEC_PER_SEC, .max = 3600 * NSEC_PER_SEC})},
     {"cluster.revoke-lease", CHANGE(api_cluster_revoke_lease, NULL), API_LOCAL, API_MEMBERS_ONLY,
      .summary =
          "Ends the lease of a host whose ferryd is dead. Its machines stop, and start on other "

@@ -212,7 +212,7 @@ api_fill api_vm_migrate, api_vm_cancel_migration;
 api_fill api_inbound_withdraw;
 api_method api_inbound_offer, api_inbound_show, api_inbound_commit;
 api_method api_cluster_init, api_cluster_join, api_cluster_restore, api_cluster_release;
-api_method api_cluster_status, api_cluster_hosts;
+api_method api_cluster_status, api_cluster_hosts, api_cluster_balance;
 api_method api_cluster_remove, api_cluster_leave, api_cluster_voter, api_cluster_declare_dead;
 api_method api_cluster_token, api_cluster_clients, api_cluster_client_certificate;
 api_method api_cluster_client_revoke, api_cluster_tenants, api_cluster_backup;

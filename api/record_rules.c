@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/addressing.h"
+#include "api/balance/survey.h"
 #include "api/methods.h"
 #include "base/json_fields.h"
 #include "cluster/records/tombstones.h"
@@ -191,6 +192,8 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
         r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
     if (!r && is_edited)
         r = addressing_follow(call, before, put, change);
+    if (!r && starts && call->view.settings.keep_room)
+        r = survey_admit(call, entry, put->key.name, change);
     if (r || !after->tenant[0] || (!is_edited && !starts))
         return r;
     // The quota counts the tenant's other machines, which these two functions don't read.

@@ -18,14 +18,14 @@ $(B)/bench/simulated_hosts: $(B)/obj/bench/simulated_hosts.o $(B)/libferry.a
 
 -include $(B)/obj/bench/simulated_hosts.d
 
-# Arrivals at a simulated cluster (docs/internals/placement.md).
-$(B)/bench/placement_sim: $(B)/obj/bench/placement_sim.o $(B)/libferry.a
+# Arrivals at a simulated cluster, and a day of load (docs/internals/placement.md).
+$(B)/bench/placement_sim $(B)/bench/balance_sim: $(B)/bench/%: $(B)/obj/bench/%.o $(B)/libferry.a
 	@mkdir -p $(@D)
 	@echo "LINK $@"
 	$(Q)$(CC) $(LDFLAGS_$(FLAVOUR)) -o $@ $^ $(LDLIBS)
-placement-sim: $(B)/bench/placement_sim
+placement-sim: $(B)/bench/placement_sim $(B)/bench/balance_sim
 
--include $(B)/obj/bench/placement_sim.d
+-include $(B)/obj/bench/placement_sim.d $(B)/obj/bench/balance_sim.d
 .PHONY: placement-sim
 
 # What the kernel alone takes (docs/reference/all-figures.md).

@@ -8,6 +8,8 @@
 //                      much memory as the machines want, the largest first
 //   full               the share of the scarcer resource that is promised when a machine finds no
 //                      host for the first time; 1 is all of it
+//   room               the time to play the loss of each host, and to copy the placement for that.
+//                      Only the copy keeps the manager waiting
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -97,6 +99,8 @@ static bool arrive(struct simulation *s)
                                         .rules = &rule,
                                         .rule_count = s->rules && id % 5 == 0};
     machine_size(id, &machine.cpus, &machine.memory);
+    machine.traits = (struct placement_traits){
+        .should_run = true, .restart_cpus = machine.cpus, .restart_memory = machine.memory};
     struct placement_decision decision;
     if (placement_set_machine(s->placement, &machine) < 0)
         exit(1);
@@ -158,8 +162,20 @@ static unsigned fewest(const struct simulation *s, bool memory, uint64_t wanted)
 }
 
 struct quality {
-    double imbalance, packed, bound, used_share;
+    double imbalance, packed, bound, used_share, copy_ms, room_ms;
 };
+
+static void measure_room(const struct simulation *s, struct quality *q)
+{
+    struct room_tally tally = {0};
+    const uint64_t start = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
+    struct placement *copy = placement_copy(s->placement);
+    q->copy_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;
+    if (!copy || room_anticipate(copy) || room_play_losses(copy, room_tally_loss, &tally))
+        exit(1);
+    placement_destroy(copy);
+    q->room_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;
+}
 
 static void measure(const struct simulation *s, struct quality *q)
 {
@@ -214,6 +230,8 @@ static void live(struct simulation *s, bool pack, struct quality *q)
         arrive(s);
     }
     measure(s, q);
+    if (!pack)
+        measure_room(s, q);
     placement_destroy(s->placement);
 }
 
@@ -262,12 +280,13 @@ int main(int argc, char **argv)
     printf("{\"hosts\": %u, \"machines\": %u, \"decisions\": %u, \"decision_us_mean\": %.1f, "
            "\"decision_us_p50\": %.1f, \"decision_us_p99\": %.1f, \"decision_us_max\": %.1f, "
            "\"imbalance\": %.4f, \"load\": %.4f, \"packed_hosts\": %.0f, \"packed_bound\": %.0f, "
-           "\"packed_ratio\": %.4f, \"full_balanced\": %.4f, \"full_packed\": %.4f}\n",
+           "\"packed_ratio\": %.4f, \"full_balanced\": %.4f, \"full_packed\": %.4f, "
+           "\"room_ms\": %.0f, \"room_copy_ms\": %.1f}\n",
            s.hosts, s.machines, timed, timed ? (double)sum / timed / 1000 : 0.0,
            s.times_ns[timed / 2] / 1000.0, s.times_ns[(uint64_t)timed * 99 / 100] / 1000.0,
            s.times_ns[timed - 1] / 1000.0, spread.imbalance, spread.used_share, packed.packed,
            packed.bound, packed.bound > 0 ? packed.packed / packed.bound : 0,
-           full_spread.used_share, full_packed.used_share);
+           full_spread.used_share, full_packed.used_share, spread.room_ms, spread.copy_ms);
     free(s.host_names);
     free(s.host_cpus);
     free(s.host_memory);

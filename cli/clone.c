@@ -10,6 +10,7 @@
 #include "cli/access/daemon_access.h"
 #include "cli/access/guest_freeze.h"
 #include "cli/cluster/cluster_access.h"
+#include "cli/cluster/vm.h"
 #include "cli/cluster/vm_clone.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -28,7 +29,7 @@ struct clone_options {
     struct common_options common;
     uint64_t count; // 0: not given
     const char *name;
-    bool preload, temporary, disks_only, no_start;
+    bool preload, temporary, disks_only, no_start, use_room;
 };
 
 static const struct option_spec options[] = {
@@ -36,6 +37,7 @@ static const struct option_spec options[] = {
                   .min = 1, .max = CLONES_LIMIT),
     TEXT_OPTION("name", "NAME", struct clone_options, name,
                 "the clone's name; with --count, the names are NAME-1, NAME-2 and so on"),
+    OPTION_USE_ROOM(struct clone_options, use_room),
     FLAG_OPTION("disks-only", struct clone_options, disks_only,
                 "don't use the memory: the clones boot from their disks", .excludes = "preload"),
     FLAG_OPTION("no-start", struct clone_options, no_start,
@@ -317,10 +319,10 @@ static int clone_in_cluster(const struct clone_options *o, const char *machine,
                             const char *snapshot, struct error *err)
 {
     return vm_clone(&o->common,
-                    json_pack("{s:s, s:s*, s:s*, s:o*, s:b, s:b}", "name", machine, "snapshot",
+                    json_pack("{s:s, s:s*, s:s*, s:o*, s:b, s:b, s:b}", "name", machine, "snapshot",
                               snapshot, "new_name", o->name, "count",
                               o->count ? json_integer((json_int_t)o->count) : NULL, "disks_only",
-                              o->disks_only, "preload", o->preload),
+                              o->disks_only, "preload", o->preload, "use_room", o->use_room),
                     err);
 }
 

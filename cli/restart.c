@@ -63,10 +63,14 @@ static int restart_start(const struct common_options *common, const char *name,
 static int restart_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct vm_options *o = opaque;
-    struct vm_options stop = *o;
+    struct vm_options stop = *o, start = *o;
     stop.wait = true;
     int r = vm_change(&stop, name, "vm.stop", "stopped", err);
-    return r ? r : vm_change_and_print(o, name, "vm.start", "running", err);
+    if (!r)
+        r = vm_change_and_print(&start, name, "vm.start", "running", err);
+    // Only a cluster that keeps room is told of the restart, because older hosts would refuse that.
+    start.is_restart = r && error_is(err, "no-room");
+    return start.is_restart ? vm_change_and_print(&start, name, "vm.start", "running", err) : r;
 }
 
 static int restart_run(const struct subcommand *command, void *values, struct error *err)

@@ -28,6 +28,7 @@ static const struct option_spec options[] = {
         "at-boot", struct start_options, at_boot,
         "start all machines whose --restart policy says so: for a service that runs at boot",
         .scope = OPTION_HERE),
+    OPTION_USE_ROOM(struct start_options, vm.use_room),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
     VM_OPTION_WAIT,
     VM_OPTION_TIMEOUT,

@@ -9,6 +9,7 @@
 
 #include "api/api.h"
 #include "api/backups/scheduler.h"
+#include "api/balance/balancer.h"
 #include "api/front/front.h"
 #include "api/metrics/metrics.h"
 #include "api/metrics/sampler.h"
@@ -53,6 +54,7 @@ struct host_daemon {
     struct record_cleaner cleaner;
     struct image_driver *images;
     struct backup_scheduler backups;
+    struct balancer balancer;
     struct api api;
     struct remote remote;
     struct control_service streams;
@@ -379,6 +381,8 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
         r = record_cleaner_start(&daemon->cleaner, err);
     if (!r && !daemon->api.client_host)
         r = backup_scheduler_start(&daemon->backups, &daemon->api, &daemon->manager.leads, err);
+    if (!r)
+        r = balancer_start(&daemon->balancer, &daemon->api, &daemon->manager.leads, err);
     return r;
 }
 
@@ -624,6 +628,7 @@ static void join_threads(uv_work_t *work)
     front_stop(daemon->metrics_port);
     api_await_end(&daemon->api);
     backup_scheduler_stop(&daemon->backups);
+    balancer_stop(&daemon->balancer);
     image_server_destroy(daemon->remote.streams.images);
     // Signals all threads before it waits for the first thread, because each may be in the middle
     // of a request.

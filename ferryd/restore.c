@@ -165,7 +165,7 @@ static int restore_change(void *context, struct state_machine *machine)
 {
     // Tokens are deleted too, because some may have been revoked since the backup.
     static const enum record_kind forgotten[] = {RECORD_HOST, RECORD_RENEWAL, RECORD_MANAGER,
-                                                 RECORD_TOKEN};
+                                                 RECORD_TOKEN, RECORD_LOAD};
     struct restoring *restoring = context;
     const struct record_key settings = record_key_of(RECORD_SETTINGS, "");
     restoring->machine = machine;

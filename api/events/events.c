@@ -61,6 +61,14 @@ static json_t *describe_owner(const struct owner_record *owner)
                      migration->target);
 }
 
+static json_t *describe_desired(const struct machine_record *machine)
+{
+    const bool is_balanced = machine->migrate_to[0] && machine->migrate_reason[0];
+    return json_pack("{s:s, s:s, s:s, s:s*}", "event", "desired", "desired",
+                     desired_state_name(machine->desired), "migrate_to", machine->migrate_to,
+                     "reason", is_balanced ? machine->migrate_reason : NULL);
+}
+
 static json_t *events_describe(const struct record_change *change)
 {
     const union record_value *value = &change->record->value;
@@ -73,10 +81,7 @@ static json_t *events_describe(const struct record_change *change)
     case RECORD_HOST_COPY:
         return describe_host_copy(change);
     case RECORD_MACHINE:
-        return gone ? json_pack("{s:s}", "event", "gone")
-                    : json_pack("{s:s, s:s, s:s}", "event", "desired", "desired",
-                                desired_state_name(value->machine.desired), "migrate_to",
-                                value->machine.migrate_to);
+        return gone ? json_pack("{s:s}", "event", "gone") : describe_desired(&value->machine);
     case RECORD_OWNER:
         return gone ? NULL : describe_owner(&value->owner);
     case RECORD_STATE:

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "api/balance/survey.h"
 #include "api/methods.h"
 #include "api/methods/api_lease.h"
 #include "api/methods/api_maintenance.h"
@@ -16,6 +17,7 @@
 #include "cluster/images/image_context.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/loads.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/restored.h"
@@ -88,6 +90,9 @@ static json_t *settings_json(const struct settings_record *s)
         {"stop_ns", json_integer(s->stop_ns)},
         {"drift_ppm", json_integer(s->drift_ppm)},
         {"failsafe", json_boolean(s->failsafe == FAILSAFE_ON)},
+        {"keep_room", json_boolean(s->keep_room)},
+        {"balance", json_string(balance_mode_name(s->balance))},
+        {"balance_after_ns", json_integer(loads_patience_ms(s) * NSEC_PER_MSEC)},
         {NULL, NULL},
     });
 }
@@ -406,6 +411,19 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
     return list;
 }
 
+// This comes last, because it releases the view.
+static int api_cluster_add_survey(struct api_call *call)
+{
+    const bool keeps_room = call->view.settings.keep_room;
+    json_auto_t *survey = survey_cluster(call);
+    if (!survey)
+        return -call->err.code;
+    if (keeps_room)
+        survey_add_warning(survey, json_object_get(call->result, "warnings"));
+    json_object_update(call->result, survey);
+    return 0;
+}
+
 int api_cluster_status(struct api_call *call)
 {
     struct host_lease *lease = call->api->lease;
@@ -459,7 +477,7 @@ int api_cluster_status(struct api_call *call)
         });
     }
     json_decref(counts.endangered);
-    return r;
+    return r ? r : api_cluster_add_survey(call);
 }
 
 // ---- after a restore ----
@@ -688,6 +706,7 @@ static int fill_removal(struct api_call *call, struct change *change)
     change_remove(change, RECORD_RENEWAL, name);
     change_remove(change, RECORD_HOST, name);
     change_remove(change, RECORD_HOST_COPY, name);
+    change_remove(change, RECORD_LOAD, name);
     refuse_certificate(call, host, change);
     return 0;
 }

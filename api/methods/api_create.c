@@ -62,8 +62,14 @@ static int api_create_read_request(struct api_call *call,
 static int check_tenant_request(struct api_call *call)
 {
     const char *pool = api_text(call, "pool");
+    const json_t *placement = json_object_get(call->params, "placement");
     if (!call->caller->tenant[0])
         return 0;
+    if (json_integer_value(json_object_get(placement, "priority")) > 0 ||
+        json_is_false(json_object_get(placement, "balance")))
+        return error_set(&call->err, EPERM,
+                         "a tenant can't raise a machine's priority, or exclude it from balancing: "
+                         "ask an operator of the cluster");
     if (api_text(call, "image") && (!pool || name_is_valid(pool)))
         return config_origin_check(ORIGIN_TENANT, json_object_get(call->params, "description"),
                                    &call->err);

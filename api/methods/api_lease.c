@@ -26,19 +26,37 @@ static int api_lease_set_times(struct api_call *call, struct settings_record *se
     return r ? r : lease_upkeep_begin_times(&call->view, &wanted, settings, &call->err);
 }
 
+// Returns whether a setting of room or balancing changes.
+static bool api_lease_set_placement(const struct api_call *call, struct settings_record *settings)
+{
+    const struct settings_record before = *settings;
+    const json_t *keep_room = json_object_get(call->params, "keep_room");
+    if (keep_room)
+        settings->keep_room = json_is_true(keep_room);
+    if (api_text(call, "balance"))
+        balance_mode_parse(api_text(call, "balance"), &settings->balance);
+    settings->balance_after_ns = api_number(call, "balance_after_ns", before.balance_after_ns);
+    return settings->keep_room != before.keep_room || settings->balance != before.balance ||
+           settings->balance_after_ns != before.balance_after_ns;
+}
+
 int api_cluster_set(struct api_call *call, struct change *change)
 {
     const json_t *failsafe = json_object_get(call->params, "failsafe");
     struct settings_record settings = call->view.settings;
-    if (!failsafe && !api_number(call, "lease_ns", 0) && !api_number(call, "deadline_ns", 0) &&
-        !api_number(call, "renew_ns", 0))
+    if (json_object_size(call->params) == (api_text(call, "request") ? 1 : 0))
         return error_set(&call->err, EINVAL,
-                         "specify what to change: --failsafe, --lease, --deadline or --renew");
+                         "specify what to change: --failsafe, --lease, --deadline, --renew, "
+                         "--keep-room, --balance or --balance-after");
     int r = api_lease_set_times(call, &settings);
     if (failsafe)
         settings.failsafe = json_is_true(failsafe) ? FAILSAFE_ON : FAILSAFE_OFF;
-    if (r < 0 || (r && settings.failsafe == call->view.settings.failsafe))
+    const bool changes_placement = api_lease_set_placement(call, &settings);
+    if (r < 0 || (r && settings.failsafe == call->view.settings.failsafe && !changes_placement))
         return r;
+    // An older host would forget these settings, and reports no load.
+    if (changes_placement && api_check_format(call, FORMAT_BACKUPS, "balancing and keeps no room"))
+        return -call->err.code;
     if (json_is_true(failsafe) && settings_check_failsafe(&settings, &call->err))
         return -call->err.code;
     change_compare(change, RECORD_SETTINGS, "", settings.mod);

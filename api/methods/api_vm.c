@@ -629,6 +629,7 @@ static struct machine_record *api_vm_edit_migration(const struct api_call *call,
                                                     struct change *change)
 {
     struct machine_record *machine = api_vm_edit(entry, change);
+    machine->migrate_reason[0] = 0;
     machine->migrate_with = (struct migration_options){
         .downtime_ns = api_number(call, "downtime_ns", 0),
         .bandwidth = api_number(call, "bandwidth", 0),

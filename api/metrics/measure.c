@@ -81,6 +81,11 @@ uint64_t measure_host_memory(const char *proc)
     return measure_read_memory(proc, "MemTotal");
 }
 
+uint64_t measure_host_available_memory(const char *proc)
+{
+    return measure_read_memory(proc, "MemAvailable");
+}
+
 // Counts only physical disks, so that no transfer is counted twice. Partitions and stacked devices
 // such as LVM's have no "device" link in /sys/block.
 static void measure_disks(const char *proc, const char *sys, uint64_t *values)
@@ -130,7 +135,7 @@ void measure_host(const char *proc, const char *sys, struct measurement *measure
     measure_cpu(proc, values);
     measure_disks(proc, sys, values);
     measure_networks(proc, sys, values);
-    uint64_t all = measure_host_memory(proc), available = measure_read_memory(proc, "MemAvailable");
+    uint64_t all = measure_host_memory(proc), available = measure_host_available_memory(proc);
     values[MEMORY] = all > available ? all - available : 0;
 }
 

@@ -10,6 +10,8 @@ extern const struct series_column measure_host_columns[];
 void measure_host(const char *proc, const char *sys, struct measurement *measurement);
 // The host's whole memory.
 uint64_t measure_host_memory(const char *proc);
+// The part of it that programs can get without swapping.
+uint64_t measure_host_available_memory(const char *proc);
 
 // The columns of a machine: the time that its vCPUs ran, and waited for a CPU of the host; memory
 // that the host holds for it; bytes of its disks and networks.

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "api/balance/survey.h"
 #include "base/clock.h"
 #include "base/tls/tls.h"
 
@@ -19,7 +20,7 @@ static char *collect(const struct metrics *metrics)
     struct api_call call;
     auto_backup_records struct backup_records backups = {0};
     api_call_open(&call, metrics->api, 3 * NSEC_PER_SEC);
-    const struct metrics_own own = {
+    struct metrics_own own = {
         .host = metrics->api->host,
         .manages = atomic_load(metrics->manages),
         .starts = atomic_load(&metrics->agent->counters.starts),
@@ -33,6 +34,8 @@ static char *collect(const struct metrics *metrics)
     bool readable = record_client_read(&call.records, &call.view, &call.err) == 0 &&
                     backup_records_read(&backups, &call.records, RECORD_BACKUP, &call.err) == 0;
     call.view.time_ms = record_client_time_ms(&call.records);
+    json_auto_t *survey = readable ? survey_cluster(&call) : NULL;
+    own.survey = survey;
     // The member's own status matters most when there is no leader.
     json_auto_t *member = metrics->api->client_host ? NULL : api_store_status(&call);
     char *text = metrics_text(&own, readable ? &call.view : NULL, member);

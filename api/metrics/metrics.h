@@ -36,6 +36,7 @@ struct metrics_own {
     uint64_t starts, migrations_done, migrations_aborted;
     uint64_t host_certificate_ends, ca_certificate_ends; // seconds since 1970; 0: it has none
     uint64_t clock_difference;                           // in seconds (common_clock.error_ms)
+    const json_t *survey;                                // from survey_cluster(); may be NULL
     const struct backup_records *backups;                // as of view->time_ms; may be NULL
 };
 

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "api/metrics/metrics.h"
+#include "base/json_fields.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 
@@ -91,6 +92,37 @@ static void put_hosts(FILE *out, const struct record_view *view)
                     host_number(&view->hosts[i], &sums[i], k));
     }
     free(sums);
+}
+
+static void metrics_text_put_survey(FILE *out, const json_t *survey)
+{
+    static const struct {
+        const char *field, *name, *help;
+    } series[] = {
+        {"unplaced", "ferry_host_loss_unplaced_machines",
+         "Machines that would find no place if the host failed."},
+        {"bound", "ferry_host_loss_bound_machines",
+         "Machines that are bound to the host, and would stay down with it."},
+    };
+    const json_t *balance = json_object_get(survey, "balance"),
+                 *room = json_object_get(survey, "room");
+    const json_t *host;
+    size_t i;
+    for (size_t k = 0; k < sizeof(series) / sizeof(series[0]); k++) {
+        head(out, series[k].name, "gauge", series[k].help);
+        json_array_foreach (room, i, host)
+            put_one(out, series[k].name, "host", json_field_text(host, "host"),
+                    json_field_number(host, series[k].field));
+    }
+    head(out, "ferry_host_overloaded", "gauge",
+         "Whether the host's guests wait for CPUs or memory.");
+    json_array_foreach (room, i, host) {
+        const char *name = json_field_text(host, "host");
+        put_one(out, "ferry_host_overloaded", "host", name,
+                json_list_find(json_object_get(balance, "overloaded"), "host", name) != NULL);
+    }
+    put_plain(out, "ferry_balance_moves", "gauge", "Migrations that balancing proposes.",
+              json_array_size(json_object_get(balance, "moves")));
 }
 
 // ---- machines ----
@@ -284,6 +316,8 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
         put_machines(out, view);
         put_migrations(out, view);
     }
+    if (own->survey)
+        metrics_text_put_survey(out, own->survey);
     if (view && own->backups)
         metrics_text_put_backups(out, own->backups, view);
     if (fclose(out) == 0)

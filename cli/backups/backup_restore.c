@@ -7,6 +7,7 @@
 #include "cli/backups/backups.h"
 #include "cli/backups/in_cluster.h"
 #include "cli/cluster/cluster_access.h"
+#include "cli/cluster/vm.h"
 #include "host/machines/machine_spawn.h"
 
 static int backups_option_net(void *opaque, const char *text, struct error *err)
@@ -133,6 +134,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION("declare-dead", struct backup_options, restore.is_original_dead,
                 "the original will never run again, so keep its UUID, MAC addresses and SSH keys",
                 .excludes = "disk"),
+    OPTION_USE_ROOM(struct backup_options, use_room),
     MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,
                        "the network of the next card, as for `ferry run`; can be repeated (user)",
                        .excludes = "disk"),

@@ -17,7 +17,7 @@ struct backup_options {
     // ferry backup restore
     struct backup_restore restore;
     const char *disk, *output, *pool, *tenant;
-    bool start;
+    bool start, use_room;
     // ferry backup verify
     bool boot;
     const char *expect;

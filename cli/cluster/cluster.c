@@ -114,6 +114,8 @@ static void cluster_print_status(const json_t *result)
                output_number_of(result, "migrations_waiting"));
     printf("manager   %s\n", output_text_of(result, "manager"));
     print_voters(result);
+    cluster_print_room(result);
+    cluster_print_balance(result);
     if (json_is_true(json_object_get(settings, "held")))
         print_hold(result);
     printf("lease     %.1f s, machines stop after %.1f s\n",
@@ -456,6 +458,7 @@ static const struct subcommand *const subcommands[] = {
     &cluster_hosts,
     &cluster_drain,
     &cluster_undrain,
+    &cluster_balance,
     &cluster_revoke_lease,
     &cluster_shutdown,
     &cluster_stop,

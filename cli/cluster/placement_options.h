@@ -13,6 +13,8 @@ struct placement_options {
 // The callbacks of the table below. `values` is a struct placement_options.
 int placement_add_word(void *values, const char *list, const char *text, struct error *err);
 int placement_add_rule(void *values, const char *direction, const char *text, struct error *err);
+int placement_set_priority(void *values, const char *key, const char *text, struct error *err);
+int placement_set_balance(void *values, const char *key, const char *text, struct error *err);
 
 #define OPTIONS_PLACEMENT(type, member)                                                            \
     KEY_OPTION("label", "LABEL", placement_add_word, "labels", type, member,                       \
@@ -30,6 +32,13 @@ int placement_add_rule(void *values, const char *direction, const char *text, st
                    .scope = OPTION_IN_CLUSTER),                                                    \
         KEY_OPTION("away", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "away", type, member,       \
                    "the opposite of --with: never on that host, or with soft, preferably not",     \
+                   .scope = OPTION_IN_CLUSTER),                                                    \
+        KEY_OPTION("priority", "N", placement_set_priority, "priority", type, member,              \
+                   "after a failure, machines with a higher priority get a host first: -1000 to "  \
+                   "1000 (0)",                                                                     \
+                   .scope = OPTION_IN_CLUSTER),                                                    \
+        KEY_OPTION("balance", "on|off", placement_set_balance, "balance", type, member,            \
+                   "whether `ferry cluster balance` may migrate the machine (on)",                 \
                    .scope = OPTION_IN_CLUSTER),                                                    \
         TEXT_OPTION("host", "HOST", type, member.host,                                             \
                     "the only host that the machine may run on", .scope = OPTION_IN_CLUSTER)

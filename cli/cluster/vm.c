@@ -266,6 +266,10 @@ int vm_change(const struct vm_options *o, const char *name, const char *method, 
     json_t *params = json_pack("{s:s}", "name", name);
     if (o->any_disks)
         json_object_set_new(params, "force", json_true());
+    if (o->use_room)
+        json_object_set_new(params, "use_room", json_true());
+    if (o->is_restart)
+        json_object_set_new(params, "is_restart", json_true());
     if (o->all_disks)
         json_object_set_new(params, "all_disks", json_true());
     if (o->keep_disks)

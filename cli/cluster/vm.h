@@ -12,6 +12,8 @@ struct vm_options {
     const char *host;
     bool wait, cancel, all, keep_disks, all_disks, force, offline, yes;
     bool any_disks;   // a start uses the disks that it finds
+    bool use_room;    // a start may use the room that the cluster keeps for a failure
+    bool is_restart;  // and so may one that follows a stop
     bool shows;       // vm_await_state() shows what the machine waits for
     bool or_paused;   // a paused machine counts as running
     uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: a minute
@@ -27,6 +29,10 @@ struct vm_options {
 // --wait and --timeout, for commands with vm_options.
 #define VM_OPTIONS_WAIT(until)                                                                     \
     FLAG_OPTION("wait", struct vm_options, wait, until, .letter = 'w'), VM_OPTION_TIMEOUT
+#define OPTION_USE_ROOM(type, member)                                                              \
+    FLAG_OPTION("use-room", type, member,                                                          \
+                "start even if that uses up the room that the cluster keeps for a failure",        \
+                .scope = OPTION_IN_CLUSTER)
 #define VM_OPTION_TIMEOUT                                                                          \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",        \
                    .implies = "wait", .scope = OPTION_IN_CLUSTER)

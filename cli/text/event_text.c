@@ -87,8 +87,10 @@ static bool write_desired(const char *name, const json_t *event, const char *bef
 {
     const char *desired = output_text_of(event, "desired"),
                *target = output_text_of(event, "migrate_to");
+    const char *reason = output_text_of(event, "reason");
     if (target[0])
-        snprintf(out, EVENT_TEXT_SIZE, "%s should migrate to %s", name, target);
+        snprintf(out, EVENT_TEXT_SIZE, "%s should migrate to %s%s%s", name, target,
+                 reason[0] ? ", because " : "", reason);
     else
         snprintf(out, EVENT_TEXT_SIZE, "%s should %s", name,
                  strcmp(desired, "running") == 0 ? "run" : "stop");

@@ -16,6 +16,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
@@ -41,6 +42,27 @@ static struct agent_slot *slot_of(struct agent_driver *driver, const char *uuid)
     slot->next = driver->slots;
     driver->slots = slot;
     return slot;
+}
+
+// Sorts the slots, so that machines with a higher priority start first. Equal ones keep their
+// order.
+static void agent_sort_slots(struct agent_driver *driver)
+{
+    struct agent_slot *rest = driver->slots, *last = NULL;
+    driver->slots = NULL;
+    while (rest) {
+        struct agent_slot *slot = rest, **at = &driver->slots;
+        const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+        rest = slot->next;
+        slot->priority = constraints_priority(entry ? entry->machine.placement : NULL);
+        if (last && last->priority >= slot->priority)
+            at = &last->next;
+        while (*at && (*at)->priority >= slot->priority)
+            at = &(*at)->next;
+        slot->next = *at;
+        *at = slot;
+        last = slot;
+    }
 }
 
 // ---- actions ----
@@ -729,6 +751,7 @@ static bool agent_poll(struct agent_driver *driver)
     // the other hosts drop that key.
     if (driver->networks.verdicts)
         host_report_commit(driver, &self);
+    agent_sort_slots(driver);
     bool misses_socket = atomic_exchange(&driver->lease->misses_socket, false);
     for (struct agent_slot *slot = driver->slots; slot; slot = slot->next) {
         if (misses_socket && !agent_finds_socket(driver, slot))

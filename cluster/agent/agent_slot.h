@@ -21,6 +21,7 @@ struct agent_slot {
     struct local_report report;
     struct preparation workers[SLOT_WORKERS];
     uint64_t records; // sum of the revisions of its records in the last step
+    int32_t priority; // of the machine; the list of slots is sorted by it, the highest first
     bool seen;        // in this poll: a record names this host, or a process is alive here
     bool known;       // the machine had a record
     bool unread;      // the view is filtered and lacks this machine, so its records are unknown

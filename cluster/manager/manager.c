@@ -6,7 +6,9 @@
 #include <sys/param.h>
 
 #include "base/array.h"
+#include "base/cleanup.h"
 #include "base/text/text_list.h"
+#include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
 #include "cluster/records/own_disks.h"
@@ -323,6 +325,40 @@ static struct machine_entry *manager_entry(const struct manager *manager, struct
     return &view->machines[manager->unsettled[index] - view->machines];
 }
 
+struct manager_start {
+    struct placement_start start;
+    const struct machine_entry *entry;
+};
+
+static int manager_compare_starts(const void *a, const void *b)
+{
+    return placement_compare_starts(&((const struct manager_start *)a)->start,
+                                    &((const struct manager_start *)b)->start);
+}
+
+// Sorts the unsettled machines, so that those with a higher priority get the room that is left.
+// Returns false if out of memory.
+static bool manager_sort_unsettled(struct manager *manager)
+{
+    size_t count = 0;
+    while (manager->unsettled[count])
+        count++;
+    auto_free struct manager_start *list = calloc(count + 1, sizeof(*list));
+    if (!list)
+        return false;
+    for (size_t i = 0; i < count; i++) {
+        const struct machine_entry *entry = manager->unsettled[i];
+        const struct machine_record *machine = &entry->machine;
+        const uint64_t memory = machine->next_memory ? machine->next_memory : machine->memory;
+        list[i] = (struct manager_start){
+            {constraints_priority(machine->placement), memory, entry->uuid}, entry};
+    }
+    qsort(list, count, sizeof(*list), manager_compare_starts);
+    for (size_t i = 0; i < count; i++)
+        manager->unsettled[i] = list[i].entry;
+    return true;
+}
+
 // Begins a change of the owner record, with a new epoch.
 static struct owner_record *manager_change_owner(struct record_view *view,
                                                  struct machine_entry *entry, struct change *change)
@@ -584,8 +620,21 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     show_owner(changes, entry, owner);
 }
 
-// Begins a migration that an operator has requested, if that is possible now. Otherwise the request
-// stays queued.
+static void manager_withdraw_request(const struct record_view *view,
+                                     const struct machine_entry *entry,
+                                     struct manager_changes *changes)
+{
+    struct change *change = next_change(changes, view);
+    if (!change)
+        return;
+    change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
+    struct machine_record *after = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
+    *after = entry->machine;
+    after->migrate_to[0] = 0;
+}
+
+// Begins a requested migration, if that is possible now. Otherwise an operator's request stays
+// queued. One of balancing doesn't wait for its target, because the load will have changed by then.
 static void begin_requested_migration(struct manager *manager, struct record_view *view,
                                       struct machine_entry *entry, const char *id,
                                       struct manager_changes *changes)
@@ -593,10 +642,13 @@ static void begin_requested_migration(struct manager *manager, struct record_vie
     const char *to = entry->machine.migrate_to;
     char reason[RECORD_TEXT_SIZE];
     if (can_receive(view, to) &&
-        migration_may_begin(&manager->queue, view, migration_source_of(&entry->owner), to,
-                            reason) &&
+        !migration_may_begin(&manager->queue, view, migration_source_of(&entry->owner), to, reason))
+        return;
+    if (can_receive(view, to) &&
         (!manager->fits || manager->fits(manager->opaque, view, entry, to)))
         begin_migration(manager, view, entry, to, id, 0, changes);
+    else if (entry->machine.migrate_reason[0])
+        manager_withdraw_request(view, entry, changes);
 }
 
 static void begin_requested_migrations(struct manager *manager, struct record_view *view,
@@ -716,7 +768,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
     free(manager->unsettled);
     manager->unsettled =
         manager->select ? manager->select(manager->opaque) : machines_unsettled(view);
-    if (migration_queue_read(&manager->queue, view, manager->unsettled))
+    if (migration_queue_read(&manager->queue, view, manager->unsettled) ||
+        !manager_sort_unsettled(manager))
         return; // out of memory: try again in the next step
     if (view->settings.held) {
         if (old_leases_are_over(manager, view, now) && restored_is_complete(view))

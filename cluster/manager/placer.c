@@ -7,6 +7,7 @@
 #include "base/json_fields.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/worker/cluster_copy.h"
 
@@ -275,6 +276,26 @@ static placement_names placer_list_avoided(const struct owner_record *owner,
     return placer_names_split(names);
 }
 
+static struct placement_traits placer_traits_of(const struct record_view *view,
+                                                const struct machine_entry *entry,
+                                                const struct constraints *constraints)
+{
+    struct machine_record restarted = entry->machine;
+    machine_record_advance(&restarted);
+    return (struct placement_traits){
+        .should_run = restarted.desired == DESIRED_RUNNING && !entry->tombstone.mod &&
+                      !owner_is_transferred(&entry->owner),
+        .runs = machine_may_migrate_live(view, entry) && !restarted.migrate_to[0],
+        .no_ha = restarted.no_ha,
+        .may_balance = !json_is_false(json_object_get(constraints->placement, "balance")),
+        .priority = constraints_priority(restarted.placement),
+        .balanced_ms = restarted.balanced_ms,
+        .restart_cpus = restarted.cpus,
+        .restart_memory = restarted.memory,
+        .restart_processor = placer_processor_of(constraints, false, NULL),
+    };
+}
+
 // Returns -EINVAL for a machine that placement rejects.
 static int placer_add_machine(struct placement *placement, const struct record_view *view,
                               const struct machine_entry *entry, uint64_t version)
@@ -306,8 +327,13 @@ static int placer_add_machine(struct placement *placement, const struct record_v
                         : NULL;
     struct placement_space copies[COPIES_LIMIT];
     struct placer_names avoided;
+    char name[RECORD_NAME_SIZE];
+    record_name_of(wanted.tenant, wanted.name, name);
     struct placement_machine machine = {
         .id = entry->uuid,
+        .name = name,
+        .requested_to = migration_is_waiting(view, entry) ? wanted.migrate_to : NULL,
+        .traits = placer_traits_of(view, entry, &constraints),
         .host = placed   ? owner->host
                 : leaves ? own_disks_holder(owner)
                          : NULL,

@@ -58,7 +58,7 @@ static bool is_of_records(struct store_bytes key, enum store_span span, struct s
 static bool may_write(const struct tls_subject *who, const struct store_op *op)
 {
     static const enum record_kind own[] = {RECORD_HOST, RECORD_HOST_STATUS, RECORD_RENEWAL,
-                                           RECORD_HOST_COPY};
+                                           RECORD_HOST_COPY, RECORD_LOAD};
     struct record_key key;
     if (op->kind == STORE_DELETE && op->span != STORE_ONE)
         return false;

@@ -227,6 +227,7 @@ uint32_t watch_filter_write_state(struct watch_filter *filter, const struct mvcc
     filter->failed |= !filter_index_update(index, mvcc);
     filter_write_record(&out, RECORD_SETTINGS, "");
     filter_write_record(&out, RECORD_MANAGER, "");
+    filter_write_record(&out, RECORD_OVERLOAD, "");
     filter_add_host(&out, filter->host);
     json_object_foreach (filter->machines, name, value)
         filter_write_machine(&out, name);
@@ -247,6 +248,7 @@ static bool filter_has(const struct watch_filter *filter, const struct record_ke
     switch (key->kind) {
     case RECORD_SETTINGS:
     case RECORD_MANAGER:
+    case RECORD_OVERLOAD:
     case RECORD_TENANT:
     case RECORD_NETWORK:
         return true;
@@ -310,7 +312,7 @@ static bool event_is_for_all(const struct mvcc *mvcc, const struct mvcc_event *e
     if (key->kind == RECORD_HOST || key->kind == RECORD_HOST_STATUS)
         return !filter_is_client_host(&at_event, key->name);
     return key->kind == RECORD_SETTINGS || key->kind == RECORD_TENANT ||
-           key->kind == RECORD_NETWORK;
+           key->kind == RECORD_NETWORK || key->kind == RECORD_OVERLOAD;
 }
 
 static bool changed_names_take(struct changed_names *changed, const struct mvcc *mvcc,

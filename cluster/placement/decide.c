@@ -287,8 +287,8 @@ static enum placement_reason check_rules(const struct known_host *h, const struc
 }
 
 // The cheap checks come first. *lacking is set to the missing word, for the explanation.
-static enum placement_reason filter(const struct known_host *h, const struct question *q,
-                                    word *lacking)
+static enum placement_reason decide_check_host(const struct known_host *h, const struct question *q,
+                                               word *lacking)
 {
     const struct known_machine *m = q->machine;
     *lacking = 0;
@@ -307,8 +307,13 @@ static enum placement_reason filter(const struct known_host *h, const struct que
     enum placement_reason reason = decide_check_disks(h, m, lacking);
     if (reason == PLACEMENT_FITS)
         reason = decide_check_cpu(h, m);
-    if (reason == PLACEMENT_FITS)
-        reason = decide_check_capacity(h, q);
+    return reason == PLACEMENT_FITS ? decide_check_capacity(h, q) : reason;
+}
+
+static enum placement_reason filter(const struct known_host *h, const struct question *q,
+                                    word *lacking)
+{
+    const enum placement_reason reason = decide_check_host(h, q, lacking);
     return reason == PLACEMENT_FITS ? check_rules(h, q) : reason;
 }
 
@@ -380,13 +385,15 @@ static void decide_choose(struct placement *p, const struct question *q,
     enum doubt least = DOUBT_NONE;
     d->hosts = p->host_count;
     for (unsigned i = 0; i < p->host_count; i++) {
-        const struct known_host *h = p->hosts[i];
+        struct known_host *h = p->hosts[i];
         enum placement_reason reason = h == except ? PLACEMENT_OTHER_HOST : filter(h, q, &lacking);
         d->rejected[reason]++;
+        h->fits = false;
         if (reason != PLACEMENT_FITS)
             continue;
         int64_t score = add_up(p, h, q->machine, &parts);
         const enum doubt doubt = decide_doubt(h, q->machine);
+        h->fits = doubt == DOUBT_NONE;
         // Among equal hosts the first name wins.
         if (d->host && (doubt == least ? score <= d->score : doubt > least))
             continue;
@@ -407,6 +414,16 @@ int placement_decide(struct placement *p, const char *id, struct placement_decis
     decide_prepare(p, m, &q);
     decide_choose(p, &q, m->at, decision);
     return 0;
+}
+
+bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count)
+{
+    const struct question q = {.machine = m};
+    word lacking;
+    for (unsigned i = 0; count && count <= p->host_count - i; i++)
+        count -= decide_check_host(p->hosts[i], &q, &lacking) == PLACEMENT_FITS &&
+                 decide_doubt(p->hosts[i], m) < DOUBT_POOL;
+    return !count;
 }
 
 // ---- explanations ----

@@ -171,13 +171,31 @@ struct known_machine *placement_find_machine(const struct placement *p, const ch
     return found ? p->machines[at] : NULL;
 }
 
-static struct known_host *placement_find_host(const struct placement *p, word name)
+struct known_host *placement_find_host_named(const struct placement *p, const char *name)
 {
     bool found;
-    if (!name)
-        return NULL;
-    unsigned at = placement_search((void *const *)p->hosts, p->host_count, p->texts[name], &found);
+    unsigned at = placement_search((void *const *)p->hosts, p->host_count, name, &found);
     return found ? p->hosts[at] : NULL;
+}
+
+static struct known_host *placement_find_host(const struct placement *p, word name)
+{
+    return name ? placement_find_host_named(p, p->texts[name]) : NULL;
+}
+
+unsigned placement_host_index(const struct placement *p, const struct known_host *h)
+{
+    bool found;
+    return placement_search((void *const *)p->hosts, p->host_count, h->name, &found);
+}
+
+int placement_compare_starts(const struct placement_start *a, const struct placement_start *b)
+{
+    if (a->priority != b->priority)
+        return a->priority > b->priority ? -1 : 1;
+    if (a->memory != b->memory)
+        return a->memory > b->memory ? -1 : 1;
+    return strcmp(a->id, b->id);
 }
 
 // ---- shares of hosts ----
@@ -226,6 +244,31 @@ static void placement_settle(struct placement *p, struct known_machine *m)
     m->at = placement_find_host(p, m->host);
     m->to = m->migrating_to == m->host ? NULL : placement_find_host(p, m->migrating_to);
     charge_hosts(p, m, true);
+}
+
+struct known_host *placement_destination(const struct placement *p, const struct known_machine *m)
+{
+    struct known_host *requested = placement_find_host(p, m->requested_to);
+    if (m->to || !requested)
+        return m->to;
+    return requested != m->at && requested->healthy && !requested->draining ? requested : NULL;
+}
+
+void placement_move(struct placement *p, struct known_machine *m, struct known_host *host)
+{
+    // A machine with rules stays in the list of influential machines, wherever it is.
+    const bool keeps_list = p->knows_influential && !m->to;
+    m->host = host ? host->word : 0;
+    m->migrating_to = 0;
+    placement_settle(p, m);
+    p->knows_influential = keeps_list;
+}
+
+void placement_migrate(struct placement *p, struct known_machine *m, struct known_host *host)
+{
+    placement_move(p, m, host);
+    if (m->disks_on)
+        m->disks_on = host->word;
 }
 
 // ---- hosts ----
@@ -372,6 +415,9 @@ static struct known_machine *make_machine(struct placement *p,
     m->host = intern(p, machine->host, rc);
     m->migrating_to = intern(p, machine->migrating_to, rc);
     m->only_on = intern(p, machine->only_on, rc);
+    m->name = machine->name ? intern(p, machine->name, rc) : m->word;
+    m->requested_to = intern(p, machine->requested_to, rc);
+    m->traits = machine->traits;
     m->disks_on = intern(p, machine->disks_on, rc);
     m->version = machine->version;
     m->cpus = machine->cpus;
@@ -483,6 +529,87 @@ struct placement *placement_create(const struct placement_policy *policy)
         return NULL;
     }
     return p;
+}
+
+// Returns a copy of `size` bytes, or NULL if there are none. Sets *failed if out of memory.
+static void *placement_duplicate(const void *from, size_t size, bool *failed)
+{
+    void *copy = size ? malloc(size) : NULL;
+    *failed |= size && !copy;
+    return copy ? memcpy(copy, from, size) : NULL;
+}
+
+static void placement_own_words(struct words *words, bool *failed)
+{
+    words->list = placement_duplicate(words->list, words->count * sizeof(*words->list), failed);
+}
+
+static void placement_own_spaces(struct spaces *spaces, bool *failed)
+{
+    spaces->list = placement_duplicate(spaces->list, spaces->count * sizeof(*spaces->list), failed);
+}
+
+static void placement_copy_host(struct placement *p, const struct known_host *from, bool *failed)
+{
+    struct known_host *h = placement_duplicate(from, sizeof(*h), failed);
+    if (!h)
+        return;
+    struct words *lists[] = {&h->labels, &h->pools, &h->failed_pools, &h->nets};
+    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
+        placement_own_words(lists[i], failed);
+    placement_own_spaces(&h->space, failed);
+    h->name = p->texts[h->word];
+    p->hosts[p->host_count++] = h;
+}
+
+static void placement_copy_machine(struct placement *p, const struct known_machine *from,
+                                   bool *failed)
+{
+    struct known_machine *m = placement_duplicate(from, sizeof(*m), failed);
+    if (!m)
+        return;
+    struct words *lists[] = {&m->labels, &m->host_labels, &m->pools,
+                             &m->nets,   &m->near,        &m->avoided};
+    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
+        placement_own_words(lists[i], failed);
+    placement_own_spaces(&m->copies, failed);
+    m->id = p->texts[m->word];
+    m->at = m->at ? placement_find_host(p, m->host) : NULL;
+    m->to = m->to ? placement_find_host(p, m->migrating_to) : NULL;
+    m->left = NULL;
+    p->machines[p->machine_count++] = m;
+}
+
+struct placement *placement_copy(const struct placement *from)
+{
+    struct placement *p = calloc(1, sizeof(*p));
+    if (!p)
+        return NULL;
+    *p = (struct placement){
+        .policy = from->policy,
+        .hosts = calloc(from->host_count + 1, sizeof(void *)),
+        .host_capacity = from->host_count + 1,
+        .machines = calloc(from->machine_count + 1, sizeof(void *)),
+        .machine_capacity = from->machine_count + 1,
+        .texts = calloc(from->word_capacity, sizeof(*p->texts)),
+        .word_count = 1,
+        .word_capacity = from->word_capacity,
+        .table_size = from->table_size,
+    };
+    bool failed = !p->hosts || !p->machines || !p->texts;
+    p->table = placement_duplicate(from->table, from->table_size * sizeof(*p->table), &failed);
+    for (; !failed && p->word_count < from->word_count; p->word_count++) {
+        const char *text = from->texts[p->word_count];
+        p->texts[p->word_count] = placement_duplicate(text, strlen(text) + 1, &failed);
+    }
+    for (unsigned i = 0; !failed && i < from->host_count; i++)
+        placement_copy_host(p, from->hosts[i], &failed);
+    for (unsigned i = 0; !failed && i < from->machine_count; i++)
+        placement_copy_machine(p, from->machines[i], &failed);
+    if (!failed)
+        return p;
+    placement_destroy(p);
+    return NULL;
 }
 
 void placement_destroy(struct placement *p)

@@ -41,7 +41,7 @@ struct placement_host {
     const char *name;
     bool healthy;        // it can start machines
     bool is_last_resort; // it is only chosen if no other host fits
-    bool draining; // machines leave it, and none starts there
+    bool draining;       // machines leave it, and none starts there
     uint32_t cpus;
     uint64_t memory;
     uint32_t cpu_ratio, memory_ratio; // overcommit in thousandths; 0: the policy's
@@ -69,10 +69,26 @@ struct placement_rule {
     uint32_t weight; // of a rule that isn't strict; 0 counts as 1
 };
 
+// What only room.h and balance.h need to know about a machine.
+struct placement_traits {
+    bool should_run;      // its desired state
+    bool runs;            // and could begin a live migration now
+    bool no_ha;           // it doesn't start elsewhere by itself
+    bool may_balance;     // balancing may migrate it
+    int32_t priority;     // see placement_compare_starts()
+    uint64_t balanced_ms; // when balancing last tried to migrate it; 0: never
+    // What it needs when it boots again.
+    uint32_t restart_cpus;
+    uint64_t restart_memory;
+    struct placement_processor restart_processor;
+};
+
 struct placement_machine {
     const char *id;           // its UUID
+    const char *name;         // for messages; NULL: the ID
     const char *host;         // where it runs or starts; NULL: nowhere
     const char *migrating_to; // the target of a migration, which has a reservation too; or NULL
+    const char *requested_to; // the target of a migration that hasn't begun; or NULL
     const char *only_on;      // the only host that may run it; NULL: any
     uint32_t cpus;            // vCPUs
     uint64_t memory;
@@ -87,7 +103,8 @@ struct placement_machine {
     unsigned copy_count;
     const struct placement_rule *rules;
     unsigned rule_count; // up to PLACEMENT_RULES_LIMIT
-    uint64_t version;    // for the caller: see placement_machine_at()
+    struct placement_traits traits;
+    uint64_t version; // for the caller: see placement_machine_at()
 };
 
 struct placement_policy {
@@ -100,6 +117,8 @@ struct placement;
 // Returns NULL if out of memory.
 struct placement *placement_create(const struct placement_policy *policy);
 void placement_destroy(struct placement *placement);
+// Returns an independent copy, or NULL if out of memory. That is much faster than building one.
+struct placement *placement_copy(const struct placement *placement);
 // These add a host or machine, or replace the one with that name or ID. They return 0, -EINVAL or
 // -ENOMEM, and change nothing on an error. A machine's host needn't be known yet.
 int placement_set_host(struct placement *placement, const struct placement_host *host);
@@ -114,6 +133,17 @@ int placement_set_machine_host(struct placement *placement, const char *id, cons
 const char *placement_host_at(const struct placement *placement, unsigned index, uint64_t *version);
 const char *placement_machine_at(const struct placement *placement, unsigned index,
                                  uint64_t *version);
+
+// A machine that waits for a host.
+struct placement_start {
+    int32_t priority;
+    uint64_t memory;
+    const char *id;
+};
+
+// Orders machines for their starts, as qsort() does: higher priorities first, and then larger
+// machines, because small ones still fit into the gaps.
+int placement_compare_starts(const struct placement_start *a, const struct placement_start *b);
 
 enum placement_reason {
     PLACEMENT_FITS,
@@ -135,7 +165,7 @@ enum placement_reason {
 };
 
 struct placement_decision {
-    const char *host; // NULL: none fits; valid until the placement changes
+    const char *host;    // NULL: none fits; valid until the placement changes
     bool is_last_resort; // the machine may well fail on `host`, but no other host fits
     int64_t score;
     unsigned hosts, rejected[PLACEMENT_REASONS]; // number of hosts for each reason

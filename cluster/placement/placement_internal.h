@@ -4,7 +4,7 @@
 // numbers, so a decision only compares numbers. The table is a hash table.
 #pragma once
 
-#include "cluster/placement/placement.h"
+#include "cluster/placement/room.h"
 
 typedef uint32_t word; // 0: none
 
@@ -43,10 +43,12 @@ struct known_host {
     struct placement_processor processor;
     struct words labels, pools, failed_pools, nets;
     struct spaces space;
+    struct known_machine *first_machine; // only while losses are played
     // For the present decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
     word away;           // the machine or host that excludes this host through a strict rule
     int64_t rule_score;
+    bool fits; // after placement_decide(): and not only as the last resort
 };
 
 struct known_machine {
@@ -63,7 +65,10 @@ struct known_machine {
     struct spaces copies;
     struct known_rule rules[PLACEMENT_RULES_LIMIT];
     unsigned rule_count;
-    struct known_machine *next_influential;
+    word name, requested_to;
+    struct placement_traits traits;
+    struct known_host *left; // the source of a migration that room_anticipate() has completed
+    struct known_machine *next_influential, *next_on_host;
 };
 
 struct placement {
@@ -91,3 +96,26 @@ const struct known_machine *placement_influential(struct placement *p);
 const char *placement_word_text(const struct placement *p, word w);
 bool words_have(const struct words *words, word w);
 struct known_space *spaces_find(const struct spaces *spaces, word pool); // NULL: none
+struct known_host *placement_find_host_named(const struct placement *p, const char *name);
+unsigned placement_host_index(const struct placement *p, const struct known_host *h);
+// Returns the target of the machine's migration if that is under way or requested, else NULL.
+struct known_host *placement_destination(const struct placement *p, const struct known_machine *m);
+// Puts the machine on a host, or on none, and ends its migration.
+void placement_move(struct placement *p, struct known_machine *m, struct known_host *host);
+// The same, and its local disks follow.
+void placement_migrate(struct placement *p, struct known_machine *m, struct known_host *host);
+
+// Whether at least `count` hosts pass all filters but the rules, and have the machine's pools in
+// working order. The machine has no host, and no disks to copy.
+bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count);
+
+// Like room_play_losses(), for these hosts.
+int room_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
+                        void (*visit)(void *opaque, const struct room_loss *loss), void *opaque);
+// Sums up the machines that losses would leave without a place, although they aren't bound.
+struct room_tally {
+    unsigned unplaced;
+    bool lacks_capacity;
+    char example[ROOM_REASON_SIZE];
+};
+void room_tally_loss(void *tally, const struct room_loss *loss);

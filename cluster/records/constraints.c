@@ -53,12 +53,27 @@ static int read_rule(const json_t *object, struct placement_rule *rule, struct e
 
 // ---- checking what a client has sent ----
 
+static bool constraints_is_priority(const json_t *value)
+{
+    return json_is_integer(value) && json_integer_value(value) >= -PRIORITY_LIMIT &&
+           json_integer_value(value) <= PRIORITY_LIMIT;
+}
+
 static int constraints_check_keys(const json_t *placement, struct error *err)
 {
     static const char *const known[] = {"labels", "host_labels", "pools", "nets", "rules"};
     const char *key;
     json_t *value;
     json_object_foreach ((json_t *)placement, key, value) {
+        const bool is_priority = strcmp(key, "priority") == 0;
+        const bool is_balance = strcmp(key, "balance") == 0;
+        if (is_priority && !constraints_is_priority(value))
+            return error_set(err, EINVAL, "\"priority\" must be a whole number from %d to %d",
+                             -PRIORITY_LIMIT, PRIORITY_LIMIT);
+        if (is_balance && !json_is_boolean(value))
+            return error_set(err, EINVAL, "\"balance\" must be true or false");
+        if (is_priority || is_balance)
+            continue;
         bool found = false;
         for (size_t i = 0; i < sizeof(known) / sizeof(known[0]); i++)
             found = found || strcmp(key, known[i]) == 0;
@@ -120,6 +135,14 @@ int constraints_check(const json_t *placement, const struct machine_config *conf
 }
 
 // ---- reading ----
+
+int32_t constraints_priority(const char *placement)
+{
+    json_auto_t *object =
+        placement && strstr(placement, "\"priority\"") ? json_loads(placement, 0, NULL) : NULL;
+    const json_t *priority = json_object_get(object, "priority");
+    return constraints_is_priority(priority) ? (int32_t)json_integer_value(priority) : 0;
+}
 
 static void add_pool_of(struct constraints *constraints, const char *path)
 {

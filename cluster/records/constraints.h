@@ -5,6 +5,8 @@
 //   host_labels, pools, nets   what the host must have
 //   rules         list of {"with" or "away": "machine:NAME|label:L|host:H|host-label:L",
 //                 "strict": true, "weight": 1}
+//   priority      machines with a higher one are placed and started first; default: 0
+//   balance       false: balancing never migrates the machine
 #pragma once
 
 #include "cluster/placement/placement.h"
@@ -12,9 +14,15 @@
 #include "vmm/config/cluster_description.h"
 #include "vmm/cpu/cpu_model.h"
 
+enum { PRIORITY_LIMIT = 1000 }; // and as far below 0
+
 // Validates the constraints that a client has sent. `placement` and `config` may be NULL.
 int constraints_check(const json_t *placement, const struct machine_config *config,
                       struct error *err);
+
+// Returns the priority in the text of a machine's `placement`, which may be NULL. That is quick if
+// it has none.
+int32_t constraints_priority(const char *placement);
 
 // Parsed constraints, as input for placement. The struct owns everything in it.
 struct constraints {

@@ -36,16 +36,22 @@ bool migration_takes_a_slot(const struct machine_entry *entry)
            !owner_is_arriving(&entry->owner);
 }
 
-bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry)
+bool machine_may_migrate_live(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     return entry->machine.mod && entry->owner.mod && !entry->tombstone.mod &&
-           machine->migrate_to[0] && machine->desired == DESIRED_RUNNING &&
-           owner->stage == OWNER_STARTED && !owner->offline && !host_is_cluster(owner->host) &&
+           machine->desired == DESIRED_RUNNING && owner->stage == OWNER_STARTED &&
+           !owner->offline && !host_is_cluster(owner->host) &&
            (owner->migration.stage == MIGRATION_NONE ||
             owner->migration.stage == MIGRATION_ABORTED) &&
-           strcmp(machine->migrate_to, owner->host) != 0 && !record_view_owner_is_over(view, owner);
+           !record_view_owner_is_over(view, owner);
+}
+
+bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry)
+{
+    const char *to = entry->machine.migrate_to;
+    return to[0] && strcmp(to, entry->owner.host) != 0 && machine_may_migrate_live(view, entry);
 }
 
 const char *migration_source_of(const struct owner_record *owner)

@@ -14,6 +14,7 @@ static const char *const policies[] = {"always", "on-failure", "never", NULL};
 static const char *const operation_states[] = {"running", "done", "failed", "cancelled", NULL};
 static const char *const image_copy_states[] = {"preparing", "receiving", "complete", NULL};
 static const char *const brakes[] = {"none", "outage", "many", "majority", NULL};
+static const char *const balance_modes[] = {"propose", "auto", "off", NULL};
 static const char *const failsafe_modes[] = {"never", "on", "off", NULL};
 
 const char *owner_stage_name(enum owner_stage stage)
@@ -70,6 +71,19 @@ static int record_find_choice(const char *const *names, const char *text)
     return -EINVAL;
 }
 
+const char *balance_mode_name(enum balance_mode mode)
+{
+    return balance_modes[mode];
+}
+
+int balance_mode_parse(const char *text, enum balance_mode *mode)
+{
+    int found = record_find_choice(balance_modes, text);
+    if (found >= 0)
+        *mode = (enum balance_mode)found;
+    return found < 0 ? found : 0;
+}
+
 int cluster_restart_parse(const char *text, enum cluster_restart *policy)
 {
     int found = record_find_choice(policies, text);
@@ -119,6 +133,10 @@ static const struct field settings_fields[] = {
     FIELD("unasked", settings_record, unasked, FIELD_TEXT, true),
     {"failsafe", FIELD_NAME, offsetof(struct settings_record, failsafe), sizeof(enum failsafe_mode),
      .optional = true, .names = failsafe_modes},
+    FIELD("keep_room", settings_record, keep_room, FIELD_BOOL, true),
+    {"balance", FIELD_NAME, offsetof(struct settings_record, balance), sizeof(enum balance_mode),
+     .optional = true, .names = balance_modes},
+    FIELD("balance_after_ns", settings_record, balance_after_ns, FIELD_NUMBER, true),
     {0},
 };
 
@@ -199,6 +217,16 @@ static const struct field renewal_fields[] = {
     {0},
 };
 
+static const struct field load_fields[] = {
+    FIELD("time_ms", load_record, time_ms, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field overload_fields[] = {
+    FIELD("time_ms", overload_record, time_ms, FIELD_NUMBER, true),
+    {0},
+};
+
 static const struct field machine_fields[] = {
     FIELD("name", machine_record, name, FIELD_TEXT, false),
     FIELD("tenant", machine_record, tenant, FIELD_TEXT, true),
@@ -215,6 +243,8 @@ static const struct field machine_fields[] = {
     FIELD("move_bandwidth", machine_record, migrate_with.bandwidth, FIELD_NUMBER, true),
     FIELD("move_cpu_kept", machine_record, migrate_with.cpu_kept, FIELD_SMALL, true),
     FIELD("move_no_snapshots", machine_record, migrate_with.no_snapshots, FIELD_BOOL, true),
+    FIELD("move_reason", machine_record, migrate_reason, FIELD_TEXT, true),
+    FIELD("balanced_ms", machine_record, balanced_ms, FIELD_NUMBER, true),
     FIELD("cancel", machine_record, cancel_migration, FIELD_TEXT, true),
     FIELD("restore", machine_record, restore, FIELD_TEXT, true),
     FIELD("restore_force", machine_record, restore_force, FIELD_BOOL, true),
@@ -474,6 +504,9 @@ static const struct field *const kind_fields[RECORD_KINDS] = {
     [RECORD_REPOSITORY] = repository_fields,
     [RECORD_SCHEDULE] = schedule_fields,
     [RECORD_BACKUP] = backup_fields,
+    [RECORD_LOAD] = load_fields,
+    [RECORD_OVERLOAD] = overload_fields,
+    [RECORD_ADMISSION] = no_fields,
 };
 
 // Reads an enum field. All these enums have the size of an int.
@@ -603,6 +636,7 @@ static const struct owned {
     {RECORD_MACHINE, "next", offsetof(union record_value, machine.next)},
     {RECORD_MACHINE, "origins", offsetof(union record_value, machine.path_policy)},
     {RECORD_MACHINE, "addresses", offsetof(union record_value, machine.addresses)},
+    {RECORD_LOAD, "report", offsetof(union record_value, load.report)},
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
     {RECORD_IMAGE_JOB, "version", offsetof(union record_value, image_job.version)},

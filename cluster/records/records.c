@@ -21,7 +21,8 @@ static const char *const kind_prefixes[RECORD_KINDS] = {
     [RECORD_IMAGE_COPY] = "ferry/holders/", [RECORD_IMAGE_JOB] = "ferry/orders/",
     [RECORD_NETWORK] = "ferry/networks/",   [RECORD_ADDRESSING] = "ferry/addressing",
     [RECORD_REPOSITORY] = "ferry/repos/",   [RECORD_SCHEDULE] = "ferry/schedules/",
-    [RECORD_BACKUP] = "ferry/backups/",
+    [RECORD_BACKUP] = "ferry/backups/",     [RECORD_LOAD] = "ferry/loads/",
+    [RECORD_OVERLOAD] = "ferry/overload",   [RECORD_ADMISSION] = "ferry/admission",
 };
 
 // ---- keys ----

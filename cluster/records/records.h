@@ -62,6 +62,9 @@ enum record_kind {
     RECORD_REPOSITORY,  // by ID: a place for backups (backup_records.h)
     RECORD_SCHEDULE,    // by repository and machine: when to make backups
     RECORD_BACKUP,      // by subject: its last good backup, and its last job
+    RECORD_LOAD,        // by host name: its load, while guests suffer anywhere (loads.h)
+    RECORD_OVERLOAD,    // a single record: when guests last suffered
+    RECORD_ADMISSION,   // a single record, rewritten by each start that is checked for room
     RECORD_KINDS
 };
 
@@ -80,6 +83,9 @@ enum { FAILSAFE_ASK_MS = 500 }; // minimum interval between confirmation request
 // NEVER is for clusters of versions without a heartbeat, and becomes ON after their upgrade.
 enum failsafe_mode { FAILSAFE_NEVER, FAILSAFE_ON, FAILSAFE_OFF };
 
+// What the cluster does if guests suffer from their host's load (cluster/placement/balance.h).
+enum balance_mode { BALANCE_PROPOSE, BALANCE_AUTO, BALANCE_OFF };
+
 struct settings_record {
     uint64_t mod;
     char cluster[UUID_TEXT_SIZE];
@@ -97,6 +103,9 @@ struct settings_record {
     // The lease times that apply after the second step of a change
     // (cluster/manager/lease_upkeep.h), or 0.
     uint64_t next_lease_ns, next_deadline_ns, next_renew_ns;
+    bool keep_room; // new starts may not use up the room for a failure (cluster/placement/room.h)
+    enum balance_mode balance;
+    uint64_t balance_after_ns; // see loads_patience_ms(); 0: the default
 };
 
 // The epochs of a generation are larger than those of all earlier generations.
@@ -226,6 +235,18 @@ struct renewal_record {
     bool confirms; // the host may have confirmed another host during the last lease
 };
 
+// Times are on the common clock.
+struct load_record {
+    uint64_t mod;
+    uint64_t time_ms;
+    char *report; // see loads_encode(); owned, may be NULL
+};
+
+struct overload_record {
+    uint64_t mod;
+    uint64_t time_ms;
+};
+
 enum desired_state { DESIRED_STOPPED, DESIRED_RUNNING };
 enum cluster_restart { CLUSTER_RESTART_ALWAYS, CLUSTER_RESTART_ON_FAILURE, CLUSTER_RESTART_NEVER };
 
@@ -253,6 +274,8 @@ struct machine_record {
     char migrate_to[NAME_LIMIT + 1];       // target of a requested migration, or ""
     uint64_t migrate_revision;             // revision of that request, which orders the queue
     struct migration_options migrate_with; // options of that request; drains ignore them
+    char migrate_reason[RECORD_TEXT_SIZE]; // why balancing has made that request; "": it hasn't
+    uint64_t balanced_ms;                  // when balancing made its last request, or 0
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
     char *description;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement;   // constraints on its host (constraints.h); owned, may be NULL
@@ -606,6 +629,8 @@ union record_value {
     struct host_record host;
     struct host_status_record host_status;
     struct renewal_record renewal;
+    struct load_record load;
+    struct overload_record overload;
     struct machine_record machine;
     struct owner_record owner;
     struct state_record state;
@@ -703,6 +728,8 @@ const char *migration_stage_name(enum migration_stage stage);
 const char *desired_state_name(enum desired_state state);
 const char *cluster_restart_name(enum cluster_restart policy);
 const char *operation_state_name(enum operation_state state);
+const char *balance_mode_name(enum balance_mode mode);
+int balance_mode_parse(const char *text, enum balance_mode *mode);
 int cluster_restart_parse(const char *text, enum cluster_restart *policy);
 
 // Sets the stage and the reason together, so that no reader sees an earlier migration's reason.
@@ -714,7 +741,7 @@ void migration_describe_failure(const struct migration_record *migration, char *
 
 // A change is a transaction on records: it is carried out if all comparisons hold, or not at all. A
 // record that doesn't exist has the revision 0.
-enum { CHANGE_COMPARES = 10, CHANGE_PUTS = 10 };
+enum { CHANGE_COMPARES = 11, CHANGE_PUTS = 11 };
 
 struct change_compare {
     struct record_key key;

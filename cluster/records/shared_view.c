@@ -220,7 +220,7 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
     // Remember that the machine is gone. If out of memory, shared_view_knows() just returns false.
     if (gone && shared->is_filtered && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
-    if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER)
+    if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER && key.kind != RECORD_LOAD)
         shared->changed_at = kv->mod_revision;
     bool replaces = !gone && (key.kind == RECORD_MACHINE || key.kind == RECORD_OWNER ||
                               key.kind == RECORD_TOMBSTONE);

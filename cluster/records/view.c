@@ -19,7 +19,7 @@ void record_view_clear(struct record_view *view)
     for (size_t i = 0; i < view->tenant_count; i++)
         record_free(RECORD_TENANT, &view->tenants[i].tenant);
     view->machine_count = view->host_count = view->tenant_count = view->network_count = 0;
-    view->settings.mod = view->manager.mod = 0;
+    view->settings.mod = view->manager.mod = view->overload.mod = 0;
 }
 
 void record_view_free(struct record_view *view)
@@ -123,6 +123,8 @@ static struct slot find_slot(struct record_view *view, const struct record_key *
         return SLOT(view, settings);
     case RECORD_MANAGER:
         return SLOT(view, manager);
+    case RECORD_OVERLOAD:
+        return SLOT(view, overload);
     case RECORD_HOST:
         host = obtain_host(view, key->name);
         return SLOT(host, host);
@@ -229,6 +231,7 @@ int record_view_copy_hosts(struct record_view *to, const struct record_view *fro
     to->revision = from->revision;
     to->settings = from->settings;
     to->manager = from->manager;
+    to->overload = from->overload;
     for (size_t i = 0; i < from->host_count && !r; i++) {
         const struct host_entry *old = &from->hosts[i];
         struct host_entry *new = obtain_host(to, old->name);

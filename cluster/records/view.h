@@ -44,6 +44,7 @@ struct record_view {
     uint64_t time_ms;
     struct settings_record settings;
     struct manager_record manager;
+    struct overload_record overload;
     struct host_entry *hosts; // sorted by name
     size_t host_count, host_capacity;
     struct machine_entry *machines; // sorted by UUID

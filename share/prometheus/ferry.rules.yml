@@ -99,6 +99,25 @@ groups:
           summary: Machine {{ $labels.machine }} should run, but doesn't
           description: ferry vm explain {{ $labels.machine }} says for each host why not.
 
+      - alert: FerryNoRoom
+        expr: max by (host) (ferry_host_loss_unplaced_machines) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: There is no room for the failure of host {{ $labels.host }}
+          description: >-
+            {{ $value }} of its machines would stay down. ferry cluster status names them, and says why.
+
+      - alert: FerryHostOverloaded
+        expr: max by (host) (ferry_host_overloaded) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Guests on host {{ $labels.host }} wait for CPUs or memory
+          description: ferry cluster balance shows which machines could migrate, or why none can.
+
       - alert: FerryCertificateExpires
         expr: ferry_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels:

@@ -344,6 +344,12 @@ await check('a new host gets its command', async () => {
     await button('Done').click();
     same(await use('Change voters', 'Change', { beta: false }), 'ferry cluster voter remove beta');
 });
+await check('the cluster says who would stay down, and its plan is carried out', async () => {
+    await page.getByText('db: no host fits: 2 lack memory').waitFor();
+    await page.getByText('mail should migrate from alpha to beta').waitFor();
+    obstacles.push(...(await axeFinds(page, 'balancing', 'main')));
+    same(await use('Carry out', 'Migrate'), 'ferry cluster balance --apply');
+});
 await check('a backup arrives byte for byte', async () => {
     const [download] = await Promise.all([page.waitForEvent('download'), use('Back up', 'Download')]);
     same(readFileSync(await download.path(), 'latin1'), 'FERRYBAK\x01\xff');

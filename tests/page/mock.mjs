@@ -108,6 +108,10 @@ function hostNow(host) {
     return { ...host, machines: own.length, cpus_used: sum('cpus'), memory_used: sum('memory') };
 }
 
+const ROOM = [{ host: 'alpha', machines: 2, unplaced: 1, bound: 0, stranded: [{ name: 'db', bound: false, reason: 'no host fits: 2 lack memory' }] }, { host: 'beta', machines: 2, unplaced: 0, bound: 0, stranded: [] }];
+const SYMPTOM = "guests on host 'alpha' wait for a CPU 18 % of the time";
+const PLAN = { mode: 'propose', overloaded: [{ host: 'alpha', symptom: SYMPTOM, obstacle: '' }], moves: [{ name: 'mail', uuid: 'u', from: 'alpha', to: 'beta', disk_bytes: 0, reason: SYMPTOM }], refill_obstacle: '' };
+
 function clusterNow() {
     const alive = hosts.filter((host) => host.state !== 'dead').length;
     return {
@@ -125,6 +129,7 @@ function clusterNow() {
         machines_running: [...machines.values()].filter((machine) => machine.state === 'running').length,
         migrations: 0,
         migrations_waiting: 0,
+        room: process.env.LOST ? ROOM : ROOM.slice(1),
     };
 }
 
@@ -388,6 +393,7 @@ function answer(method, [first, name, what], body, search) {
     if (process.env.TENANT && ['cluster', 'hosts'].includes(first)) throw new Refusal(403, 'not-allowed', 'this is not for tenants');
     if (first === 'cluster' && name === 'join-tokens') return { token: '0123456789abcdef'.repeat(6), address: hosts[0].address };
     if (first === 'cluster' && name === 'backup') return { backup: Buffer.from('FERRYBAK\x01\xff', 'latin1').toString('base64') };
+    if (first === 'cluster' && name === 'balance') return PLAN;
     if (first === 'cluster') return clusterNow();
     if (first === 'hosts' && /disk/.test(what)) return ofDisks(what, body);
     if (first === 'hosts') return name ? ofHost(method, name, what, search) : { hosts: hosts.map(hostNow) };

@@ -58,6 +58,33 @@ tests:
                 A pool fails there, its disk is full, or a machine didn't start. ferry cluster hosts
                 shows the problem.
 
+  - name: room and CPUs are short for a moment, and later for good
+    interval: 1m
+    input_series:
+      - series: 'ferry_host_loss_unplaced_machines{host="h2", instance="a"}'
+        values: "2x5 0 2x20"
+      - series: 'ferry_host_overloaded{host="h2", instance="a"}'
+        values: "1x5 0 1x20"
+    alert_rule_test:
+      - alertname: FerryNoRoom
+        eval_time: 12m
+      - alertname: FerryHostOverloaded
+        eval_time: 18m
+      - alertname: FerryNoRoom
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warning, host: h2}
+            exp_annotations:
+              summary: There is no room for the failure of host h2
+              description: 2 of its machines would stay down. ferry cluster status names them, and says why.
+      - alertname: FerryHostOverloaded
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, host: h2}
+            exp_annotations:
+              summary: Guests on host h2 wait for CPUs or memory
+              description: ferry cluster balance shows which machines could migrate, or why none can.
+
   - name: a ferryd restarts, and later stays dead
     interval: 30s
     input_series:

@@ -36,6 +36,8 @@ static const union record_value samples[RECORD_KINDS] = {
                                             .declared_dead = true,
                                             .unreported = true}},
     [RECORD_RENEWAL] = {.renewal = {.incarnation = 5, .count = UINT32_MAX + UINT64_C(10)}},
+    [RECORD_LOAD] = {.load = {.time_ms = 5, .report = "{\"cpus\":4000}"}},
+    [RECORD_OVERLOAD] = {.overload = {.time_ms = 5}},
     [RECORD_MACHINE] = {.machine = {.name = "web",
                                     .tenant = "acme",
                                     .desired = DESIRED_RUNNING,
@@ -261,7 +263,8 @@ START_TEST(test_keys)
     char text[RECORD_KEY_SIZE];
     struct record_key key, back;
     for (int kind = 0; kind < RECORD_KINDS; kind++) {
-        bool one = kind == RECORD_SETTINGS || kind == RECORD_MANAGER || kind == RECORD_ADDRESSING;
+        bool one = kind == RECORD_SETTINGS || kind == RECORD_MANAGER || kind == RECORD_ADDRESSING ||
+                   kind == RECORD_OVERLOAD || kind == RECORD_ADMISSION;
         bool pair = kind == RECORD_IMAGE_COPY || kind == RECORD_IMAGE_JOB;
         key = record_key_of((enum record_kind)kind, one ? "" : pair ? "a/b" : "web-1");
         record_key_format(&key, text);

@@ -17,9 +17,7 @@ function owner(event) {
 }
 
 const TEXTS = {
-    desired : (event) => (event.migrate_to ? `should migrate to ${event.migrate_to}`
-                          : event.desired === 'running' ? 'should run'
-                                                        : 'should be stopped'),
+    desired: (event) => (event.migrate_to ? `should migrate to ${event.migrate_to}${event.reason ? `, because ${event.reason}` : ''}` : event.desired === 'running' ? 'should run' : 'should be stopped'),
     owner,
     state : (event) =>
         `${event.state}${event.host && event.state === 'running' ? ` on ${event.host}` : ''}${

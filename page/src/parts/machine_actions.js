@@ -38,7 +38,7 @@ export async function awaitOperation({ operation }) {
 // The same two steps as `ferry vm restart` makes.
 async function restartOne(machine) {
     await awaitOperation(await change(machine, 'stop'));
-    await change(machine, 'start');
+    await change(machine, 'start', { is_restart: true });
 }
 
 // ---- dialogs for a list of machines ----
@@ -189,6 +189,10 @@ export const balloon = (machine) => ({
 
 export const RESTARTS = { 'on-failure': 'starts again after a failure', always: 'always starts again', never: 'stays off' };
 
+const priorityOf = ({ placement }) => placement?.priority ?? 0;
+const isBalanced = ({ placement }) => placement?.balance !== false;
+const isPriority = (text) => !(/^-?\d+$/.test(text) && Math.abs(text) <= 1000) && 'From -1000 to 1000.';
+
 export const rules = (machine) => ({
     title: `Rules of ${machine.name}`,
     text: 'They are valid at once. A machine that runs stays where it is.',
@@ -197,9 +201,16 @@ export const rules = (machine) => ({
     fields: [
         { key: 'host', label: 'Runs on', initial: machine.only_host || '', options: [['', 'any host'], ...(hosts.value || []).map(({ name }) => [name, `only ${name}`])] },
         { key: 'restart', label: 'When it ends by itself', initial: machine.restart, options: Object.entries(RESTARTS) },
+        { key: 'priority', label: 'Priority', hint: 'After a failure, higher ones get a host first', initial: String(priorityOf(machine)), check: isPriority },
+        { key: 'balance', label: 'Balancing may migrate it', initial: isBalanced(machine) },
     ],
-    command: ({ host, restart: when }) => ferry('vm', 'set', fullName(machine), host ? ['--host', host] : '--any-host', '--restart', when),
-    run: (values) => change(machine, 'rules', values, 'PATCH'),
+    command: ({ host, restart: when, priority, balance }) =>
+        ferry(
+            ['vm', 'set', fullName(machine), host ? ['--host', host] : '--any-host', '--restart', when],
+            Number(priority) !== priorityOf(machine) && ['--priority', priority],
+            balance !== isBalanced(machine) && ['--balance', balance ? 'on' : 'off'],
+        ),
+    run: ({ priority, balance, ...values }) => change(machine, 'rules', { ...values, placement: { priority: Number(priority), balance } }, 'PATCH'),
 });
 
 // As on the command line, the operator types the name: a wrong click would let a machine run twice.

@@ -48,6 +48,7 @@ const TEXTS = {
     'network.check': 'Check the network',
     'cluster.init': 'Set up the cluster',
     'cluster.drain': 'Drain',
+    'cluster.balance': 'Balance the load',
     'cluster.undrain': 'Accept machines on',
     'cluster.remove': 'Remove the host',
     'cluster.declare_dead': 'Declare dead the host',

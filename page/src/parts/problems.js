@@ -1,12 +1,14 @@
 // What needs attention, the worst first.
-import { html } from '../html.js';
-import { many, withStop } from '../format.js';
+import { html, useEffect } from '../html.js';
+import { many, sentence, withStop } from '../format.js';
+import { refreshSoon } from '../live.js';
 import { to, toMachine } from '../router.js';
 import { fullName } from './names.js';
 import { Icon } from './ui.js';
 
 const SHOWN = 6; // of each kind
 export const ATTENTION = 'attention'; // beside the states in the list of machines
+const LOAD_MS = 60_000; // the load of hosts changes without events
 const SOON = 14 * 24 * 3600; // seconds: a certificate that expires within two weeks
 
 function ofStore(state) {
@@ -18,6 +20,10 @@ function ofStore(state) {
     else if (state.voters_alive < state.voters && !state.may_fail)
         list.push({ bad: true, text: `Only ${state.voters_alive} of ${state.voters} voters are up. If one more fails, the store stops.`, href: to('cluster') });
     for (const text of state.warnings || []) list.push({ bad: true, text, href: to('cluster') });
+    // A cluster that keeps room has a warning already.
+    const tight = state.settings?.keep_room ? [] : (state.room || []).filter(({ unplaced }) => unplaced);
+    if (tight.length) list.push({ text: `There is no room for the failure of ${tight.length > 1 ? many(tight.length, 'host') : tight[0].host}.`, href: to('cluster') });
+    for (const { symptom } of state.balance?.overloaded || []) list.push({ text: sentence(symptom), href: to('cluster') });
     if (state.settings?.held)
         list.push({ bad: true, text: 'The cluster was restored, and waits for hosts of the old one. No machine starts before they are back.', href: to('cluster') });
     return list;
@@ -70,6 +76,10 @@ const worstFirst = (list) => list.sort((a, b) => Boolean(b.bad) - Boolean(a.bad)
 const More = ({ list, words, href }) => list.length > SHOWN && html`<li class="more"><a href=${href}>${many(list.length - SHOWN, ...words)}</a></li>`;
 
 export function Problems({ state, hosts, machines, certificates }) {
+    useEffect(() => {
+        const timer = setInterval(() => document.hidden || refreshSoon(), LOAD_MS);
+        return () => clearInterval(timer);
+    }, []);
     const general = [...ofStore(state), ...ofHosts(hosts, certificates)];
     const single = worstFirst(ofMachines(machines));
     const shown = worstFirst([...general.slice(0, SHOWN), ...single.slice(0, SHOWN)]);

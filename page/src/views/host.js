@@ -8,6 +8,7 @@ import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Action, Bar, Card, Empty, Facts, Icon, Loading, Page } from '../parts/ui.js';
 import { Ask, ferry } from '../parts/ask.js';
+import { refill } from '../parts/balance.js';
 import { Busiest } from '../parts/busiest.js';
 import { limitOf } from '../parts/capacity.js';
 import { Disks } from '../parts/disks.js';
@@ -96,10 +97,8 @@ const declareDead = (host, items) => ({
 function HostActions({ host, items }) {
     if (!may('operator')) return null;
     return html`
-        ${
-        host.state === 'drained' &&
-        html`<${Action} class="main" run=${
-            () => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
+        ${host.state === 'drained' && html`<${Action} class="main" run=${() => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
+        ${host.state === 'alive' && !host.machines && html`<${Ask} dialog=${() => refill(host)}>Refill<//>`}
         ${host.state === 'alive' && html`<${Ask} dialog=${() => drain(host)}>Drain<//>`}
         ${
             ['dead', 'silent', 'unreported'].includes(host.state) &&

@@ -98,6 +98,7 @@ function About({ machine }) {
             ['When it ends', RESTARTS[machine.restart]],
             ['If its host is lost', machine.ha && (machine.state !== 'running' || machine.deadline !== false) ? 'starts elsewhere' : 'waits for an operator'],
             ['Restarts', machine.restarts || undefined],
+            ['Priority', machine.placement?.priority || undefined],
             ['Tenant', machine.tenant],
             ['UUID', html`<code>${machine.uuid}</code>`],
         ]}

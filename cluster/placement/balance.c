@@ -1,0 +1,559 @@
+#include "cluster/placement/balance.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/cleanup.h"
+#include "base/text/text_list.h"
+#include "cluster/placement/placement_internal.h"
+
+enum {
+    FULL_PERCENT = 92,      // of a large host's CPUs; the rest absorbs the changes of the load
+    SMALL_HOST_BONUS = 400, // a small host may be fuller, or no busy vCPU would ever fit
+    RELIEVED_PERCENT = 88,  // the goal for a source, so that it doesn't suffer again at once
+    RELIEVED_BONUS = 700,
+    NOISE = 150,                    // what the host's own services may use beyond its CPUs
+    LEAST_DEMAND = 100,             // moving a machine that wants less helps nobody
+    SPARE_MEMORY_PERCENT = 15,      // stays available on a target, and is the goal for a source
+    MOVES_PER_HOST = 4,             // in one plan; then the host is measured again
+    COPY_BYTES_PER_MS = 100 * 1000, // about 1 Gbit/s
+    LOSSES_PLAYED = 16,             // for each move, besides the loss of its target
+    ROOM_TRIES = 8,                 // moves for one host that may fail for lack of room
+    ROOM_CHECKS = 200,              // in one plan, which bounds its time
+};
+
+// Why a machine stays, from the first check to the last.
+enum balance_obstacle {
+    OBSTACLE_EXCLUDED,
+    OBSTACLE_RESTS,
+    OBSTACLE_RULES,
+    OBSTACLE_TARGETS,
+    OBSTACLE_DISKS,
+    OBSTACLE_ROOM,
+    OBSTACLES
+};
+
+// What the plan expects of a host.
+struct balance_host {
+    struct known_host *known;
+    const struct load_host *load; // NULL: unknown
+    int64_t demand, expected;     // now, and with the larger of now and usual for each machine
+    int64_t available;            // bytes of memory
+    bool is_changing;             // a machine is leaving, or has left since the report
+};
+
+struct balance_machine {
+    int64_t demand, expected;
+    bool has_moved; // in this plan
+};
+
+struct planner {
+    struct placement *p;
+    const struct balance_question *question;
+    struct balance_plan *plan;
+    struct balance_host *hosts;       // indexed like those of the placement
+    struct balance_machine *machines; // likewise
+    struct known_host *fullest[LOSSES_PLAYED];
+    unsigned fullest_count, room_checks;
+    // The moves that have failed for lack of room, for the present host.
+    struct {
+        unsigned machine;
+        const struct balance_host *to;
+    } refused[ROOM_TRIES];
+    unsigned refused_count;
+};
+
+// A possible move. Fewer `drawbacks` come first, then more `benefit`.
+struct balance_choice {
+    unsigned machine;
+    struct balance_host *to; // NULL: none
+    unsigned drawbacks;
+    int64_t benefit;
+};
+
+// ---- what is known ----
+
+static struct balance_host *balance_host_of(const struct planner *b, const struct known_host *h)
+{
+    return &b->hosts[placement_host_index(b->p, h)];
+}
+
+// Finds a machine in the reports. One that has just migrated is only in that of its former host.
+static const struct load_machine *balance_find_load(const struct planner *b,
+                                                    const struct known_machine *m)
+{
+    const struct load_host *own = balance_host_of(b, m->at)->load;
+    const struct load_machine *found = own ? load_find_machine(own, m->id) : NULL;
+    const struct load_host *former = m->left ? balance_host_of(b, m->left)->load : NULL;
+    return found || !former ? found : load_find_machine(former, m->id);
+}
+
+// A machine that no report lists may use all its vCPUs and memory.
+static void balance_read_machine(struct planner *b, unsigned index)
+{
+    const struct known_machine *m = b->p->machines[index];
+    struct balance_machine *machine = &b->machines[index];
+    struct balance_host *host = balance_host_of(b, m->at);
+    const struct load_machine *load = balance_find_load(b, m);
+    const bool is_new = !host->load || !load_find_machine(host->load, m->id);
+    machine->expected = load ? MAX(load->demand, load->usual) : (int64_t)m->cpus * 1000;
+    machine->demand = is_new ? 0 : load->demand;
+    machine->has_moved = m->left;
+    host->demand += machine->demand;
+    host->expected += machine->expected;
+    host->available -= is_new ? (int64_t)m->memory : 0;
+    if (m->left)
+        balance_host_of(b, m->left)->is_changing = true;
+}
+
+static void balance_note_fullest(struct planner *b, struct known_host *h)
+{
+    unsigned at = MIN(b->fullest_count, LOSSES_PLAYED - 1);
+    if (b->fullest_count == LOSSES_PLAYED && b->fullest[at]->memory_used >= h->memory_used)
+        return;
+    for (; at && b->fullest[at - 1]->memory_used < h->memory_used; at--)
+        b->fullest[at] = b->fullest[at - 1];
+    b->fullest[at] = h;
+    b->fullest_count = MIN(b->fullest_count + 1, LOSSES_PLAYED);
+}
+
+static void balance_read(struct planner *b)
+{
+    for (unsigned i = 0; i < b->p->host_count; i++) {
+        b->hosts[i].known = b->p->hosts[i];
+        balance_note_fullest(b, b->p->hosts[i]);
+    }
+    for (unsigned i = 0; i < b->question->report_count; i++) {
+        const struct balance_report *report = &b->question->reports[i];
+        const struct known_host *known = placement_find_host_named(b->p, report->host);
+        if (!known || !report->load.cpus)
+            continue;
+        struct balance_host *host = balance_host_of(b, known);
+        host->load = &report->load;
+        host->demand = host->expected = report->load.others;
+        host->available = (int64_t)report->load.memory_available;
+        for (unsigned k = 0; k < report->load.machine_count; k++) {
+            const struct known_machine *m =
+                placement_find_machine(b->p, report->load.machines[k].id);
+            host->is_changing |= m && m->at != known && report->load.machines[k].demand;
+        }
+    }
+    for (unsigned i = 0; i < b->p->machine_count; i++)
+        if (b->p->machines[i]->at)
+            balance_read_machine(b, i);
+}
+
+// The most demand with which a host's guests aren't expected to suffer.
+static int64_t balance_cpu_limit(const struct load_host *load)
+{
+    return MIN((int64_t)load->cpus + NOISE,
+               (int64_t)load->cpus * FULL_PERCENT / 100 + SMALL_HOST_BONUS);
+}
+
+static int64_t balance_spare_memory(const struct load_host *load)
+{
+    return (int64_t)(load->memory / 100 * SPARE_MEMORY_PERCENT);
+}
+
+static uint64_t balance_disk_bytes(const struct known_machine *m)
+{
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < m->copies.count; i++)
+        bytes += m->copies.list[i].bytes;
+    return bytes;
+}
+
+// ---- checks of a move ----
+
+// Whether a machine on the same host has a strict rule to be with this machine. Placement only
+// follows such a rule if it has the machine's name, and not if it has a label.
+static bool balance_is_needed_here(struct placement *p, const struct known_machine *m)
+{
+    for (const struct known_machine *other = placement_influential(p); other;
+         other = other->next_influential) {
+        for (unsigned i = 0; other != m && other->at == m->at && i < other->rule_count; i++) {
+            const struct known_rule *rule = &other->rules[i];
+            if (rule->strict && !rule->away && rule->scope == PLACEMENT_LABEL &&
+                words_have(&m->labels, rule->value))
+                return true;
+        }
+    }
+    return false;
+}
+
+// Whether the rules let the machine leave. Then `fits` and `rule_score` of each host are for it.
+static bool balance_ask_placement(struct placement *p, const struct known_machine *m)
+{
+    struct placement_decision decision;
+    return !balance_is_needed_here(p, m) && placement_decide(p, m->id, &decision) == 0 &&
+           decision.host;
+}
+
+static bool balance_can_carry(const struct balance_host *to, const struct known_machine *m,
+                              const struct balance_machine *machine)
+{
+    return to->load && !to->load->suffered_ms &&
+           to->expected + machine->expected <= balance_cpu_limit(to->load) &&
+           to->available - (int64_t)m->memory >= balance_spare_memory(to->load);
+}
+
+// Returns the number of machines that a failure would leave without a place, or -ENOMEM. In a large
+// cluster, only the hosts whose loss is most likely to matter are played.
+static int balance_count_unplaced(struct planner *b, struct known_host *target)
+{
+    struct room_tally tally = {0};
+    struct known_host *hosts[LOSSES_PLAYED + 1] = {target};
+    unsigned count = 1;
+    for (unsigned i = 0; i < b->fullest_count; i++)
+        if (b->fullest[i] != target)
+            hosts[count++] = b->fullest[i];
+    const int r = room_play_losses_of(b->p, hosts, count, room_tally_loss, &tally);
+    return r ? r : (int)tally.unplaced;
+}
+
+// Moves the machine in the placement, unless that takes room for a failure. Returns 1 if it has
+// moved, 0 if not, or -ENOMEM.
+static int balance_move_with_room(struct planner *b, struct known_machine *m, struct known_host *to)
+{
+    struct known_host *from = m->at;
+    b->room_checks++;
+    placement_migrate(b->p, m, to);
+    const int after = balance_count_unplaced(b, to);
+    if (after == 0)
+        return 1;
+    placement_migrate(b->p, m, from);
+    const int before = balance_count_unplaced(b, to);
+    if (after < 0 || before < 0)
+        return -ENOMEM;
+    if (after <= before)
+        placement_migrate(b->p, m, to);
+    return after <= before;
+}
+
+static bool balance_was_refused(const struct planner *b, unsigned machine,
+                                const struct balance_host *to)
+{
+    for (unsigned i = 0; i < b->refused_count; i++)
+        if (b->refused[i].machine == machine && b->refused[i].to == to)
+            return true;
+    return false;
+}
+
+static bool balance_may_go_on(const struct planner *b)
+{
+    return b->plan->move_count < BALANCE_MOVES_LIMIT && b->refused_count < ROOM_TRIES &&
+           b->room_checks < ROOM_CHECKS;
+}
+
+// Adds the move to the plan if it leaves room. Returns 1 if so, else 0 or -ENOMEM.
+static int balance_take(struct planner *b, const struct balance_choice *choice, const char *reason)
+{
+    struct known_machine *m = b->p->machines[choice->machine];
+    struct balance_machine *machine = &b->machines[choice->machine];
+    struct balance_host *from = balance_host_of(b, m->at), *to = choice->to;
+    int r = balance_move_with_room(b, m, to->known);
+    if (r <= 0) {
+        b->refused[b->refused_count].machine = choice->machine;
+        b->refused[b->refused_count++].to = to;
+        return r;
+    }
+    struct balance_move *move = &b->plan->moves[b->plan->move_count++];
+    *move = (struct balance_move){.id = m->id,
+                                  .name = placement_word_text(b->p, m->name),
+                                  .from = from->known->name,
+                                  .to = to->known->name,
+                                  .disk_bytes = balance_disk_bytes(m)};
+    snprintf(move->reason, sizeof(move->reason), "%s", reason);
+    machine->has_moved = true;
+    from->demand -= machine->demand;
+    from->expected -= machine->expected;
+    from->available += (int64_t)m->memory;
+    to->expected += machine->expected;
+    to->available -= (int64_t)m->memory;
+    return 1;
+}
+
+static void balance_keep_better(struct balance_choice *best, struct balance_choice choice)
+{
+    if (!best->to || choice.drawbacks < best->drawbacks ||
+        (choice.drawbacks == best->drawbacks && choice.benefit > best->benefit))
+        *best = choice;
+}
+
+// ---- hosts whose guests suffer ----
+
+static bool balance_is_overloaded(const struct planner *b, const struct balance_host *host)
+{
+    return host->load && host->known->healthy && !host->known->draining &&
+           host->load->suffered_ms >= b->question->patience_ms &&
+           (load_lacks_cpus(host->load) || load_lacks_memory(host->load));
+}
+
+// Returns how much has still to leave the host: bytes if it lacks memory, else CPU time.
+static int64_t balance_excess(const struct balance_host *host)
+{
+    if (load_lacks_memory(host->load))
+        return balance_spare_memory(host->load) - host->available;
+    const int64_t relieved = (int64_t)host->load->cpus * RELIEVED_PERCENT / 100 + RELIEVED_BONUS;
+    return host->demand - MIN(balance_cpu_limit(host->load), relieved);
+}
+
+// Returns the share of the host's CPUs that is wanted, in thousandths.
+static int64_t balance_share(const struct balance_host *host, int64_t demand)
+{
+    return demand * 1000 / host->load->cpus;
+}
+
+// Finds the host on which the machine would be best off. A target must be clearly emptier than the
+// source is, or a guest that waits a little everywhere would circle for ever.
+static struct balance_choice balance_choose_target(const struct planner *b, unsigned index,
+                                                   const struct balance_host *from)
+{
+    const struct known_machine *m = b->p->machines[index];
+    const struct balance_machine *machine = &b->machines[index];
+    struct balance_choice best = {0};
+    for (unsigned i = 0; i < b->p->host_count; i++) {
+        struct balance_host *to = &b->hosts[i];
+        if (!to->known->fits || !balance_can_carry(to, m, machine) ||
+            balance_was_refused(b, index, to))
+            continue;
+        const int64_t share = balance_share(to, to->expected + machine->expected + NOISE);
+        if (share < balance_share(from, from->demand) || load_lacks_memory(from->load))
+            balance_keep_better(
+                &best, (struct balance_choice){
+                           index, to, to->known->rule_score < from->known->rule_score, -share});
+    }
+    return best;
+}
+
+// Judges a move of the machine away from its overloaded host. Returns OBSTACLES if it is possible.
+static enum balance_obstacle balance_judge(const struct planner *b, unsigned index,
+                                           const struct balance_host *from,
+                                           struct balance_choice *choice)
+{
+    const struct known_machine *m = b->p->machines[index];
+    const uint64_t disks = balance_disk_bytes(m), moved_ms = m->traits.balanced_ms;
+    const uint64_t now_ms = b->question->now_ms;
+    if (!m->traits.may_balance)
+        return OBSTACLE_EXCLUDED;
+    if (moved_ms && now_ms < moved_ms + BALANCE_REST_MS && moved_ms < now_ms + BALANCE_REST_MS)
+        return OBSTACLE_RESTS;
+    if (!balance_ask_placement(b->p, m))
+        return OBSTACLE_RULES;
+    *choice = balance_choose_target(b, index, from);
+    if (!choice->to)
+        return OBSTACLE_TARGETS;
+    // Suffering that has lasted for some time will probably last as long again.
+    if (disks / COPY_BYTES_PER_MS > from->load->suffered_ms)
+        return OBSTACLE_DISKS;
+    // Copying disks is a drawback, and breaking a soft rule a larger one.
+    choice->drawbacks = 2 * choice->drawbacks + (disks > 0);
+    // Few moves should end the suffering. Of equally busy machines, the smallest migrates fastest.
+    const int64_t mib = (int64_t)MIN(m->memory >> 20, (UINT64_C(1) << 30) - 1);
+    if (!load_lacks_memory(from->load))
+        choice->benefit = (b->machines[index].demand / LEAST_DEMAND << 30) - mib;
+    else if ((int64_t)m->memory >= balance_excess(from))
+        choice->benefit = (INT64_C(1) << 31) - mib;
+    else
+        choice->benefit = mib;
+    return OBSTACLES;
+}
+
+static struct balance_choice balance_choose_relief(const struct planner *b,
+                                                   const struct balance_host *from,
+                                                   unsigned obstacles[OBSTACLES + 1])
+{
+    struct balance_choice best = {0};
+    for (unsigned i = 0; i < b->p->machine_count; i++) {
+        struct balance_choice choice;
+        if (b->p->machines[i]->at != from->known || !b->p->machines[i]->traits.runs ||
+            b->machines[i].has_moved ||
+            (b->machines[i].demand < LEAST_DEMAND && !load_lacks_memory(from->load)))
+            continue;
+        enum balance_obstacle obstacle = balance_judge(b, i, from, &choice);
+        if (obstacle == OBSTACLES)
+            balance_keep_better(&best, choice);
+        if (obstacle == OBSTACLES || obstacle == OBSTACLE_TARGETS)
+            for (unsigned k = 0; k < b->refused_count; k++)
+                obstacle = b->refused[k].machine == i ? OBSTACLE_ROOM : obstacle;
+        obstacles[obstacle]++;
+    }
+    return best;
+}
+
+static void balance_describe_obstacles(const unsigned obstacles[OBSTACLES], char *out, size_t size)
+{
+    static const char *const texts[OBSTACLES] = {
+        [OBSTACLE_EXCLUDED] = "excluded by --balance off",
+        [OBSTACLE_RESTS] = "moved less than an hour ago",
+        [OBSTACLE_RULES] = "placement allows no other host",
+        [OBSTACLE_TARGETS] = "no healthy host is known to have enough idle CPUs and memory",
+        [OBSTACLE_DISKS] = "copying local disks would take longer than the overload has lasted",
+        [OBSTACLE_ROOM] = "a move would use up the room for a failure",
+    };
+    for (unsigned i = 0; i < OBSTACLES; i++)
+        if (obstacles[i])
+            text_list_add(out, size, "; ", "%s (%u machine%s)", texts[i], obstacles[i],
+                          obstacles[i] == 1 ? "" : "s");
+    if (!out[0])
+        snprintf(out, size, "no machine uses enough to make a difference");
+}
+
+static void balance_describe_symptom(const struct balance_host *host, char out[BALANCE_TEXT_SIZE])
+{
+    const struct load_host *load = host->load;
+    uint64_t waited = 0;
+    for (unsigned i = 0; i < load->machine_count; i++)
+        waited += load->machines[i].waited;
+    if (load_lacks_memory(load))
+        snprintf(out, BALANCE_TEXT_SIZE, "host '%s' waits for memory %u %% of the time",
+                 host->known->name, load->memory_stalls / 10);
+    else
+        snprintf(out, BALANCE_TEXT_SIZE, "guests on host '%s' wait for a CPU %u %% of the time",
+                 host->known->name,
+                 (unsigned)(100 * waited / MAX(load_demand(load) - load->others, 1)));
+}
+
+static int balance_relieve(struct planner *b, const struct balance_host *host)
+{
+    struct balance_overload *overload = &b->plan->overloads[b->plan->overload_count++];
+    unsigned obstacles[OBSTACLES + 1] = {0}, moves = 0;
+    *overload = (struct balance_overload){.host = host->known->name};
+    balance_describe_symptom(host, overload->symptom);
+    if (host->is_changing) {
+        snprintf(overload->obstacle, sizeof(overload->obstacle), "a machine is leaving already");
+        return 0;
+    }
+    b->refused_count = 0;
+    while (moves < MOVES_PER_HOST && (!moves || balance_excess(host) > 0)) {
+        memset(obstacles, 0, sizeof(obstacles));
+        const struct balance_choice choice = balance_choose_relief(b, host, obstacles);
+        if (!choice.to || !balance_may_go_on(b))
+            break;
+        int r = balance_take(b, &choice, overload->symptom);
+        if (r < 0)
+            return r;
+        moves += (unsigned)r;
+    }
+    if (!moves && obstacles[OBSTACLES] && !b->refused_count)
+        snprintf(overload->obstacle, sizeof(overload->obstacle), "other hosts come first");
+    else if (!moves)
+        balance_describe_obstacles(obstacles, overload->obstacle, sizeof(overload->obstacle));
+    return 0;
+}
+
+static int balance_compare_urgency(const void *a, const void *b)
+{
+    const struct balance_host *one = *(const struct balance_host *const *)a;
+    const struct balance_host *other = *(const struct balance_host *const *)b;
+    if (one->load->suffered_ms != other->load->suffered_ms)
+        return one->load->suffered_ms > other->load->suffered_ms ? -1 : 1;
+    return strcmp(one->known->name, other->known->name);
+}
+
+// Hosts that can't be helped must not keep the others out of the plan. So they give up their place
+// in its list while more hosts are waiting.
+static int balance_relieve_all(struct planner *b)
+{
+    auto_free const struct balance_host **list = calloc(b->p->host_count + 1, sizeof(void *));
+    struct balance_plan *plan = b->plan;
+    unsigned count = 0;
+    if (!list)
+        return -ENOMEM;
+    for (unsigned i = 0; i < b->p->host_count; i++)
+        if (balance_is_overloaded(b, &b->hosts[i]))
+            list[count++] = &b->hosts[i];
+    qsort(list, count, sizeof(void *), balance_compare_urgency);
+    for (unsigned i = 0; i < count && plan->overload_count < BALANCE_OVERLOADS_LIMIT; i++) {
+        int r = balance_relieve(b, list[i]);
+        if (r)
+            return r;
+        if (plan->overloads[plan->overload_count - 1].obstacle[0] &&
+            plan->overload_count + (count - i - 1) > BALANCE_OVERLOADS_LIMIT)
+            plan->overload_count--;
+    }
+    return 0;
+}
+
+// ---- refilling a host ----
+
+// Returns how much of the host would be promised with `sign` times the machine, in millionths.
+static int64_t balance_fullness(const struct known_host *h, const struct known_machine *m, int sign)
+{
+    const int64_t cpus = (int64_t)h->cpu_used + (int64_t)m->cpus * 1000 * sign;
+    const int64_t kib = (int64_t)(h->memory_used >> 10) + (int64_t)(m->memory >> 10) * sign;
+    return MAX(cpus * 1000000 / (int64_t)MAX(h->cpu_capacity, 1),
+               kib * 1000000 / (int64_t)MAX(h->memory_capacity >> 10, 1));
+}
+
+// Takes from the fullest host, as long as the target doesn't become fuller than the source. Soft
+// rules aren't broken, because no guest suffers.
+static struct balance_choice balance_choose_refill(const struct planner *b, struct balance_host *to)
+{
+    struct balance_choice best = {0};
+    for (unsigned i = 0; i < b->p->machine_count; i++) {
+        const struct known_machine *m = b->p->machines[i];
+        if (!m->at || m->at == to->known || !m->at->healthy || !m->traits.runs ||
+            !m->traits.may_balance || b->machines[i].has_moved || balance_was_refused(b, i, to) ||
+            balance_fullness(to->known, m, 1) > balance_fullness(m->at, m, -1))
+            continue;
+        const bool is_measured = to->load && balance_host_of(b, m->at)->load;
+        struct balance_choice better = best;
+        balance_keep_better(&better, (struct balance_choice){i, to, balance_disk_bytes(m) > 0,
+                                                             balance_fullness(m->at, m, 0)});
+        if (better.machine == i && (!is_measured || balance_can_carry(to, m, &b->machines[i])) &&
+            balance_ask_placement(b->p, m) && to->known->fits &&
+            to->known->rule_score >= m->at->rule_score)
+            best = better;
+    }
+    return best;
+}
+
+static int balance_refill(struct planner *b, struct balance_host *to)
+{
+    const unsigned before = b->plan->move_count;
+    char reason[BALANCE_TEXT_SIZE];
+    snprintf(reason, sizeof(reason), "an operator refills host '%s'", to->known->name);
+    b->refused_count = 0;
+    while (to->known->healthy && !to->known->draining && balance_may_go_on(b)) {
+        const struct balance_choice choice = balance_choose_refill(b, to);
+        if (!choice.to)
+            break;
+        if (balance_take(b, &choice, reason) < 0)
+            return -ENOMEM;
+    }
+    const char *obstacle = "no machine of a fuller host may move there";
+    if (!to->known->healthy || to->known->is_last_resort)
+        obstacle = "it isn't healthy (`ferry cluster status`)";
+    else if (to->known->draining)
+        obstacle = "it is drained (`ferry cluster undrain`)";
+    else if (b->refused_count)
+        obstacle = "a move would use up the room for a failure";
+    if (b->plan->move_count == before)
+        snprintf(b->plan->refill_obstacle, sizeof(b->plan->refill_obstacle),
+                 "host '%s' gets no machines: %s", to->known->name, obstacle);
+    return 0;
+}
+
+int balance_plan(struct placement *p, const struct balance_question *question,
+                 struct balance_plan *plan)
+{
+    auto_free struct balance_host *hosts = calloc(p->host_count + 1, sizeof(*hosts));
+    auto_free struct balance_machine *machines = calloc(p->machine_count + 1, sizeof(*machines));
+    struct planner b = {
+        .p = p, .question = question, .plan = plan, .hosts = hosts, .machines = machines};
+    const struct known_host *refill =
+        question->refill ? placement_find_host_named(p, question->refill) : NULL;
+    plan->move_count = plan->overload_count = 0;
+    plan->refill_obstacle[0] = 0;
+    if (question->refill && !refill)
+        return -ENOENT;
+    if (!hosts || !machines)
+        return -ENOMEM;
+    balance_read(&b);
+    int r = balance_relieve_all(&b);
+    return r || !refill ? r : balance_refill(&b, balance_host_of(&b, refill));
+}

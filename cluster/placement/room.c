@@ -1,0 +1,314 @@
+#include "cluster/placement/room.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/cleanup.h"
+#include "cluster/placement/placement_internal.h"
+
+// ---- the order of starts ----
+
+static int room_compare_starts(const void *a, const void *b)
+{
+    const struct known_machine *one = *(struct known_machine *const *)a;
+    const struct known_machine *other = *(struct known_machine *const *)b;
+    return placement_compare_starts(
+        &(struct placement_start){one->traits.priority, one->traits.restart_memory, one->id},
+        &(struct placement_start){other->traits.priority, other->traits.restart_memory, other->id});
+}
+
+// Returns the machines of a list that is linked by `next_on_host`, in the order of their starts.
+// The caller frees the array. Returns NULL if out of memory.
+static struct known_machine **room_sort_machines(struct known_machine *first, unsigned *count)
+{
+    unsigned length = 0;
+    for (const struct known_machine *m = first; m; m = m->next_on_host)
+        length++;
+    struct known_machine **list = calloc(length + 1, sizeof(void *));
+    *count = 0;
+    for (struct known_machine *m = first; list && m; m = m->next_on_host)
+        list[(*count)++] = m;
+    if (list)
+        qsort(list, *count, sizeof(void *), room_compare_starts);
+    return list;
+}
+
+// Links the machines that should run to their hosts. Returns the list of those without a host.
+static struct known_machine *room_link_machines(struct placement *p)
+{
+    struct known_machine *waiting = NULL;
+    for (unsigned i = 0; i < p->host_count; i++)
+        p->hosts[i]->first_machine = NULL;
+    for (unsigned i = 0; i < p->machine_count; i++) {
+        struct known_machine *m = p->machines[i];
+        struct known_machine **list = m->at ? &m->at->first_machine : &waiting;
+        if (!m->traits.should_run || (m->host && !m->at))
+            continue;
+        m->next_on_host = *list;
+        *list = m;
+    }
+    return waiting;
+}
+
+// Returns whether a host fits.
+static bool room_place(struct placement *p, struct known_machine *m,
+                       struct placement_decision *decision)
+{
+    placement_decide(p, m->id, decision);
+    if (decision->host)
+        placement_move(p, m, placement_find_host_named(p, decision->host));
+    return decision->host;
+}
+
+int room_anticipate(struct placement *p)
+{
+    struct placement_decision decision;
+    unsigned count;
+    for (unsigned i = 0; i < p->machine_count; i++) {
+        struct known_machine *m = p->machines[i];
+        struct known_host *target = placement_destination(p, m);
+        if (!target)
+            continue;
+        m->left = m->at;
+        m->requested_to = 0;
+        placement_migrate(p, m, target);
+    }
+    auto_free struct known_machine **waiting = room_sort_machines(room_link_machines(p), &count);
+    for (unsigned i = 0; i < count; i++)
+        room_place(p, waiting[i], &decision);
+    return waiting ? 0 : -ENOMEM;
+}
+
+// ---- machines that fit for certain ----
+
+// What strict rules do with a word, which is a label or a machine's ID.
+struct room_word {
+    unsigned bearers; // hosts of machines that have the word, at most
+    unsigned shuns;   // hosts of machines that keep away from it, at most
+    bool attracts;    // a machine must be with it
+};
+
+// Returns an entry for each word, or NULL if out of memory.
+static struct room_word *room_count_words(const struct placement *p)
+{
+    struct room_word *words = calloc(p->word_count, sizeof(*words));
+    for (unsigned i = 0; words && i < p->machine_count; i++) {
+        const struct known_machine *m = p->machines[i];
+        const unsigned hosts = m->to ? 2 : 1;
+        words[m->word].bearers += hosts;
+        for (unsigned k = 0; k < m->labels.count; k++)
+            words[m->labels.list[k]].bearers += hosts;
+        for (unsigned k = 0; k < m->rule_count; k++) {
+            const struct known_rule *rule = &m->rules[k];
+            words[rule->value].shuns += rule->strict && rule->away ? hosts : 0;
+            words[rule->value].attracts |= rule->strict && !rule->away;
+        }
+    }
+    return words;
+}
+
+// Whether the machine finds a host, wherever the `earlier` machines of its lost host go: each of
+// them can fill one host, and each machine that it must be away from can exclude one. In a large
+// cluster that is mostly so, and much cheaper to show than a decision.
+static bool room_fits_for_certain(const struct placement *p, const struct room_word *words,
+                                  const struct known_machine *m, unsigned earlier)
+{
+    unsigned spoiled = earlier + words[m->word].shuns;
+    bool is_attracted = words[m->word].attracts;
+    for (unsigned i = 0; i < m->labels.count; i++) {
+        spoiled += words[m->labels.list[i]].shuns;
+        is_attracted |= words[m->labels.list[i]].attracts;
+    }
+    for (unsigned i = 0; i < m->rule_count; i++) {
+        const struct known_rule *rule = &m->rules[i];
+        if (rule->strict && (!rule->away || rule->scope >= PLACEMENT_HOST))
+            return false;
+        spoiled += rule->strict ? words[rule->value].bearers : 0;
+    }
+    return !is_attracted && placement_has_hosts(p, m, spoiled + 1);
+}
+
+// ---- the loss of a host ----
+
+static bool room_lacks_capacity(const struct placement_decision *decision)
+{
+    return decision->rejected[PLACEMENT_CPUS] || decision->rejected[PLACEMENT_MEMORY] ||
+           decision->rejected[PLACEMENT_COMPANIONS];
+}
+
+// Returns why the machine can't leave the host, however much room there is; or NULL.
+static const char *room_find_bond(const struct placement *p, const struct known_machine *m,
+                                  const struct known_host *host)
+{
+    if (p->host_count == 1)
+        return "the cluster has no other host";
+    if (m->only_on == host->word)
+        return "it may only run on this host";
+    if (m->disks_on == host->word)
+        return "only this host has its disks";
+    return m->traits.no_ha ? "it has --no-ha" : NULL;
+}
+
+// Turns a machine that runs into one that has to boot.
+static void room_stop_machine(struct placement *p, struct known_machine *m)
+{
+    placement_move(p, m, NULL);
+    m->cpus = m->traits.restart_cpus;
+    m->memory = m->traits.restart_memory;
+    m->processor = m->traits.restart_processor;
+    m->cpu_id = 0;
+    m->copies.count = m->avoided.count = 0;
+}
+
+static void room_revive_machine(struct placement *p, struct known_machine *m,
+                                const struct known_machine *before, struct known_host *host)
+{
+    placement_move(p, m, NULL);
+    m->cpus = before->cpus;
+    m->memory = before->memory;
+    m->processor = before->processor;
+    m->cpu_id = before->cpu_id;
+    m->copies = before->copies;
+    m->avoided = before->avoided;
+    placement_move(p, m, host);
+}
+
+// Returns a pool that the machine needs, and that doesn't work on its host; or NULL. Placement
+// chooses such a host as its last resort, but the start would fail there.
+static const char *room_find_failed_pool(const struct placement *p, const struct known_machine *m)
+{
+    for (unsigned i = 0; m->at && i < m->at->failed_pools.count; i++)
+        if (words_have(&m->pools, m->at->failed_pools.list[i]))
+            return placement_word_text(p, m->at->failed_pools.list[i]);
+    return NULL;
+}
+
+// Returns whether the machine finds a place. If not, fills in *stranded.
+static bool room_restart_machine(struct placement *p, struct known_machine *m,
+                                 const struct known_host *lost, struct room_stranded *stranded)
+{
+    const char *bond = room_find_bond(p, m, lost);
+    struct placement_decision decision;
+    if (!bond && room_place(p, m, &decision) && !room_find_failed_pool(p, m))
+        return true;
+    *stranded = (struct room_stranded){.name = placement_word_text(p, m->name), .is_bound = bond};
+    if (bond) {
+        snprintf(stranded->reason, sizeof(stranded->reason), "%s", bond);
+        return false;
+    }
+    decision.rejected[PLACEMENT_UNHEALTHY]--; // the lost host needs no mention
+    stranded->lacks_capacity = room_lacks_capacity(&decision);
+    if (m->at)
+        snprintf(stranded->reason, sizeof(stranded->reason),
+                 "the pool '%s' doesn't work on host '%s', and no other host fits",
+                 room_find_failed_pool(p, m), m->at->name);
+    else
+        placement_summary(&decision, stranded->reason, sizeof(stranded->reason));
+    return false;
+}
+
+static int room_play_loss(struct placement *p, const struct room_word *words,
+                          struct known_host *host,
+                          void (*visit)(void *opaque, const struct room_loss *loss), void *opaque)
+{
+    struct room_loss loss = {.host = host->name};
+    const bool was_healthy = host->healthy;
+    auto_free struct known_machine **machines =
+        room_sort_machines(host->first_machine, &loss.machines);
+    auto_free struct known_machine *before = malloc((loss.machines + 1) * sizeof(*before));
+    auto_free struct room_stranded *stranded = malloc((loss.machines + 1) * sizeof(*stranded));
+    unsigned played = 0; // the later machines are bound, or fit for certain
+    if (!machines || !before || !stranded)
+        return -ENOMEM;
+    host->healthy = false;
+    for (unsigned i = 0; i < loss.machines; i++) {
+        before[i] = *machines[i];
+        room_stop_machine(p, machines[i]);
+        if (!room_find_bond(p, machines[i], host) &&
+            !room_fits_for_certain(p, words, machines[i], i))
+            played = i + 1;
+    }
+    for (unsigned i = 0; i < loss.machines; i++)
+        if ((i < played || room_find_bond(p, machines[i], host)) &&
+            !room_restart_machine(p, machines[i], host, &stranded[loss.stranded_count]))
+            loss.stranded_count++;
+    for (unsigned i = 0; i < loss.machines; i++)
+        room_revive_machine(p, machines[i], &before[i], host);
+    host->healthy = was_healthy;
+    loss.stranded = stranded;
+    visit(opaque, &loss);
+    return 0;
+}
+
+int room_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
+                        void (*visit)(void *opaque, const struct room_loss *loss), void *opaque)
+{
+    auto_free struct room_word *words = room_count_words(p);
+    int r = words ? 0 : -ENOMEM;
+    room_link_machines(p);
+    for (unsigned i = 0; i < count && !r; i++)
+        if (hosts[i]->healthy || hosts[i]->first_machine)
+            r = room_play_loss(p, words, hosts[i], visit, opaque);
+    return r;
+}
+
+int room_play_losses(struct placement *p, void (*visit)(void *opaque, const struct room_loss *loss),
+                     void *opaque)
+{
+    return room_play_losses_of(p, p->hosts, p->host_count, visit, opaque);
+}
+
+// ---- new starts ----
+
+void room_tally_loss(void *opaque, const struct room_loss *loss)
+{
+    struct room_tally *tally = opaque;
+    for (unsigned i = 0; i < loss->stranded_count; i++) {
+        const struct room_stranded *stranded = &loss->stranded[i];
+        if (stranded->is_bound)
+            continue;
+        if (!tally->unplaced || (stranded->lacks_capacity && !tally->lacks_capacity))
+            snprintf(tally->example, sizeof(tally->example),
+                     "if host '%s' failed, '%s' would stay down (%s)", loss->host, stranded->name,
+                     stranded->reason);
+        tally->unplaced++;
+        tally->lacks_capacity |= stranded->lacks_capacity;
+    }
+}
+
+// Gives the new machine its host after all others, which were admitted earlier.
+static int room_place_last(struct placement *p, struct known_machine *m,
+                           char reason[ROOM_REASON_SIZE])
+{
+    struct placement_decision decision;
+    m->traits.should_run = false;
+    int r = room_anticipate(p);
+    m->traits.should_run = true;
+    if (r || m->host || room_place(p, m, &decision) || !room_lacks_capacity(&decision))
+        return r;
+    placement_summary(&decision, reason, ROOM_REASON_SIZE);
+    return -ENOSPC;
+}
+
+int room_admit(struct placement *p, const char *id, char reason[ROOM_REASON_SIZE])
+{
+    struct known_machine *m = placement_find_machine(p, id);
+    struct room_tally with = {0}, without = {0};
+    if (!m)
+        return 0;
+    int r = room_place_last(p, m, reason);
+    if (!r)
+        r = room_play_losses(p, room_tally_loss, &with);
+    if (r || !with.unplaced)
+        return r;
+    if (!with.lacks_capacity) {
+        placement_remove_machine(p, id);
+        r = room_play_losses(p, room_tally_loss, &without);
+        if (r || with.unplaced <= without.unplaced)
+            return r;
+    }
+    memcpy(reason, with.example, ROOM_REASON_SIZE);
+    return -ENOSPC;
+}
