@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <locale.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -446,6 +447,25 @@ START_TEST(io_thread_calls)
 }
 END_TEST
 
+START_TEST(long_paths_keep_the_reason)
+{
+    struct error err = {0};
+    char path[3000] = "/";
+    while (strlen(path) < sizeof(path) - 20)
+        strcat(path, _i ? "a f\303\266lder/" : "f\303\266lder/");
+    strcat(path, "x.img");
+    error_set_errno(&err, ENOENT, "renaming '%s' to '%s'", path, path);
+    error_prefix(&err, "disk '%s'", path);
+    ck_assert_ptr_nonnull(strstr(err.message, "/x.img': renaming '/"));
+    ck_assert_ptr_nonnull(strstr(err.message, "/x.img' to '/"));
+    ck_assert_ptr_nonnull(strstr(err.message, "/x.img': No such file or directory"));
+    ck_assert_uint_ne(mbstowcs(NULL, setlocale(LC_CTYPE, "C.UTF-8") ? err.message : "", 0),
+                      SIZE_MAX);
+    error_set(&err, EINVAL, "%s: the reason", path + 1);
+    ck_assert_ptr_nonnull(strstr(err.message, "x.img: the reason"));
+}
+END_TEST
+
 START_TEST(error_sentences)
 {
     struct error err = {0};
@@ -532,6 +552,7 @@ int main(void)
     tcase_add_test(tests, state_versions);
     tcase_add_test(tests, io_thread_calls);
     tcase_add_test(tests, error_sentences);
+    tcase_add_loop_test(tests, long_paths_keep_the_reason, 0, 2);
     tcase_add_test(tests, log_limit_counts_by_the_minute);
     tcase_add_test(tests, log_writes_one_line);
     tcase_add_test(tests, files_are_replaced_whole);
