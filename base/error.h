@@ -2,7 +2,7 @@
 //
 // A function whose failure needs an explanation takes a `struct error *` as its last argument. It
 // returns 0, or a negative errno after it has set the message. Callers use error_prefix() to add
-// what they were doing. A message that is too long loses the middle of its paths, never its end.
+// what they were doing.
 #pragma once
 
 #include <errno.h>

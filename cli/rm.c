@@ -54,6 +54,8 @@ static bool rm_is_surprising(const struct inventory_disk *disk)
     if (!disk->made_by_ferry)
         return disk->number < 0 && !disk->read_only && disk->state != DISK_STATE_DETACHED &&
                disk->state != DISK_STATE_CURRENT;
+    if (disk->needs_consent && disk->state == DISK_STATE_CURRENT)
+        return true;
     if (disk->state == DISK_STATE_UNKNOWN)
         return disk->number < 0 || disk->is_touched;
     return disk->state == DISK_STATE_DETACHED || disk->state == DISK_STATE_DIVERGED ||
@@ -101,6 +103,11 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
             "'%s' no longer uses '%s', and may have its latest data in a file that would "
             "be deleted (see `ferry disk ls`): say --yes if you are sure",
             name, disk->path);
+    if (disk->state == DISK_STATE_CURRENT)
+        return error_set(err, EPERM,
+                         "'%s' has the latest data of a disk that you have named or moved: export "
+                         "it (ferry disk export), or say --yes to delete it with '%s'",
+                         disk->path, name);
     return error_set(err, EPERM,
                      "'%s' may be the only copy of its data, because its state is '%s' (see `ferry "
                      "disk ls`): say --yes to delete it with '%s'",

@@ -176,6 +176,8 @@ static int set_change_devices(struct change *change, struct error *err)
         if (r)
             return r;
     }
+    if (set_count_added(change))
+        device_choose_slots(change->client, &change->config, &change->before);
     for (; change->plugged < set_count_added(change); change->plugged++) {
         int r = set_plug(change->client, set_find_added(change, change->plugged), err);
         if (r)

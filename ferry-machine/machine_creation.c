@@ -412,6 +412,14 @@ static int activate_disks(const struct process *p, struct error *err)
     return r;
 }
 
+static void machine_creation_load_secret(const struct process *p)
+{
+    char directory[PATH_MAX];
+    if (p->config->oem_string_count && !p->request->lease &&
+        saved_machine_path(p->request->runtime_dir, p->config->name, NULL, directory, NULL) == 0)
+        login_load_secret(p->config, directory);
+}
+
 int machine_creation_machine(struct process *p, struct error *err)
 {
     int prepared = tuning_check_host(p->config, err) ?: activate_disks(p, err);
@@ -421,6 +429,7 @@ int machine_creation_machine(struct process *p, struct error *err)
         prepared = login_add_own_port(p->config, &p->ssh_port, err);
     if (prepared)
         return prepared;
+    machine_creation_load_secret(p);
     if (p->request->incoming)
         return create_incoming(p, err);
     bool is_forced = p->request->snapshot && p->request->force;
@@ -434,7 +443,7 @@ int machine_creation_machine(struct process *p, struct error *err)
     unsigned create = p->request->lease   ? p->request->lease->new_disks
                       : p->request->again ? 0
                                           : UINT32_MAX;
-    int created = machine_files_create_disks(p->config, create, err);
+    int created = machine_files_create_disks(p->config, create, !p->request->lease, err);
     if (created < 0)
         return created;
     int r = p->request->lease ? managed_disks_label_created(p->config, (unsigned)created, err) : 0;

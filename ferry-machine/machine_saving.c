@@ -162,6 +162,8 @@ static int machine_saving_check_disks(const struct machine_saving *saving, struc
         saved_machine_root(request->runtime_dir, root, NULL) != 0)
         return 0;
     const bool force = request->force || saving->config->force;
+    if (request->save && !request->again)
+        return inventory_admit(root, saving->config, force ? ADMIT_FORCE : 0, err);
     int r = inventory_check_usable(root, saving->config, force, err);
     return r || request->offline ? r : inventory_check_bases(root, saving->config, err);
 }
@@ -253,9 +255,7 @@ int machine_saving_begin(struct machine_saving *saving, struct error *err)
     if (request->again)
         return prepare_again(saving, err);
     r = saved_machine_check_new(request->runtime_dir, saving->config, err);
-    if (!r)
-        r = machine_saving_identify(saving->config, err);
-    if (r < 0)
+    if (r)
         return r;
     saving->is_new = true;
     r = saved_machine_write(request->runtime_dir, saving->config, err);
@@ -286,16 +286,15 @@ void machine_saving_record_outgoing(const struct machine_saving *saving, struct 
     struct error err = {0};
     if (saving->migration_fd < 0)
         return;
-    json_auto_t *outgoing = json_pack("{s:s, s:[]}", "target", target, "disks");
+    struct outgoing_record outgoing = {.disk_count = config->disk_count};
+    snprintf(outgoing.target, sizeof(outgoing.target), "%s", target);
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct stat st;
-        json_t *disk = json_pack("{s:b}", "copied", machine_disk_is_disowned(machine, i, &st));
-        const struct disk_stamp stamp = disk_stamp_of(&st);
-        disk_stamp_to_json(&stamp, disk);
-        disk_identity_to_json(&config->disks[i].identity, disk);
-        json_array_append_new(json_object_get(outgoing, "disks"), disk);
+        outgoing.disks[i].is_copied = machine_disk_is_disowned(machine, i, &st);
+        outgoing.disks[i].stamp = disk_stamp_of(&st);
+        outgoing.disks[i].identity = config->disks[i].identity;
     }
-    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, outgoing, &err) != 0)
+    if (migration_record_write(saving->migration_fd, SAVED_MIGRATED, &outgoing, &err) != 0)
         log_error("%s", err.message);
     // The record's timestamp is evidence, too. On a journaling file system, this fsync() also
     // commits the disks' timestamps.

@@ -40,7 +40,7 @@ def header_extension(kind, value):
 
 def write_header(out, data, maps, below):
     """Writes a qcow2 file that takes what all `maps` mark from the file `data`, and the rest from (path, format) `below`."""
-    size = data.stat().st_size
+    size = data.stat().st_size // 512 * 512  # without an overlay's mark
     block = min((each.block for each in maps), default=1 << 20)
     span = block // 8 * block  # of an L2 table
     starts = range(0, size, span)

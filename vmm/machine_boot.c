@@ -187,9 +187,7 @@ static int read_boot_files(int fd, struct boot_files *files, struct error *err)
 static int boot_from_files(struct machine *m, int fd, struct error *err)
 {
     static const char name[] = "of the image";
-    const struct smbios_config smbios = {.uuid = &m->config.uuid,
-                                         .oem_strings = m->config.oem_strings,
-                                         .oem_string_count = m->config.oem_string_count};
+    const struct smbios_config smbios = machine_firmware_smbios(m);
     struct boot_files files = {0};
     int r = read_boot_files(fd, &files, err);
     if (r < 0)

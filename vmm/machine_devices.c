@@ -1,5 +1,4 @@
-// Creates a machine's devices in a fixed order. The order determines their PCI slots, so the guest
-// finds its devices in the same slots after each start.
+// Creates a machine's devices in a fixed order, in the PCI slots of its description.
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
@@ -24,6 +23,7 @@
 #include "devices/virtio/virtio_net.h"
 #include "devices/virtio/virtio_rng.h"
 #include "devices/virtio/virtio_vsock.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
 #include "vmm/machine_counters.h"
@@ -207,6 +207,13 @@ static struct virtio_environment environment(struct machine *m, struct io_thread
         .machine = &m->bus, .pci = &m->pci, .io_thread = thread, .id = id};
 }
 
+struct virtio_environment machine_devices_builtin(struct machine *m, enum builtin_device device)
+{
+    struct virtio_environment env = environment(m, m->io_threads[0], machine_builtin_ids[device]);
+    env.slot = (uint8_t)m->config.builtin_slots[device];
+    return env;
+}
+
 // Ends the thread of one device, together with the device.
 static void end_io_thread(struct machine *m, struct io_thread *thread)
 {
@@ -385,7 +392,7 @@ static int create_small_devices(struct machine *m, struct error *err)
     struct device *device;
     int rc = 0;
     if (m->config.virtio_console) {
-        struct virtio_environment env = environment(m, m->io_threads[0], "console0");
+        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_CONSOLE);
         struct virtio_console_options config = {
             .output = virtio_output, .input_ready = console_input_ready, .opaque = m};
         rc = virtio_console_create(&m->virtio_console, &env, &config, err);
@@ -393,25 +400,25 @@ static int create_small_devices(struct machine *m, struct error *err)
             machine_devices_append(m, m->virtio_console);
     }
     if (rc == 0 && m->config.rng) {
-        struct virtio_environment env = environment(m, m->io_threads[0], "rng0");
+        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_RNG);
         rc = virtio_rng_create(&device, &env, err);
         if (rc == 0)
             machine_devices_append(m, device);
     }
     if (rc == 0 && m->config.balloon) {
-        struct virtio_environment env = environment(m, m->io_threads[0], "balloon0");
+        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_BALLOON);
         rc = machine_balloon_create(m, &env, err);
         if (rc == 0)
             machine_devices_append(m, m->balloon);
     }
     if (rc == 0 && m->config.guest_agent) {
-        struct virtio_environment env = environment(m, m->io_threads[0], "agent0");
+        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_AGENT);
         rc = machine_agent_create(m, &env, err);
         if (rc == 0)
             machine_devices_append(m, m->agent);
     }
     if (rc == 0 && m->config.guest_program) {
-        struct virtio_environment env = environment(m, m->io_threads[0], "guest0");
+        struct virtio_environment env = machine_devices_builtin(m, BUILTIN_GUEST);
         rc = machine_guest_create(m, &env, err);
         if (rc == 0)
             machine_devices_append(m, m->guest_port);
@@ -421,8 +428,7 @@ static int create_small_devices(struct machine *m, struct error *err)
 
 static int create_screen(struct machine *m, struct error *err)
 {
-    struct virtio_environment env = environment(m, m->io_threads[0], NULL);
-    int rc = machine_screen_create(m, &env, err);
+    int rc = machine_screen_create(m, err);
     // Also after a failure, so that they are destroyed.
     struct device *devices[] = {m->screen.ps2,    m->screen.gpu,       m->screen.keyboard,
                                 m->screen.tablet, m->screen.clipboard, m->screen.text};
@@ -438,7 +444,8 @@ static int create_vsock(struct machine *m, struct error *err)
     int rc = new_io_thread(m, "vsock0", &thread, err);
     if (rc < 0)
         return rc;
-    struct virtio_environment env = environment(m, thread, "vsock0");
+    struct virtio_environment env = machine_devices_builtin(m, BUILTIN_VSOCK);
+    env.io_thread = thread;
     const struct virtio_vsock_options config = {.cid = m->config.vsock.cid,
                                                 .listen_fd = m->files.vsock_fd,
                                                 .connector_fd = m->files.vsock_helper_fd};
@@ -460,6 +467,7 @@ static int create_share(struct machine *m, unsigned index, struct error *err)
     if (r)
         return r;
     struct virtio_environment env = environment(m, thread, id);
+    env.slot = (uint8_t)m->config.shares[index].slot;
     const struct virtio_fs_options options = {.tag = m->config.shares[index].tag,
                                               .files = m->files.shares[index],
                                               .user = m->files.share_user};
@@ -475,6 +483,7 @@ static int create_share(struct machine *m, unsigned index, struct error *err)
 static int create_all(struct machine *m, struct error *err)
 {
     struct io_thread *shared;
+    machine_slots_assign(&m->config);
     int rc = new_io_thread(m, "io", &shared, err);
     if (rc == 0)
         rc = create_platform(m, err);

@@ -154,6 +154,14 @@ static void add_bios_disk(struct machine *m, struct byte_writer *w)
         add_boot_disk(m, config->disks[i].number, w);
 }
 
+struct smbios_config machine_firmware_smbios(const struct machine *m)
+{
+    return (struct smbios_config){.uuid = &m->config.uuid,
+                                  .oem_strings = m->config.oem_strings,
+                                  .oem_string_count = m->config.oem_string_count,
+                                  .last_oem_string = m->config.secret_oem_string};
+}
+
 // Lists all disks, so that firmware doesn't try the network before the second one.
 static int add_boot_order(struct machine *m)
 {
@@ -214,9 +222,7 @@ static int add_settings(struct machine *m, struct error *err)
                                             .apic_ids = apic_ids,
                                             .firmware = true,
                                             .keyboard = m->config.screen};
-    const struct smbios_config smbios = {.uuid = &m->config.uuid,
-                                         .oem_strings = m->config.oem_strings,
-                                         .oem_string_count = m->config.oem_string_count};
+    const struct smbios_config smbios = machine_firmware_smbios(m);
     r = table_loader_add(settings, &acpi, err);
     return r < 0 ? r : smbios_tables_add(settings, &smbios, err);
 }

@@ -11,11 +11,14 @@
 #include "base/log.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_map.h"
+#include "devices/block/overlay_mark.h"
 #include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
@@ -72,24 +75,6 @@ static struct device *find_removable(struct machine *m, const char *id, struct e
     return NULL;
 }
 
-// Records the slot of each device in the description, from the first change on. Otherwise a machine
-// that is built from it, such as the target of a migration, would close the gaps.
-static void pin_slots(struct machine *m)
-{
-    char id[MACHINE_ID_SIZE];
-    for (unsigned i = 0; i < m->config.disk_count; i++) {
-        const struct device *d = machine_devices_find_disk(m, m->config.disks[i].number);
-        if (d)
-            m->config.disks[i].slot = virtio_device_slot(d);
-    }
-    for (unsigned i = 0; i < m->config.net_count; i++) {
-        snprintf(id, sizeof(id), "net%u", m->config.nets[i].number);
-        const struct device *d = machine_devices_find(m, id);
-        if (d)
-            m->config.nets[i].slot = virtio_device_slot(d);
-    }
-}
-
 // ---- adding ----
 
 static int finish_add(struct machine *m, const char *id, struct error *err)
@@ -101,7 +86,6 @@ static int finish_add(struct machine *m, const char *id, struct error *err)
         machine_devices_remove(m, d);
         return rc;
     }
-    pin_slots(m);
     pci_hotplug_insert(m->hotplug, virtio_device_slot(d));
     hotplug_tell(m, "device-added", id);
     return 0;
@@ -169,6 +153,8 @@ int machine_add_disk(struct machine *m, json_t *disk, struct block_files *files,
                          "record: use `ferry vm device add`");
     }
     snprintf(id, MACHINE_ID_SIZE, "disk%u", added->number);
+    if (!added->slot)
+        machine_slots_assign(&m->config);
     rc = machine_config_check(&m->config, err);
     if (rc == 0)
         rc = add_disk_device(m, index, files, connected, epoch_fd, id, err);
@@ -210,6 +196,8 @@ int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_
     if (rc < 0)
         return rc;
     snprintf(id, MACHINE_ID_SIZE, "net%u", m->config.nets[index].number);
+    if (!m->config.nets[index].slot)
+        machine_slots_assign(&m->config);
     if (m->config.nets[index].kind == NET_NONE)
         rc = error_set(err, EINVAL, "the network 'none' can't be added");
     else
@@ -250,7 +238,6 @@ static void remove_device(struct machine *m, struct device *d)
     char id[MACHINE_ID_SIZE];
     snprintf(id, sizeof(id), "%s", d->id);
     int disk = hotplug_find_disk(m, id), net = find_net(m, id);
-    pin_slots(m);
     pci_hotplug_forget(m->hotplug, virtio_device_slot(d));
     machine_devices_remove(m, d);
     if (disk >= 0) {
@@ -355,6 +342,15 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     if (*size && disk->is_qcow2)
         return machine_config_check_raw(&m->config, "the running machine can't resize the disk",
                                         err);
+    struct block_map_header map = {0};
+    if (m->map_fds[index] >= 0)
+        block_map_read_header(m->map_fds[index], disk->path, &map, NULL);
+    if (map.has_mark) {
+        st.st_size = (off_t)overlay_disk_size((uint64_t)st.st_size);
+        // If another program has enlarged the image, its mark is no longer at the end.
+        if (!*size && !disk->read_only)
+            *size = (uint64_t)st.st_size;
+    }
     if (*size) {
         char text[32];
         if (!S_ISREG(st.st_mode) || disk->read_only)
@@ -367,7 +363,8 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
                              units_format_size((uint64_t)st.st_size, text, sizeof(text)));
         if (*size % 512)
             return error_set(err, EINVAL, "a disk's size must be a multiple of 512 bytes");
-        rc = hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
+        rc = map.has_mark ? overlay_mark_write(fd, *size, &map.id)
+                          : hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
         if (rc < 0)
             return error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);
     }

@@ -187,10 +187,12 @@ int machine_disks_settle(struct machine *machine, struct error *err);
 // Flushes and then unlocks the disks, also if flushing fails.
 void machine_disks_flush_and_unlock(struct machine *machine);
 
-// machine_devices.c: creates buses, devices and their I/O threads in a fixed order, which
-// determines the PCI slots.
+// machine_devices.c: creates buses, devices and their I/O threads in a fixed order.
 int machine_devices_create(struct machine *machine, struct error *err);
 void machine_devices_destroy(struct machine *machine);
+// Returns the ID, the slot and the shared I/O thread for a built-in device.
+struct virtio_environment machine_devices_builtin(struct machine *machine,
+                                                  enum builtin_device device);
 // Adds a device at the end of the machine's list.
 void machine_devices_append(struct machine *machine, struct device *device);
 // Create the device of the last disk or network of m->config, with the descriptors in m->files.
@@ -219,8 +221,7 @@ int machine_balloon_create(struct machine *machine, const struct virtio_environm
                            struct error *err);
 
 // machine_screen.c: creates the devices of m->screen.
-int machine_screen_create(struct machine *machine, struct virtio_environment *env,
-                          struct error *err);
+int machine_screen_create(struct machine *machine, struct error *err);
 
 // machine_agent.c: creates m->agent.
 int machine_agent_create(struct machine *machine, const struct virtio_environment *env,
@@ -257,6 +258,7 @@ int machine_firmware_refresh(struct machine *machine, struct error *err);
 void machine_firmware_destroy(struct machine *machine);
 // Prepares settings and RAM, so that the first vCPU can start at the reset vector.
 int machine_firmware_boot(struct machine *machine, struct error *err);
+struct smbios_config machine_firmware_smbios(const struct machine *machine);
 
 // crash_report.c: returns the allocated text of a crash report, or NULL if memory is exhausted. The
 // vCPUs are parked.

@@ -87,7 +87,7 @@ static int plug_disk(struct control_client *machine, struct machine_config *conf
                      struct error *err)
 {
     json_auto_t *result = NULL;
-    int created = machine_files_create_disks(config, UINT32_MAX, err);
+    int created = machine_files_create_disks(config, UINT32_MAX, false, err);
     if (created < 0)
         return created;
     int r = record_device_identify(machine, config, (unsigned)created, err);

@@ -2,7 +2,6 @@
 
 #include <assert.h>
 #include <fcntl.h>
-#include <fnmatch.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,6 +17,7 @@
 #include "base/files/file_range.h"
 #include "base/filter/thread_filter.h"
 #include "base/log.h"
+#include "base/process/environment.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/sandbox_user.h"
@@ -129,21 +129,6 @@ bool helper_can_start(void)
 }
 
 // `variable` is NAME=VALUE.
-static bool helper_lists_variable(const char *patterns, const char *variable)
-{
-    char pattern[64], name[64];
-    snprintf(name, sizeof(name), "%.*s", (int)strcspn(variable, "="), variable);
-    for (size_t n; patterns && *patterns; patterns += n + strspn(patterns + n, " ")) {
-        n = strcspn(patterns, " ");
-        if (*patterns != *name)
-            continue;
-        snprintf(pattern, sizeof(pattern), "%.*s", (int)n, patterns);
-        if (fnmatch(pattern, name, 0) == 0)
-            return true;
-    }
-    return false;
-}
-
 // Returns a file in memory, or -errno. It has a zero after the arguments, so it is never empty. Its
 // size is sealed, or a helper could make its parent's accesses fault.
 static int helper_write_arguments(const struct helper_request *request)
@@ -172,8 +157,8 @@ static pid_t helper_spawn(const struct helper_request *request, int arguments, i
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
         return -errno;
     for (unsigned i = 0, count = 0; environ[i] && count < VARIABLES_LIMIT; i++)
-        if (helper_lists_variable(COMMON_VARIABLES, environ[i]) ||
-            helper_lists_variable(kind->variables, environ[i]))
+        if (environment_lists(COMMON_VARIABLES, environ[i]) ||
+            environment_lists(kind->variables, environ[i]))
             environment[count++] = environ[i];
     snprintf(parent, sizeof(parent), "%d", (int)getpid());
     struct process_spawn spawn = {

@@ -1,4 +1,4 @@
-// ferry disk: ls, inspect, convert, rm, prune, outdate and check
+// ferry disk: ls, inspect, convert, move, rm, prune, outdate and check
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,6 +14,7 @@
 #include "host/disks/inventory_templates.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_convert.h"
+#include "host/snapshots/disk_move.h"
 
 struct disk_options {
     struct common_options common;
@@ -211,6 +212,32 @@ static const struct subcommand disk_convert_command = {
     .act = disk_convert_run,
 };
 
+// ---- move ----
+
+static int disk_move_run(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    char path[PATH_MAX];
+    int r = disk_move(common->runtime_dir, common->arguments[0], common->arguments[1], path, err);
+    if (!r)
+        output_name(path, "moved", common->format);
+    return r;
+}
+
+static const struct subcommand disk_move_command = {
+    .name = "disk move",
+    .arguments = "DISK PATH",
+    .summary = "renames a stopped machine's disk, or moves it to another directory",
+    .details =
+        "DISK is a name such as web/disk0, a UUID or a path. The disk keeps its place in the "
+        "guest, its UUID and its snapshots.\n"
+        "If you have moved the file to PATH already, ferry only takes note of that.",
+    .examples = "ferry disk move web/disk0 /mnt/ssd/\n",
+    .options = convert_options,
+    OPTION_VALUES(struct disk_options),
+    .act = disk_move_run,
+};
+
 // ---- rm, prune ----
 
 static int disk_delete(const struct common_options *common, const struct inventory *inventory,
@@ -382,9 +409,8 @@ static const struct subcommand disk_check = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &disk_ls, &disk_inspect, &disk_export_command, &disk_convert_command,
-    &disk_rm, &disk_prune,   &disk_outdate,        &disk_check,
-    NULL,
+    &disk_ls, &disk_inspect, &disk_export_command, &disk_convert_command, &disk_move_command,
+    &disk_rm, &disk_prune,   &disk_outdate,        &disk_check,           NULL,
 };
 
 const struct subcommand command_disk = {

@@ -189,10 +189,11 @@ int run_report_open(struct run_report *report, const char *path,
     int r = run_report_check_path(path, err);
     if (r)
         return r;
-    report->document = json_pack("{s:i, s:s, s:o, s:o?, s:o}", "format", REPORT_FORMAT, "version",
-                                 FERRY_VERSION, "host", conditions_of_host(), "machine",
-                                 config ? machine_config_to_json(config) : NULL, "digests",
-                                 config ? conditions_digests(config) : json_object());
+    report->document = json_pack(
+        "{s:i, s:s, s:o, s:o?, s:o}", "format", REPORT_FORMAT, "version", FERRY_VERSION, "host",
+        conditions_of_host(), "machine",
+        config ? machine_config_part_to_json(config, CONFIG_ALL & ~CONFIG_OEM_STRINGS) : NULL,
+        "digests", config ? conditions_digests(config) : json_object());
     return report->document && report->samples && report->events
                ? 0
                : error_set(err, ENOMEM, "out of memory");

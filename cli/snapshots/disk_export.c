@@ -21,7 +21,6 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
     auto_inventory struct inventory inventory = {0};
     struct inventory_machine *machine;
     struct inventory_disk *disk;
-    char id[24];
     int r = saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err);
     if (r || (r = inventory_find(&inventory, reference, &machine, &disk, err)))
         return r;
@@ -36,8 +35,8 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
     const struct disk_config files = inventory_files_of(disk);
     if (disk->number < 0 || files.is_qcow2)
         return disk_export_files(&files, file, err);
-    snprintf(id, sizeof(id), "disk%d", disk->number);
-    return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL, id, file, err);
+    return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL,
+                       DISK_ID((unsigned)disk->number), file, err);
 }
 
 static int disk_export_act(const struct subcommand *command, void *values, struct error *err)

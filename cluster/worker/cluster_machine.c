@@ -216,7 +216,7 @@ static int describe_seed(struct machine_config *config, struct login_options *lo
         .name = config->name, .user = login_find_user(login), .keys = login->keys.lines};
     *out = json_pack("{s:s, s:s, s:o}", "name", seed.name, "user", seed.user, "keys", keys);
     int r = login->user_data ? add_user_data(*out, login->user_data, err) : 0;
-    return r ? r : login_add_credentials(config, &seed, err);
+    return r ? r : login_add_credentials(config, &seed, NULL, err);
 }
 
 // ---- the description ----

@@ -15,6 +15,7 @@
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 
 static int block_create_size_of(int fd, const char *path, uint64_t *size, bool *is_file,
                                 struct error *err)
@@ -39,6 +40,13 @@ static int set_size(int fd, const char *path, uint64_t size, struct error *err)
                            units_format_size(size, text, sizeof(text)));
 }
 
+static int block_create_mark(int fd, const char *path, uint64_t size, const struct uuid *id,
+                             struct error *err)
+{
+    const int r = overlay_mark_write(fd, size, id);
+    return r ? error_set_errno(err, -r, "setting the size of disk image '%s'", path) : 0;
+}
+
 // Enlarges an existing image. Another machine may use it, so that needs its lock.
 static int block_create_enlarge(int fd, const char *path, uint64_t size, struct error *err)
 {
@@ -52,6 +60,9 @@ static int block_create_enlarge(int fd, const char *path, uint64_t size, struct 
             err, EINVAL,
             "disk '%s' is smaller than the requested size, and only files can be enlarged", path);
     r = block_image_claim(fd, path, false, err);
+    struct uuid id;
+    if (r == 0 && overlay_mark_read(fd, &id))
+        return block_create_mark(fd, path, size, &id, err);
     if (r == 0)
         r = set_size(fd, path, size, err);
     return r == 0 && fdatasync(fd) < 0 ? error_set_errno(err, errno, "flushing disk '%s'", path)
@@ -62,7 +73,7 @@ static int block_create_enlarge(int fd, const char *path, uint64_t size, struct 
 // gets only the changes. The map is complete before the image has its name, so an image without a
 // map is never taken for one that needs no base.
 static int begin_as(int fd, const char *path, int base_fd, const char *base, uint64_t size,
-                    struct error *err)
+                    bool marks, struct error *err)
 {
     uint64_t base_size = 0;
     bool is_file = false;
@@ -76,13 +87,20 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
     if (size < base_size)
         size = base_size + (512 - base_size % 512) % 512;
     r = set_size(fd, path, size, err);
-    if (r == 0 && !copied && size >= 512 && (r = block_overlay_write_warning(fd)))
-        error_set_errno(err, -r, "disk image '%s' can't be created", path);
-    return r < 0 ? r : block_overlay_create_map(path, base_fd, size, copied ? NULL : base, err);
+    if (r || copied)
+        return r ? r : block_overlay_create_map(path, base_fd, size, NULL, NULL, err);
+    struct uuid id;
+    r = uuid_generate_random(&id);
+    if (r == 0 && size >= 512)
+        r = block_overlay_write_warning(fd);
+    if (r)
+        return error_set_errno(err, -r, "disk image '%s' can't be created", path);
+    r = marks ? block_create_mark(fd, path, size, &id, err) : 0;
+    return r ? r : block_overlay_create_map(path, base_fd, size, base, marks ? &id : NULL, err);
 }
 
 // Fills the new, empty file `fd`.
-static int block_create_fill(int fd, const char *path, const char *base, uint64_t size,
+static int block_create_fill(int fd, const char *path, const char *base, uint64_t size, bool marks,
                              struct error *err)
 {
     const struct block_file_config read_only = {.read_only = true};
@@ -111,17 +129,17 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
         return base_fd;
     int r = block_image_lock(base_fd, base, true, err);
     if (r == 0)
-        r = begin_as(fd, path, base_fd, base, size, err);
+        r = begin_as(fd, path, base_fd, base, size, marks, err);
     close(base_fd);
     return r;
 }
 
 // Fills the new image `fd` and gives it its name.
 static int block_create_finish(int fd, const char *unfinished, const char *path, const char *base,
-                               uint64_t size, struct error *err)
+                               uint64_t size, bool marks, struct error *err)
 {
     int r = ftruncate(fd, 0) < 0 ? error_set_errno(err, errno, "'%s'", unfinished)
-                                 : block_create_fill(fd, path, base, size, err);
+                                 : block_create_fill(fd, path, base, size, marks, err);
     if (r < 0)
         return r;
     if (fsync(fd) < 0 || rename(unfinished, path) < 0)
@@ -132,7 +150,7 @@ static int block_create_finish(int fd, const char *unfinished, const char *path,
 
 // Writes the image under another name and renames it, so that it is never seen half done. The lock
 // of that file excludes other processes that create the same image.
-static int create(const char *path, const char *base, uint64_t size, struct error *err)
+static int create(const char *path, const char *base, uint64_t size, bool marks, struct error *err)
 {
     char unfinished[PATH_MAX];
     if (snprintf(unfinished, sizeof(unfinished), "%s.ferry-new", path) >= (int)sizeof(unfinished))
@@ -143,7 +161,7 @@ static int create(const char *path, const char *base, uint64_t size, struct erro
     int r = block_image_lock(fd, unfinished, false, err);
     bool create = r == 0 && access(path, F_OK) != 0; // else another process was faster
     if (create) {
-        r = block_create_finish(fd, unfinished, path, base, size, err);
+        r = block_create_finish(fd, unfinished, path, base, size, marks, err);
         if (r < 0)
             unlink(unfinished);
     }
@@ -151,18 +169,19 @@ static int create(const char *path, const char *base, uint64_t size, struct erro
     return r == 0 ? create : r;
 }
 
-int block_create_new(const char *path, const char *base, uint64_t size, struct error *err)
+int block_create_new(const char *path, const char *base, uint64_t size, bool marks,
+                     struct error *err)
 {
     struct stat st;
-    int r = lstat(path, &st) == 0 ? 0 : create(path, base, size, err);
+    int r = lstat(path, &st) == 0 ? 0 : create(path, base, size, marks, err);
     return r ? r : error_set(err, EEXIST, "there is a disk '%s' here already", path);
 }
 
-int block_create(const char *path, const char *base, uint64_t size, struct error *err)
+int block_create(const char *path, const char *base, uint64_t size, bool marks, struct error *err)
 {
     int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOCTTY, 0);
     if (fd == -ENOENT)
-        return size || base ? create(path, base, size, err) : 0;
+        return size || base ? create(path, base, size, marks, err) : 0;
     if (fd < 0)
         return error_set_errno(err, -fd, "disk image '%s' can't be opened for writing", path);
     int r = size ? block_create_enlarge(fd, path, size, err) : 0;

@@ -1,6 +1,7 @@
 // Creates and enlarges disk images by name, before a machine opens them.
 #pragma once
 
+#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/error.h"
@@ -9,8 +10,9 @@
 // becomes smaller. A missing image is created: without `base` as a sparse file of `size` bytes,
 // with `base` as a disk that begins with the contents of that raw image. Nothing is copied. After a
 // crash the image is either complete or missing. Returns 1 if it was created, 0 if it was there, or
-// -errno.
-int block_create(const char *path, const char *base, uint64_t size, struct error *err);
+// -errno. `marks`: a new overlay gets a mark (overlay_mark.h).
+int block_create(const char *path, const char *base, uint64_t size, bool marks, struct error *err);
 // Like block_create(), but the image must not exist yet: returns -EEXIST if it does, and leaves it
 // as it is.
-int block_create_new(const char *path, const char *base, uint64_t size, struct error *err);
+int block_create_new(const char *path, const char *base, uint64_t size, bool marks,
+                     struct error *err);

@@ -20,6 +20,8 @@ enum {
     VERSION_AT = 8,
     KIND_AT = 12,
     BLOCK_SIZE_AT = 16,
+    FLAGS_AT = 20,
+    FLAG_MARK = 1,
     ID_AT = 24,
     BASE_SIZE_AT = 40,
     BASE_CHANGED_AT = 48,
@@ -32,7 +34,7 @@ enum {
     COMFORTABLE_BYTES = 32 << 20,
     LARGEST_BYTES = 128 << 20,
 };
-static const char magic[MAGIC_SIZE + 1] = "ferryMAP";
+static const char magic[MAGIC_SIZE + 1] = BLOCK_MAP_MAGIC;
 static const char digest_magic[MAGIC_SIZE + 1] = "ferrySHA";
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
@@ -106,6 +108,7 @@ int block_map_write_header(int fd, const struct block_map_header *header)
     bytes_put_u32(page + VERSION_AT, VERSION);
     bytes_put_u32(page + KIND_AT, header->kind);
     bytes_put_u32(page + BLOCK_SIZE_AT, header->block_size);
+    bytes_put_u32(page + FLAGS_AT, header->has_mark ? FLAG_MARK : 0);
     memcpy(page + ID_AT, header->id.bytes, sizeof(header->id.bytes));
     bytes_put_u64(page + BASE_SIZE_AT, header->base_size);
     bytes_put_u64(page + BASE_CHANGED_AT, header->base_changed_ns);
@@ -140,6 +143,7 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
         return error_set(err, EBADMSG, "'%s' is damaged", name);
     *header = (struct block_map_header){.kind = (enum block_map_kind)kind,
                                         .block_size = block,
+                                        .has_mark = bytes_get_u32(page + FLAGS_AT) & FLAG_MARK,
                                         .base_size = bytes_get_u64(page + BASE_SIZE_AT),
                                         .base_changed_ns = bytes_get_u64(page + BASE_CHANGED_AT)};
     memcpy(header->id.bytes, page + ID_AT, sizeof(header->id.bytes));

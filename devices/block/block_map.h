@@ -26,6 +26,8 @@ enum {
     BLOCK_MAP_LARGEST_BLOCK = 1 << 20,
 };
 
+#define BLOCK_MAP_MAGIC "ferryMAP"
+
 enum block_map_kind {
     BLOCK_MAP_OVERLAY = 1, // the image has the marked blocks, and the base has the others
     BLOCK_MAP_COPY = 2,    // the image has everything. It began as a copy of its base
@@ -47,6 +49,7 @@ struct block_map_header {
     enum block_map_kind kind;
     uint32_t block_size; // bytes, a power of two
     struct uuid id;      // of this map
+    bool has_mark;       // the image ends with that ID (overlay_mark.h)
     char point[BLOCK_MAP_POINT_SIZE];
     // The base as it was at that point: its bytes, and the time of its last change (0: unknown).
     uint64_t base_size, base_changed_ns;

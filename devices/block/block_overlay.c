@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "devices/block/block_map.h"
+#include "devices/block/overlay_mark.h"
 
 enum {
     SECTOR = 512,
@@ -727,7 +728,7 @@ int block_overlay_create(struct block_backend **backend, const struct block_file
     if (fstat(files->fds[BLOCK_IN_IMAGE], &st) < 0)
         return error_set_errno(err, errno, "disk image '%s'", name);
     struct block_overlay *o =
-        overlay_load(files->fds[BLOCK_IN_MAP], name, (uint64_t)st.st_size, err);
+        overlay_load(files->fds[BLOCK_IN_MAP], name, overlay_disk_size((uint64_t)st.st_size), err);
     if (!o)
         return -err->code;
     all.overlay_fds = files->fds;

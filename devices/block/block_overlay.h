@@ -21,17 +21,24 @@ enum block_overlay_kind {
 
 // Writes the path of the map to `out`. -ENAMETOOLONG if it doesn't fit.
 int block_overlay_map_path(const char *path, char out[PATH_MAX]);
-// Finds out what the existing image at `path` is. Returns an enum block_overlay_kind or -errno.
+// Finds out what the existing image at `path` is, by its mark or its map. Returns an enum
+// block_overlay_kind or -errno.
 int block_overlay_find_kind(const char *path, struct error *err);
+// Whether the file with the name of the image's map is ferry's, even a damaged or unfinished one.
+bool block_overlay_has_map(const char *path);
+// Returns -EINVAL with the message for an overlay that was named without its base.
+int block_overlay_refuse_alone(const char *path, struct error *err);
 // Writes the map of a new disk of `size` bytes, whose base is open as `base_fd`, and makes it
-// durable. `base` is the base's path, or NULL if the image has all of the base. 0 or -errno.
+// durable. `base` is the base's path, or NULL if the image has all of the base. `mark` is the ID in
+// the image's mark, or NULL. 0 or -errno.
 int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
-                             struct error *err);
+                             const struct uuid *mark, struct error *err);
 // Makes qemu-img refuse an image that it would take for a whole raw disk: writes a qcow2 header
 // with an unknown feature to the first sector, whose block must be unmarked. 0 or -errno.
 int block_overlay_write_warning(int fd);
 // Opens the base, locks it shared, and opens the map of an image. Refuses a base that has changed
-// since the disk was made. Fills the last two descriptors of `files`. 0 or -errno.
+// since the disk was made, and an image that doesn't belong to the map. Fills the last two
+// descriptors of `files`. 0 or -errno.
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,
                        struct block_files *files, struct error *err);
 // The same for only the base, by the header of the image's map. Returns a descriptor or -errno.

@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "devices/block/block_image.h"
+#include "devices/block/overlay_mark.h"
 
 enum { BLOCK = BLOCK_READER_BLOCK, PIECE = BLOCK_READER_PIECE };
 
@@ -35,6 +36,7 @@ int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char
 int block_reader_add_base(struct block_reader *reader, int fd, int map_fd, const char *name,
                           struct error *err)
 {
+    reader->layers[0].size = overlay_disk_size(reader->layers[0].size);
     int r = block_reader_add(reader, fd, map_fd, name, err);
     if (r)
         return r;

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/files/sync_directory.h"
@@ -12,6 +13,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 
 int block_overlay_map_path(const char *path, char out[PATH_MAX])
 {
@@ -19,14 +21,17 @@ int block_overlay_map_path(const char *path, char out[PATH_MAX])
 }
 
 int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const char *base,
-                             struct error *err)
+                             const struct uuid *mark, struct error *err)
 {
     char name[PATH_MAX];
     struct block_map_header header = {.kind = base ? BLOCK_MAP_OVERLAY : BLOCK_MAP_COPY,
                                       .block_size = block_map_choose_block_size(size),
+                                      .has_mark = mark != NULL,
                                       .point = "base"};
     int r = block_overlay_map_path(path, name);
-    if (r == 0)
+    if (mark)
+        header.id = *mark;
+    else if (r == 0)
         r = uuid_generate_random(&header.id);
     if (r < 0)
         return error_set_errno(err, -r, "disk image '%s'", path);
@@ -61,10 +66,24 @@ int block_overlay_write_warning(int fd)
     return file_range_write(fd, &warning, sizeof(warning), 0);
 }
 
+bool block_overlay_has_map(const char *path)
+{
+    char name[PATH_MAX], start[sizeof(BLOCK_MAP_MAGIC) - 1];
+    if (block_overlay_map_path(path, name) != 0)
+        return false;
+    auto_close int fd = path_open(name, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    const ssize_t length = file_range_read(fd, start, sizeof(start), 0);
+    return length == 0 ||
+           (length == sizeof(start) && memcmp(start, BLOCK_MAP_MAGIC, sizeof(start)) == 0) ||
+           (length > 0 && overlay_mark_exists(path));
+}
+
 int block_overlay_find_kind(const char *path, struct error *err)
 {
     char name[PATH_MAX];
     struct block_map_header header;
+    if (overlay_mark_exists(path))
+        return BLOCK_OVERLAY_NEEDED;
     int r = block_overlay_map_path(path, name);
     if (r < 0)
         return error_set_errno(err, -r, "disk image '%s'", path);
@@ -77,6 +96,19 @@ int block_overlay_find_kind(const char *path, struct error *err)
     if (r < 0)
         return r;
     return header.kind == BLOCK_MAP_COPY ? BLOCK_OVERLAY_COPY : BLOCK_OVERLAY_NEEDED;
+}
+
+int block_overlay_refuse_alone(const char *path, struct error *err)
+{
+    if (!block_overlay_has_map(path))
+        return error_set(err, EINVAL,
+                         "disk image '%s' is a copy of an overlay, and has only the changes to "
+                         "its base: make a whole copy of the original with `ferry disk export`",
+                         path);
+    return error_set(err, EINVAL,
+                     "disk image '%s' has only the changes to another image, its base: name that "
+                     "with ',base=IMAGE'",
+                     path);
 }
 
 int block_overlay_open_base(const char *path, const char *base, struct block_map_header *map,
@@ -103,6 +135,27 @@ int block_overlay_open_base(const char *path, const char *base, struct block_map
     return r;
 }
 
+static int overlay_check_mark(const char *path, const struct block_map_header *map,
+                              struct error *err)
+{
+    struct uuid id;
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    const bool is_marked = overlay_mark_read(fd, &id);
+    if (is_marked && !uuid_equal(&id, &map->id))
+        return error_set(err, ESTALE,
+                         "disk image '%s' has the changes of another disk than its map: put the "
+                         "map of that disk at '%s.map'",
+                         path, path);
+    // The code that uses the image reports a missing file.
+    if (fd < 0 || is_marked || !map->has_mark)
+        return 0;
+    return error_set(err, ESTALE,
+                     "another program has replaced or resized the overlay '%s', so its map is no "
+                     "longer valid: undo that. If the file is a whole disk now, delete '%s.map', "
+                     "and attach the file without a base",
+                     path, path);
+}
+
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,
                        struct block_files *files, struct error *err)
 {
@@ -117,6 +170,8 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
     if (map_fd < 0)
         return error_prefix(err, "the overlay map of disk '%s'", path);
     r = block_map_read_header(map_fd, name, &header, err);
+    if (r == 0)
+        r = overlay_check_mark(path, &header, err);
     if (r == 0 && header.kind != BLOCK_MAP_OVERLAY)
         r = error_set(err, EINVAL, "disk image '%s' has all its contents and needs no base", path);
     int base_fd = r == 0 ? block_overlay_open_base(path, base, &header, config, err) : r;

@@ -2,11 +2,15 @@
 
 #include <fcntl.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/removal_proof.h"
@@ -391,29 +395,25 @@ int backup_restore_machine(struct backup *backup, struct backup_restore *restore
 
 // ---- one disk ----
 
-// The disk keeps its position and its limits. `opaque` is a description with only the new disk.
+// The disk keeps its position and its limits. `opaque` is the new disk.
 static int restoring_exchange_disk(struct machine_config *config, void *opaque, struct error *err)
 {
-    const struct machine_config *added = opaque;
-    const struct disk_config *found = machine_config_find_disk(config, added->disks[0].number);
-    const unsigned index = found ? (unsigned)(found - config->disks) : config->disk_count;
-    const struct machine_config before = *config; // for its numbers only
-    struct disk_config restored = added->disks[0];
-    restored.slot = 0;
-    if (found)
-        machine_config_remove_disk(config, index);
-    int r = machine_config_append_disk(config, &restored, restored.number, err);
-    if (r || !found)
-        return r;
-    struct disk_config disk = config->disks[config->disk_count - 1];
-    disk.slot = before.disks[index].slot;
-    disk.limits = before.disks[index].limits;
-    memmove(&config->disks[index + 1], &config->disks[index],
-            (config->disk_count - 1 - index) * sizeof(disk));
-    config->disks[index] = disk;
-    memcpy(config->boot, before.boot, sizeof(config->boot));
-    config->boot_count = before.boot_count;
-    return 0;
+    const struct disk_config restored = *(const struct disk_config *)opaque;
+    struct disk_config *disk = machine_config_find_disk(config, restored.number);
+    if (!disk)
+        return machine_config_append_disk(config, &restored, restored.number, err);
+    if (strcmp(disk->path, restored.path) != 0) {
+        disk->identity = restored.identity;
+        disk->cache = restored.cache; // the data directory may lack direct I/O
+        disk->reconnect_delay = restored.reconnect_delay;
+        disk->is_qcow2 = disk->no_links = false;
+        disk_config_clear_backing(disk);
+    }
+    disk->read_only = restored.read_only;
+    disk->sector_size = restored.sector_size;
+    disk->size = 0;
+    return machine_config_set_text(&disk->base, NULL, err)
+               ?: machine_config_set_text(&disk->path, restored.path, err);
 }
 
 // Describes the backup's disk in `added`, with an unused path in the machine's directory.
@@ -456,29 +456,164 @@ static int restoring_hold_machine(const char *runtime_dir, const char *name, str
                             : record;
 }
 
+// The restore of one disk.
+struct disk_restoring {
+    struct backup *backup;
+    const char *runtime_dir, *name;
+    struct disk_config *spare; // the backup's disk, at an unused path of the machine's directory
+    const struct disk_config *now; // the disk that it replaces, or NULL
+};
+
+static void restoring_drop_file(const struct disk_restoring *s, const struct disk_config *disk)
+{
+    restoring_record_step(s->runtime_dir, s->name, disk, RESTORING_FAILED, &(struct error){0});
+}
+
+static int restoring_attach(const struct disk_restoring *s, struct disk_config *disk,
+                            struct error *err)
+{
+    auto_config struct machine_config config;
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    return saved_machine_edit(s->runtime_dir, s->name, &config, restoring_exchange_disk, disk, err)
+               ? error_prefix(err, "the disk is restored to '%s', but can't be attached",
+                              disk->path)
+               : 0;
+}
+
+static bool restoring_replaces_users_file(const struct disk_restoring *s)
+{
+    auto_inventory struct inventory inventory = {0};
+    saved_machine_inventory(s->runtime_dir, s->name, 0, &inventory, NULL);
+    const struct inventory_disk *disk =
+        s->now ? inventory_find_file(inventory_find_machine(&inventory, s->name), s->now->path)
+               : NULL;
+    return disk && !disk->read_only && (!disk->made_by_ferry || disk->needs_consent);
+}
+
+static int restoring_to_spare(const struct disk_restoring *s, bool needs_consent, struct error *err)
+{
+    char root[PATH_MAX];
+    int r = restoring_write_disk(s->backup, s->runtime_dir, s->name, s->spare, err);
+    if (!r && needs_consent)
+        r = saved_machine_root(s->runtime_dir, root, err)
+                ?: inventory_demand_consent(root, s->name, s->spare->path, err);
+    if (r)
+        restoring_drop_file(s, s->spare);
+    if (r || (r = restoring_attach(s, s->spare, err)))
+        return r;
+    backup_observer_note(&s->backup->observer,
+                         "disk%u is now '%s'. A disk that it replaces is detached, and keeps "
+                         "its data (see `ferry disk ls`)",
+                         s->spare->number, s->spare->path);
+    return 0;
+}
+
+// Returns 0 if the backup can take the place of the user's file, or -errno with the reason.
+static int restoring_check_in_place(const struct disk_restoring *s, struct error *err)
+{
+    const char *path = s->now->path;
+    struct stat st;
+    const bool exists = lstat(path, &st) == 0;
+    if (disk_config_is_served(s->now) || s->spare->read_only ||
+        (exists && (stat(path, &st) != 0 || !S_ISREG(st.st_mode))))
+        return error_set(err, EINVAL, "it isn't a raw file");
+    auto_free char *target = disk_files_link_target(path) ?: strdup(path);
+    auto_free char *directory =
+        target ? strndup(target, (size_t)(basename(target) - target)) : NULL;
+    if (!directory || access(directory, W_OK) != 0 || (exists && access(path, W_OK) != 0))
+        return error_set_errno(err, errno, "writing there");
+    // The file may wait for another machine that has migrated away.
+    struct machine_config writer = {.disks = {*s->now}, .disk_count = 1};
+    char root[PATH_MAX];
+    snprintf(writer.name, sizeof(writer.name), "%s", s->name);
+    return saved_machine_root(s->runtime_dir, root, err) ?: inventory_check_usable(root, &writer, false, err) ?: saved_machine_check_file(s->runtime_dir, s->name, path, err);
+}
+
+// The former contents of the user's file become a detached disk.
+static int restoring_keep_former(const struct disk_restoring *s, struct error *err)
+{
+    int r = restoring_record_step(s->runtime_dir, s->name, s->spare, RESTORING_BEGUN, err)
+                ?: disk_export_files(s->now, s->spare->path, err)
+                ?: restoring_record_step(s->runtime_dir, s->name, s->spare, RESTORING_COMPLETE, err);
+    if (r)
+        restoring_drop_file(s, s->spare);
+    return r;
+}
+
+// An overlay loses its map first. After a crash, its machine then can't start with wrong data.
+static int restoring_put_in_place(const struct disk_restoring *s, const char *staged,
+                                  const struct disk_stamp *kept, struct error *err)
+{
+    const char *path = s->now->path;
+    auto_free char *target = disk_files_link_target(path);
+    auto_close int fd = open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC);
+    int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
+    if (!r && disk_stamp_compare(kept, path) != DISK_UNCHANGED)
+        r = error_set(err, ESTALE, "'%s' was changed during the restore: try again", path);
+    if (r || (r = disk_files_check_restore(staged, path, err)))
+        return r;
+    r = disk_files_copy_access(path, staged) ?: disk_files_delete_map(path);
+    return r ? error_set_errno(err, -r, "replacing '%s'", path)
+             : disk_files_restore(staged, target ? target : path, true, err);
+}
+
+// The disk keeps its identity, and so its snapshots. `kept` is the stamp of the former contents.
+static int restoring_to_users_file(const struct disk_restoring *s, const struct disk_stamp *kept,
+                                   struct error *err)
+{
+    char staged[PATH_MAX], file[BACKUP_FILE_SIZE];
+    struct disk_config restored = *s->spare;
+    restored.path = (char *)inventory_staging_path(s->now->path, &restored.identity, staged);
+    restoring_drop_file(s, &restored); // left by a restore that was killed
+    int r = restoring_record_step(s->runtime_dir, s->name, &restored, RESTORING_BEGUN, err);
+    if (!r)
+        r = restoring_write(
+            &(struct restoring_file){s->backup, backup_disk_file(restored.number, file)}, staged,
+            err);
+    if (!r)
+        r = restoring_put_in_place(s, staged, kept, err);
+    restoring_drop_file(s, &restored);
+    // The copy is needless if the file is as it was.
+    if (r && kept->size && disk_stamp_compare(kept, s->now->path) == DISK_UNCHANGED &&
+        (!s->now->base || block_overlay_has_map(s->now->path)))
+        restoring_drop_file(s, s->spare);
+    restored.path = s->now->path;
+    if (r || (r = restoring_attach(s, &restored, err)))
+        return r;
+    if (kept->size)
+        backup_observer_note(&s->backup->observer,
+                             "disk%u is restored to '%s'. Its former contents are the detached "
+                             "disk '%s' (see `ferry disk ls`)",
+                             restored.number, restored.path, s->spare->path);
+    else
+        backup_observer_note(&s->backup->observer, "disk%u is restored to '%s'", restored.number,
+                             restored.path);
+    return 0;
+}
+
 int backup_restore_disk(struct backup *backup, unsigned number, const char *runtime_dir,
                         const char *name, struct error *err)
 {
     auto_config struct machine_config added = {0}, config = {0};
+    struct error why = {0};
     if (machine_config_init(&added) || machine_config_init(&config))
         return error_set(err, ENOMEM, "out of memory");
     auto_close int record = restoring_hold_machine(runtime_dir, name, err);
     int r = record < 0 ? record : saved_migration_check(runtime_dir, name, err);
     if (!r)
-        r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err);
+        r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err)
+                ?: saved_machine_read(runtime_dir, name, &config, err);
     if (r || (r = restoring_describe_one(backup, number, runtime_dir, name, &added, err)))
         return r;
-    r = restoring_write_disk(backup, runtime_dir, name, &added.disks[0], err);
-    if (r)
-        restoring_record_step(runtime_dir, name, &added.disks[0], RESTORING_FAILED,
-                              &(struct error){0});
-    else if (saved_machine_edit(runtime_dir, name, &config, restoring_exchange_disk, &added, err))
-        r = error_prefix(err, "the disk is restored to '%s', but can't be attached",
-                         added.disks[0].path);
-    else
-        backup_observer_note(&backup->observer,
-                             "disk%u is now '%s'. A disk that it replaces is detached, and keeps "
-                             "its data (see `ferry disk ls`)",
-                             number, added.disks[0].path);
-    return r;
+    const struct disk_restoring s = {backup, runtime_dir, name, &added.disks[0],
+                                     machine_config_find_disk(&config, number)};
+    if (!restoring_replaces_users_file(&s))
+        return restoring_to_spare(&s, false, err);
+    const struct disk_stamp stamp = disk_stamp_read(s.now->path);
+    if (restoring_check_in_place(&s, &why) == 0 &&
+        (!stamp.size || restoring_keep_former(&s, &why) == 0))
+        return restoring_to_users_file(&s, &stamp, err);
+    backup_observer_note(&backup->observer, "'%s' is left as it is: %s", s.now->path, why.message);
+    return restoring_to_spare(&s, true, err);
 }

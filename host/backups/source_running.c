@@ -16,6 +16,7 @@
 #include "base/wait_ready.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 #include "host/backups/source_internal.h"
 
 enum {
@@ -128,7 +129,8 @@ static int source_running_check_file(const struct source_disk *disk, const json_
             err, ESTALE,
             "the map of '%s' is no longer the file that the machine writes to: put that file back",
             disk->config->path);
-    return lseek(image, 0, SEEK_END) == (off_t)disk->reader.size
+    const uint64_t size = (uint64_t)lseek(image, 0, SEEK_END);
+    return (disk->reader.layers->is_base ? overlay_disk_size(size) : size) == disk->reader.size
                ? 0
                : source_running_interrupted(err, "a disk was resized");
 }

@@ -69,7 +69,7 @@ static int clone_create_login(struct new_clone *c, const json_t *seed, struct er
     memmove(&config->disks[index + 1], &config->disks[index],
             (config->disk_count - 1 - index) * sizeof(added));
     config->disks[index] = added;
-    return block_create(added.path, NULL, json_field_number(seed, "size"), err);
+    return block_create(added.path, NULL, json_field_number(seed, "size"), false, err);
 }
 
 int clone_create_disks(const struct clone_template *from, struct machine_config *config,
@@ -85,7 +85,7 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
             r = template_files_disk_path(from->directory, disk->number, path, err)
                     ?: machine_config_set_text(&disk->base, path, err);
     }
-    if (r || (r = machine_files_create_disks(config, UINT32_MAX, err)) < 0)
+    if (r || (r = machine_files_create_disks(config, UINT32_MAX, true, err)) < 0)
         return r;
     r = template_files_path(from->directory, TEMPLATE_VARIABLES, path, err);
     return r || !config->firmware_vars || access(path, F_OK) != 0

@@ -126,10 +126,11 @@ static bool template_try(struct clone_template *t, const char *id, const json_t 
 {
     if (snprintf(t->id, sizeof(t->id), "%s", id) != TEMPLATE_ID_SIZE - 1)
         return false;
-    t->description = inventory_templates_read(t->root, id);
-    t->facts = json_incref(json_object_get(t->description, "template"));
+    json_t *record = inventory_templates_read(t->root, id);
+    t->facts = json_incref(json_object_get(record, "template"));
     t->has_memory = json_is_true(json_object_get(t->facts, "memory"));
-    json_object_del(t->description, "template");
+    json_object_del(record, "template");
+    t->description = record;
     if (!json_equal(key, json_object_get(t->facts, "key")) ||
         inventory_templates_is_expired(t->facts) ||
         template_entry_path(t, id, t->directory, NULL) || template_hold(t))
@@ -356,7 +357,7 @@ static int template_of_described(struct clone_template *t, const struct template
                   request->image ? request->image : request->machine, "key", request->cache_key);
     r = template_copy_machine(t, request, &home, client, err);
     if (!r)
-        r = disk_files_delete_directory(work, "snapshots", err);
+        r = disk_files_delete_directory(work, "snapshots", NULL, err);
     return r ? r : template_write_record(t, err);
 }
 
@@ -454,9 +455,8 @@ int template_open(struct clone_template *t, const struct template_request *reque
 int template_describe(const struct clone_template *t, struct machine_config *config,
                       struct error *err)
 {
-    return machine_config_init(config)
-               ? error_set(err, ENOMEM, "out of memory")
-               : machine_config_from_json(config, t->description, ORIGIN_HOST, err);
+    *config = (struct machine_config){0};
+    return machine_config_read(config, t->description, ORIGIN_HOST, err);
 }
 
 void template_close(struct clone_template *t, bool discard)

@@ -86,6 +86,16 @@ static void why_devices_check_disk(struct why *why, const json_t *before, const 
         snprintf(action, sizeof(action), "ferry logs %s --vmm", why->name);
         why_add(why, "disk-errors", 1, action, "%.0f requests of its disk %s failed.", errors, id);
     }
+    // Requests that never complete appear in no latency.
+    if (!answers.count && json_field_number(before, "waiting") &&
+        json_field_number(after, "waiting") &&
+        !json_is_false(json_object_get(after, "connected"))) {
+        why_add(why, "disk-stalled", 1,
+                "check the storage that holds the image: its mount, its server, and dmesg",
+                "It waits for its disk %s, whose storage hasn't answered for %.0f s or more.", id,
+                why->seconds);
+        return;
+    }
     if (why_growth(before, after, "throttled") > 0) {
         check_limit(why, "disk", before, after);
         return; // the latencies below include the throttling

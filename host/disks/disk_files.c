@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -13,6 +14,8 @@
 #include "base/files/sync_directory.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
+#include "host/disks/migration_record.h"
 #include "host/images/store_internal.h"
 
 static int disk_files_unlink(const char *path)
@@ -58,8 +61,9 @@ int disk_files_delete(const char *path, const struct disk_facts *facts, struct e
     int r = disk_files_claim(path, facts, &fd, err);
     if (r)
         return r;
+    const bool has_map = block_overlay_has_map(path); // another program's NAME.map stays
     r = disk_files_unlink(path);
-    if (!r && block_overlay_map_path(path, map) == 0)
+    if (!r && has_map && block_overlay_map_path(path, map) == 0)
         r = disk_files_unlink(map);
     if (!r && fd >= 0)
         r = sync_directory_of(path);
@@ -88,19 +92,45 @@ void disk_files_undo_growth(const char *path, uint64_t size)
     if (fd < 0 || block_image_lock(fd, path, false, NULL) != 0 || fstat(fd, &st) != 0 ||
         (uint64_t)st.st_size <= size)
         return;
+    if (overlay_mark_read(fd, &(struct uuid){0}))
+        return; // a larger overlay needs no space, and must keep its mark
     if (lseek(fd, (off_t)size, SEEK_DATA) < 0 && errno == ENXIO && ftruncate(fd, (off_t)size) == 0)
         fsync(fd);
 }
 
-int disk_files_delete_directory(const char *path, const char *first, struct error *err)
+int disk_files_delete_directory(const char *path, const char *first, int *record, struct error *err)
 {
     auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     int r = dir < 0 ? -errno : image_remove_tree(dir, first);
+    if (!r && record) {
+        r = image_remove_tree(dir, MIGRATION_RECORD);
+        cleanup_close(record);
+        *record = -1;
+    }
     if (!r)
         r = image_remove_tree(AT_FDCWD, path);
     if (!r) // otherwise a power failure would bring the machine back without its disks
         r = sync_directory_of(path);
     return r && r != -ENOENT ? error_set_errno(err, -r, "removing '%s'", path) : 0;
+}
+
+int disk_files_move(const char *from, const char *to, struct error *err)
+{
+    int r = renameat2(AT_FDCWD, from, AT_FDCWD, to, RENAME_NOREPLACE) == 0 ? 0 : -errno;
+    if (r == -EINVAL && access(to, F_OK) != 0) // NFS and FUSE lack that flag
+        r = rename(from, to) == 0 ? 0 : -errno;
+    if (!r)
+        r = sync_directory_of(to) ?: sync_directory_of(from);
+    return r ? error_set_errno(err, -r, "moving '%s' to '%s'", from, to) : 0;
+}
+
+int disk_files_delete_moved(const char *path, bool is_copied, struct error *err)
+{
+    int r = is_copied ? disk_files_unlink(path) ?: sync_directory_of(path) : 0;
+    if (!r && access(path, F_OK) != 0)
+        r = disk_files_delete_map(path);
+    return r ? error_set_errno(err, -r, "the disk has moved, but deleting '%s' has failed", path)
+             : 0;
 }
 
 // Access control lists and security labels are extended attributes.
@@ -139,7 +169,7 @@ int disk_files_copy_access(const char *path, const char *staged)
 int disk_files_delete_map(const char *path)
 {
     char map[PATH_MAX];
-    if (block_overlay_find_kind(path, NULL) <= BLOCK_OVERLAY_NONE)
+    if (!block_overlay_has_map(path))
         return 0;
     int r = block_overlay_map_path(path, map);
     if (!r)

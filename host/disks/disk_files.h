@@ -22,9 +22,18 @@ void disk_files_undo_creation(const char *path);
 // process uses the image or has written to the new part.
 void disk_files_undo_growth(const char *path, uint64_t size);
 // Deletes a machine's data directory with its snapshots, or a template, after the inventory has
-// dealt with the disks. The entry `first` goes before all others. Returns 0 or -errno with a
-// message.
-int disk_files_delete_directory(const char *path, const char *first, struct error *err);
+// dealt with the disks. The entry `first` goes before all others. Unless `record` is NULL, it has
+// the descriptor of the machine's migration record, which is closed: on NFS and FUSE, a directory
+// can't be removed while one of its files is open. Returns 0 or -errno with a message.
+int disk_files_delete_directory(const char *path, const char *first, int *record,
+                                struct error *err);
+
+// Renames an image durably, without its map. Never replaces a file. Returns 0 or -errno with a
+// message: -EXDEV if the image must be copied instead.
+int disk_files_move(const char *from, const char *to, struct error *err);
+// Deletes what is left at the former path of a disk, after the new path is recorded: its map, and
+// the image if that was copied. Returns 0 or -errno with a message.
+int disk_files_delete_moved(const char *path, bool is_copied, struct error *err);
 
 // Gives the file `staged` the owner, the mode and the extended attributes of `path`, if that
 // exists. Returns 0 or -errno.

@@ -10,9 +10,9 @@
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
 #include "base/files/regular_file.h"
-#include "base/files/replace_file.h"
-#include "base/json_fields.h"
+#include "base/json_record.h"
 #include "devices/block/block_nbd.h"
+#include "devices/pci.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/relocation.h"
 
@@ -114,18 +114,23 @@ struct inventory_disk *inventory_add_file(struct inventory_machine *machine, con
     return base && !disk->base ? NULL : disk;
 }
 
-// Adds a disk of a description or of disks.json.
-static struct inventory_disk *inventory_add_object(struct inventory_machine *machine,
-                                                   const json_t *object)
+struct inventory_disk *inventory_add_disk(struct inventory_machine *machine,
+                                          const struct disk_config *config)
 {
-    struct inventory_disk *disk =
-        inventory_add_file(machine, json_field_text(object, "path"),
-                           json_string_value(json_object_get(object, "base")));
-    if (!disk || strcmp(json_field_text(object, "format"), "qcow2") != 0)
-        return disk;
-    disk->backing = json_array();
-    json_array_extend(disk->backing, json_object_get(object, "backing"));
-    return disk->backing ? disk : NULL;
+    struct inventory_disk *disk = inventory_add_file(machine, config->path, config->base);
+    if (!disk)
+        return NULL;
+    disk->read_only = config->read_only;
+    disk->slot = config->slot ? config->slot : disk->slot;
+    disk->backing = config->is_qcow2 ? disk_config_backing_json(config) : NULL;
+    return config->is_qcow2 && !disk->backing ? NULL : disk;
+}
+
+static void inventory_free_disk(struct inventory_disk *disk)
+{
+    free(disk->path);
+    free(disk->base);
+    json_decref(disk->backing);
 }
 
 struct disk_config inventory_files_of(const struct inventory_disk *disk)
@@ -141,118 +146,132 @@ struct disk_config inventory_files_of(const struct inventory_disk *disk)
 
 // ---- disks.json ----
 
-static json_t *inventory_disk_to_json(const struct inventory_disk *disk)
+#define AT(member) offsetof(struct inventory_disk, member)
+static const struct record_field inventory_fields[] = {
+    {"path", RECORD_TEXT, AT(path), .is_required = true},
+    {.key = "base", RECORD_TEXT, AT(base)},
+    {.key = "backing", RECORD_ARRAY, AT(backing)},
+    {"state", RECORD_CHOICE, AT(state), .is_required = true, .choices = disk_state_names},
+    {"made_by_ferry", RECORD_BOOL, AT(made_by_ferry), .is_required = true},
+    {.key = "needs_consent", RECORD_BOOL, AT(needs_consent)},
+    {.key = "read_only", RECORD_BOOL, AT(read_only)},
+    {.key = "slot", RECORD_U32, AT(slot)},
+    {.key = "forgotten", RECORD_BOOL, AT(is_forgotten)},
+    {.key = "outdated", RECORD_BOOL, AT(is_outdated)},
+    {.key = "next_state", RECORD_U32, AT(next_state)},
+    DISK_STAMP_FIELDS(struct inventory_disk, stamp),
+    {0},
+};
+
+static int inventory_write_entry(struct inventory_disk disk, json_t *copies, struct error *err)
 {
+    json_auto_t *object = json_object();
     // Divergence isn't stored: it is detected each time the inventory is read.
-    bool was_old = disk->state == DISK_STATE_DIVERGED ||
-                   (disk->state == DISK_STATE_UNKNOWN && disk->is_touched);
-    enum disk_state state = was_old ? DISK_STATE_OLD : disk->state;
-    json_t *object = json_from_fields((const struct json_field[]){
-        {"path", json_string(disk->path)},
-        {"base", disk->base ? json_string(disk->base) : json_null()},
-        {"format", json_string(disk->backing ? "qcow2" : "raw")},
-        {"state", json_string(disk_state_names[state])},
-        {"made_by_ferry", json_boolean(disk->made_by_ferry)},
-        {"read_only", json_boolean(disk->read_only)},
-        {"forgotten", json_boolean(disk->is_forgotten)},
-        {"outdated", json_boolean(disk->is_outdated)},
-        {"next_state", json_integer(disk->next_state)},
-        {0},
-    });
-    disk_identity_to_json(&disk->identity, object);
-    if (disk->backing)
-        json_object_set(object, "backing", disk->backing);
-    disk_stamp_to_json(&disk->stamp, object);
-    return object;
+    if (disk.state == DISK_STATE_DIVERGED || (disk.state == DISK_STATE_UNKNOWN && disk.is_touched))
+        disk.state = DISK_STATE_OLD;
+    int r = json_record_write(inventory_fields, &disk, object, err);
+    disk_identity_to_json(&disk.identity, object);
+    return r || json_array_append(copies, object) == 0 ? r
+                                                       : error_set(err, ENOMEM, "out of memory");
 }
 
 int inventory_save(const struct inventory *inventory, const struct inventory_machine *machine,
                    struct error *err)
 {
-    json_auto_t *document = json_pack("{s:i, s:[]}", "version", FORMAT_VERSION, "disks");
+    json_auto_t *document = json_pack("{s:[]}", "copies");
     int r = 0;
     for (size_t i = 0; i < machine->disk_count && !r; i++)
         if (!machine->disks[i].is_forgotten || machine->disks[i].number >= 0)
-            r = json_array_append_new(json_object_get(document, "disks"),
-                                      inventory_disk_to_json(&machine->disks[i]));
+            r = inventory_write_entry(machine->disks[i], json_object_get(document, "copies"), err);
+    if (r)
+        return r;
     relocation_note_root(document, inventory->root);
-    auto_free char *text = r ? NULL : json_dumps(document, JSON_INDENT(2));
-    r = text ? replace_file_in(machine->directory, INVENTORY_FILE, text, 0600) : -ENOMEM;
+    auto_close int dir = open(machine->directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    r = dir < 0 ? -errno : json_record_save(dir, INVENTORY_FILE, document, FORMAT_VERSION);
     return r ? error_set_errno(err, -r, "writing '%s/" INVENTORY_FILE "'", machine->directory) : 0;
 }
 
-static bool inventory_is_list_of_disks(const json_t *disks)
+static int inventory_read_entry(struct inventory_machine *machine, const json_t *object,
+                                const struct relocation *moved, struct error *err)
 {
-    struct disk_identity identity;
-    for (size_t i = 0; i < json_array_size(disks); i++)
-        if (!*json_field_text(json_array_get(disks, i), "path") ||
-            disk_identity_from_json(&identity, json_array_get(disks, i), NULL) != 0)
-            return false;
-    return json_is_array(disks);
+    struct inventory_disk entry = {.number = -1};
+    int r = json_record_read(inventory_fields, object, &entry, err)
+                ?: disk_identity_from_json(&entry.identity, object, err)
+                ?: relocation_apply(moved, &entry.path, err)
+                ?: relocation_apply(moved, &entry.base, err);
+    struct inventory_disk *disk = r ? NULL : inventory_add_file(machine, entry.path, NULL);
+    if (!disk) {
+        inventory_free_disk(&entry);
+        return r ? r : error_set(err, ENOMEM, "out of memory");
+    }
+    entry.is_missing = disk->is_missing;
+    entry.slot = entry.slot < PCI_SLOTS ? entry.slot : 0;
+    inventory_free_disk(disk);
+    *disk = entry;
+    return 0;
 }
 
-// Reads a document with "disks", or with a "description" that has them. Returns 0, -ENOENT, or
-// another -errno with the error in machine->damage.
+// Nothing of a damaged file counts.
+static int inventory_read_saved(const struct inventory *inventory,
+                                struct inventory_machine *machine)
+{
+    char path[PATH_MAX + sizeof(INVENTORY_FILE)];
+    json_auto_t *document = NULL;
+    struct relocation moved;
+    struct error why = {0};
+    snprintf(path, sizeof(path), "%s/" INVENTORY_FILE, machine->directory);
+    int r = relocation_load(inventory->root, path, &document, &moved, &why);
+    if (r && r != -ENOENT && r != -ENOTDIR)
+        machine->damage = why;
+    if (r)
+        return 0;
+    const json_t *copies = json_object_get(document, "copies");
+    r = json_record_check_version(document, FORMAT_VERSION, &why);
+    if (!r && !json_is_array(copies))
+        r = error_set(&why, EINVAL, "it has no valid list of disks");
+    for (size_t i = 0; i < json_array_size(copies) && !r; i++)
+        r = inventory_read_entry(machine, json_array_get(copies, i), &moved, &why);
+    if (!r || r == -ENOMEM)
+        return r;
+    error_prefix(&why, "'%s'", path);
+    machine->damage = why;
+    while (machine->disk_count)
+        inventory_free_disk(&machine->disks[--machine->disk_count]);
+    return 0;
+}
+
+// ---- descriptions and snapshots ----
+
+// Reads the files of a description, or of a record that has one. Returns 0, -ENOENT, or another
+// -errno with the error in machine->damage.
 static int inventory_read_document(const struct inventory *inventory,
                                    struct inventory_machine *machine, const char *file,
-                                   json_t **document)
+                                   struct machine_config *config)
 {
     char path[PATH_MAX];
+    json_auto_t *document = NULL;
     struct error why = {0};
     int r = snprintf(path, sizeof(path), "%s/%s", machine->directory, file) < PATH_MAX
-                ? relocation_read(inventory->root, path, document, &why)
+                ? relocation_read(inventory->root, path, &document, &why)
                 : error_set_errno(&why, ENAMETOOLONG, "'%s'", machine->directory);
     if (r == -ENOENT || r == -ENOTDIR)
         return -ENOENT;
-    const json_t *description = r ? NULL : json_object_get(*document, "description");
-    if (!r && !inventory_is_list_of_disks(
-                  json_object_get(description ? description : *document, "disks")))
+    const json_t *description = json_object_get(document, "description") ?: document;
+    if (!r && (!(config_members_in(description) & CONFIG_DISKS) ||
+               machine_config_read_part(config, description, CONFIG_FILES, ORIGIN_HOST, &why)))
         r = error_set(&why, EINVAL, "'%s' has no valid list of disks", path);
     if (r)
         machine->damage = why;
     return r;
 }
 
-static int inventory_read_saved(const struct inventory *inventory,
-                                struct inventory_machine *machine)
+// `path` may be NULL.
+static int inventory_add_need(struct inventory_machine *machine, const char *path, const char *as,
+                              const char *user)
 {
-    json_auto_t *document = NULL;
-    const json_t *object;
-    size_t i;
-    if (inventory_read_document(inventory, machine, INVENTORY_FILE, &document) != 0)
-        return 0;
-    if (json_field_number(document, "version") != FORMAT_VERSION) {
-        error_set(&machine->damage, EINVAL, "'%s/" INVENTORY_FILE "' has an unknown version",
-                  machine->directory);
-        return 0;
-    }
-    json_array_foreach (json_object_get(document, "disks"), i, object) {
-        struct inventory_disk *disk = inventory_add_object(machine, object);
-        if (!disk)
-            return -ENOMEM;
-        disk_identity_from_json(&disk->identity, object, NULL);
-        disk->state = DISK_STATE_UNKNOWN;
-        for (unsigned state = 0; disk_state_names[state]; state++)
-            if (strcmp(disk_state_names[state], json_field_text(object, "state")) == 0)
-                disk->state = state;
-        disk->stamp = disk_stamp_from_json(object);
-        disk->made_by_ferry = json_is_true(json_object_get(object, "made_by_ferry"));
-        disk->read_only = json_is_true(json_object_get(object, "read_only"));
-        disk->next_state = (uint32_t)json_field_number(object, "next_state");
-        disk->is_outdated = json_is_true(json_object_get(object, "outdated"));
-        disk->is_forgotten = json_is_true(json_object_get(object, "forgotten"));
-    }
-    return 0;
-}
-
-// ---- descriptions and snapshots ----
-
-static int inventory_add_need(struct inventory_machine *machine, const json_t *object,
-                              const char *key, const char *user)
-{
-    const char *path = json_field_text(object, key);
-    return *path && json_array_append_new(machine->needs, json_pack("{s:s, s:s, s:s}", "path", path,
-                                                                    "user", user, "as", key))
+    return path && *path &&
+                   json_array_append_new(machine->needs, json_pack("{s:s, s:s, s:s}", "path", path,
+                                                                   "user", user, "as", as))
                ? -ENOMEM
                : 0;
 }
@@ -278,33 +297,28 @@ static void inventory_merge_identity(const struct inventory_machine *machine,
     }
 }
 
-static int inventory_add_described(struct inventory_machine *machine, const json_t *object,
-                                   size_t index)
+static int inventory_add_described(struct inventory_machine *machine,
+                                   const struct disk_config *described)
 {
-    const char *path = json_field_text(object, "path"), *id = json_field_text(object, "id");
-    struct disk_identity identity;
     size_t known = machine->disk_count;
-    struct inventory_disk *disk = inventory_add_object(machine, object);
+    struct inventory_disk *disk = inventory_add_disk(machine, described);
     if (!disk)
         return -ENOMEM;
     if (machine->disk_count > known) {
-        disk->made_by_ferry = inventory_is_directly_in(machine->directory, path);
+        disk->made_by_ferry = inventory_is_directly_in(machine->directory, described->path);
         if (disk->made_by_ferry && machine->migration == SAVED_ARRIVING)
             disk->state = DISK_STATE_INCOMPLETE;
     }
-    disk->number = (uint16_t)(strncmp(id, "disk", 4) == 0 ? strtoul(id + 4, NULL, 10) : index);
-    disk->read_only = json_is_true(json_object_get(object, "read_only"));
-    disk_identity_from_json(&identity, object, NULL);
-    inventory_merge_identity(machine, disk, &identity);
+    disk->number = (int)described->number;
+    inventory_merge_identity(machine, disk, &described->identity);
     return 0;
 }
 
 static int inventory_read_description(const struct inventory *inventory,
                                       struct inventory_machine *machine)
 {
-    static const char *const keys[] = {"kernel", "initrd", "firmware_vars", NULL};
-    json_auto_t *description = NULL;
-    int r = inventory_read_document(inventory, machine, "description.json", &description);
+    auto_config struct machine_config config = {0};
+    int r = inventory_read_document(inventory, machine, "description.json", &config);
     machine->has_unknown_needs |= r && r != -ENOENT;
     if (r) {
         // Without the description, disks.json may be out of date: an old or incomplete copy may
@@ -313,12 +327,11 @@ static int inventory_read_description(const struct inventory *inventory,
             machine->disks[i].state = DISK_STATE_UNKNOWN;
         return 0;
     }
-    const json_t *disks = json_object_get(description, "disks");
-    for (size_t i = 0; i < json_array_size(disks) && !r; i++)
-        r = inventory_add_described(machine, json_array_get(disks, i), i);
-    for (const char *const *key = keys; *key && !r; key++)
-        r = inventory_add_need(machine, description, *key, machine->name);
-    return r;
+    for (unsigned i = 0; i < config.disk_count && !r; i++)
+        r = inventory_add_described(machine, &config.disks[i]);
+    return r ?: inventory_add_need(machine, config.kernel, "boot", machine->name)
+        ?: inventory_add_need(machine, config.initrd, "boot", machine->name)
+        ?: inventory_add_need(machine, config.firmware_vars, "boot", machine->name);
 }
 
 // Records the bases and read-only disks that a snapshot needs, because it has no copies of them.
@@ -326,10 +339,10 @@ static int inventory_read_snapshot(const struct inventory *inventory,
                                    struct inventory_machine *machine, int dir, const char *name)
 {
     char file[NAME_MAX + 32], user[INVENTORY_NAME_SIZE];
-    json_auto_t *record = NULL;
+    auto_config struct machine_config config = {0};
     snprintf(file, sizeof(file), "snapshots/%s/snapshot.json", name);
     snprintf(user, sizeof(user), "%s@%s", machine->name, name);
-    int r = inventory_read_document(inventory, machine, file, &record);
+    int r = inventory_read_document(inventory, machine, file, &config);
     if (r == -ENOENT)
         return 0;
     machine->has_unknown_needs |= r != 0;
@@ -338,12 +351,10 @@ static int inventory_read_snapshot(const struct inventory *inventory,
     snprintf(file, sizeof(file), "snapshots/%s/removed", name);
     if (faccessat(dir, file, F_OK, 0) == 0)
         return r;
-    const json_t *disks = json_object_get(json_object_get(record, "description"), "disks");
-    for (size_t i = 0; i < json_array_size(disks) && !r; i++) {
-        const json_t *disk = json_array_get(disks, i);
-        r = inventory_add_need(machine, disk, "base", user);
-        if (!r && json_is_true(json_object_get(disk, "read_only")))
-            r = inventory_add_need(machine, disk, "path", user);
+    for (unsigned i = 0; i < config.disk_count && !r; i++) {
+        r = inventory_add_need(machine, config.disks[i].base, "base", user);
+        if (!r && config.disks[i].read_only)
+            r = inventory_add_need(machine, config.disks[i].path, "disk", user);
     }
     return r;
 }
@@ -391,19 +402,18 @@ static int inventory_read_unlisted(struct inventory_machine *machine, int dir)
 static enum disk_state inventory_apply_outgoing(const struct inventory_machine *machine,
                                                 struct inventory_disk *disk)
 {
-    char uuid[UUID_TEXT_SIZE];
-    struct disk_identity left;
-    const json_t *object = json_list_find(json_object_get(machine->outgoing, "disks"), "uuid",
-                                          uuid_format(&disk->identity.uuid, uuid));
-    if (disk_identity_from_json(&left, object, NULL) != 0 ||
-        disk_identity_compare(&disk->identity, &left) != DISK_SAME) {
+    const struct outgoing_disk *left = NULL;
+    for (unsigned i = 0; machine->outgoing && i < machine->outgoing->disk_count && !left; i++)
+        if (disk_identity_same_disk(&machine->outgoing->disks[i].identity, &disk->identity))
+            left = &machine->outgoing->disks[i];
+    if (!left || disk_identity_compare(&disk->identity, &left->identity) != DISK_SAME) {
         if (disk->state == DISK_STATE_OLD)
             return DISK_STATE_OLD;
-        return machine->outgoing && !object ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
+        return machine->outgoing && !left ? DISK_STATE_DETACHED : DISK_STATE_UNKNOWN;
     }
-    if (!json_is_true(json_object_get(object, "copied")))
+    if (!left->is_copied)
         return DISK_STATE_SHARED;
-    disk->stamp = disk_stamp_from_json(object);
+    disk->stamp = left->stamp;
     // The copy of a user's read-only file, such as an ISO image, doesn't make that file old.
     return disk->read_only && !disk->made_by_ferry ? DISK_STATE_CURRENT : DISK_STATE_OLD;
 }
@@ -456,7 +466,7 @@ static void inventory_settle_states(struct inventory_machine *machine)
 
 // ---- machines ----
 
-static enum saved_migration inventory_read_migration(int dir, json_t **outgoing)
+static enum saved_migration inventory_read_migration(int dir, struct outgoing_record **outgoing)
 {
     auto_close int fd = regular_file_open(dir, MIGRATION_RECORD);
     int r = fd < 0 ? fd : migration_record_read(fd, outgoing);
@@ -466,7 +476,7 @@ static enum saved_migration inventory_read_migration(int dir, json_t **outgoing)
 static int inventory_read_machine(struct inventory *inventory, int root, const char *name,
                                   unsigned flags, bool is_wanted)
 {
-    json_auto_t *outgoing = NULL;
+    auto_free struct outgoing_record *outgoing = NULL;
     auto_close int dir = openat(root, name, O_PATH | O_DIRECTORY | O_CLOEXEC);
     if (dir < 0)
         return errno == ENOENT || errno == ENOTDIR ? 0 : -errno;
@@ -481,9 +491,10 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     struct inventory_machine *machine = &inventory->machines[inventory->machine_count++];
     *machine = (struct inventory_machine){.directory = directory,
                                           .migration = migration,
-                                          .outgoing = json_incref(outgoing),
+                                          .outgoing = outgoing,
                                           .snapshots = json_array(),
                                           .needs = json_array()};
+    outgoing = NULL;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (migration == SAVED_DAMAGED)
         error_set(&machine->damage, EINVAL, "'%s/" MIGRATION_RECORD "' is damaged", directory);
@@ -546,14 +557,11 @@ void inventory_close(struct inventory *inventory)
 {
     for (size_t m = 0; m < inventory->machine_count; m++) {
         struct inventory_machine *machine = &inventory->machines[m];
-        for (size_t i = 0; i < machine->disk_count; i++) {
-            free(machine->disks[i].path);
-            free(machine->disks[i].base);
-            json_decref(machine->disks[i].backing);
-        }
+        for (size_t i = 0; i < machine->disk_count; i++)
+            inventory_free_disk(&machine->disks[i]);
         free(machine->disks);
         free(machine->directory);
-        json_decref(machine->outgoing);
+        free(machine->outgoing);
         json_decref(machine->snapshots);
         json_decref(machine->needs);
     }

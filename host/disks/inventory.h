@@ -30,10 +30,14 @@ struct inventory_disk {
     // The allowed backing files of a qcow2 disk, as an array. NULL: the disk is raw.
     json_t *backing;
     int number; // the N of "diskN"; -1 if the description doesn't list the disk
+    uint32_t slot; // the PCI slot that it has or had; 0: unknown
     enum disk_state state;
     struct disk_stamp stamp; // taken when the machine left, or detached the disk
     bool made_by_ferry, read_only;
     uint32_t next_state; // the history state of an incoming migration's copy; 0: none
+    // ferry has made the file, but the user may count on it as on a file of their own. So it is
+    // only deleted with its machine if the user agrees.
+    bool needs_consent;
     bool is_missing;
     bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
     bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
@@ -44,7 +48,7 @@ struct inventory_machine {
     char name[NAME_LIMIT + 1];
     char *directory;
     enum saved_migration migration;
-    json_t *outgoing; // migration_record.h; NULL: none
+    struct outgoing_record *outgoing; // NULL: none
     struct inventory_disk *disks;
     size_t disk_count, disk_capacity;
     json_t *snapshots;      // the snapshots' names
@@ -89,6 +93,9 @@ struct inventory_disk *inventory_find_file(const struct inventory_machine *machi
 // NULL if out of memory.
 struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
                                           const char *base);
+// The same for a disk of a description, with its format, access and slot.
+struct inventory_disk *inventory_add_disk(struct inventory_machine *machine,
+                                          const struct disk_config *config);
 // Describes a disk's files for reading. The strings stay the entry's.
 struct disk_config inventory_files_of(const struct inventory_disk *disk);
 // Writes the machine's disks.json durably. The inventory must be locked.
@@ -149,6 +156,8 @@ json_t *inventory_list_problems(const struct inventory *inventory);
 
 // ---- bases (inventory_bases.c) ----
 
+// Whether the disk is based on the file at `path`.
+bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path);
 // Whether the disk at `path` needs its base, which may be NULL. A reflink copy doesn't.
 bool inventory_needs_base(const char *path, const char *base);
 // Fails with -EBUSY if `config` writes to a user's file on which an overlay or a snapshot is based.
@@ -164,13 +173,27 @@ int inventory_check_usable(const char *root, const struct machine_config *config
 // identities as far as they are known. If the machine had migrated away, a new state is added to
 // each disk's history.
 int inventory_take(const char *root, struct machine_config *config, struct error *err);
-// Gives identities to the disks that a user adds to the machine `name`. A detached disk keeps its
-// identity.
-int inventory_identify(const char *root, const char *name, struct machine_config *added,
-                       struct error *err);
+
+enum inventory_admission {
+    ADMIT_FORCE = 1, // as for inventory_check_usable()
+    ADMIT_LATER = 2, // nothing is written yet, so the checks of writers wait for the start
+};
+// Each disk that a machine gets passes here: by `ferry run`, `ferry set`, hot plug, a restore or
+// libvirt. `config` has the machine's name, and the new disks or all of them. A disk that the
+// machine has or had gets back its identity, its base and its PCI slot, as far as `config` lacks
+// them. Other disks get a new identity. Refuses an overlay whose base is unknown, and what
+// inventory_check_usable() and inventory_check_bases() refuse.
+int inventory_admit(const char *root, struct machine_config *config, unsigned flags,
+                    struct error *err);
 // Records that these disks are attached to the machine.
 int inventory_attach(const char *root, const char *name, const struct machine_config *added,
                      struct error *err);
+// Records that `disk`, from an earlier reading of the inventory, is at the path `to` now.
+int inventory_note_move(const char *root, const char *name, const struct inventory_disk *disk,
+                        const char *to, struct error *err);
+// Sets needs_consent for a file that ferry has made.
+int inventory_demand_consent(const char *root, const char *name, const char *path,
+                             struct error *err);
 // Call this before `config` replaces the saved description. Records the disks that `config` no
 // longer has, and the histories of the others.
 int inventory_detach_others(const char *root, const struct machine_config *config,
@@ -189,6 +212,8 @@ int inventory_outdate(const struct inventory *inventory, const struct inventory_
 // Checks that all disks which ferry has made for a machine can be deleted with the machine.
 int inventory_check_removal(const struct inventory *inventory,
                             const struct inventory_machine *machine, struct error *err);
-// Deletes the disks that ferry has made for the machine, and the machine's directory.
+// Deletes the disks that ferry has made for the machine, and the machine's directory. `record` is
+// as for disk_files_delete_directory().
 int inventory_remove_machine(const struct inventory *inventory,
-                             const struct inventory_machine *machine, struct error *err);
+                             const struct inventory_machine *machine, int *record,
+                             struct error *err);

@@ -15,7 +15,7 @@ bool inventory_needs_base(const char *path, const char *base)
     return base && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY;
 }
 
-static bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path)
+bool inventory_is_overlay_of(const struct inventory_disk *disk, const char *path)
 {
     struct qcow2_header header;
     char backing[PATH_MAX];

@@ -132,20 +132,41 @@ static bool inventory_keeps_identity(const struct inventory_disk *disk)
                                   disk_stamp_compare(&disk->stamp, disk->path) == DISK_UNCHANGED));
 }
 
-int inventory_identify(const char *root, const char *name, struct machine_config *added,
-                       struct error *err)
+static int inventory_admit_disk(const struct inventory_machine *machine, struct disk_config *disk,
+                                struct error *err)
+{
+    const struct inventory_disk *known = inventory_find_file(machine, disk->path);
+    const bool is_same = inventory_keeps_identity(known);
+    if (!disk->base && !disk_config_is_served(disk) &&
+        block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED) {
+        // The map decides whether this is still the right base.
+        int r = known && known->base ? machine_config_set_text(&disk->base, known->base, err)
+                                     : block_overlay_refuse_alone(disk->path, err);
+        if (r)
+            return r;
+    }
+    if (disk_identity_is_set(&disk->identity))
+        return 0;
+    if (!is_same)
+        return disk_identity_create(&disk->identity, err);
+    disk->identity = known->identity;
+    if (!disk->slot && known->number < 0)
+        disk->slot = known->slot;
+    return 0;
+}
+
+int inventory_admit(const char *root, struct machine_config *config, unsigned flags,
+                    struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
-    int r = inventory_open(&inventory, root, name, 0, err);
-    const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    for (unsigned i = 0; i < added->disk_count && !r; i++) {
-        const struct inventory_disk *disk = inventory_find_file(machine, added->disks[i].path);
-        if (inventory_keeps_identity(disk))
-            added->disks[i].identity = disk->identity;
-        else
-            r = disk_identity_create(&added->disks[i].identity, err);
-    }
-    return r;
+    int r = config->disk_count ? inventory_open(&inventory, root, config->name, 0, err) : 0;
+    const struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
+    for (unsigned i = 0; i < config->disk_count && !r; i++)
+        r = inventory_admit_disk(machine, &config->disks[i], err);
+    if (r || flags & ADMIT_LATER)
+        return r;
+    return inventory_check_usable(root, config, flags & ADMIT_FORCE, err)
+               ?: inventory_check_bases(root, config, err);
 }
 
 int inventory_attach(const char *root, const char *name, const struct machine_config *added,
@@ -158,16 +179,53 @@ int inventory_attach(const char *root, const char *name, const struct machine_co
         return r;
     for (unsigned i = 0; i < added->disk_count; i++) {
         const struct disk_config *config = &added->disks[i];
-        struct inventory_disk *disk = inventory_add_file(machine, config->path, config->base);
+        struct inventory_disk *disk = inventory_add_disk(machine, config);
         if (!disk)
             return error_set(err, ENOMEM, "out of memory");
-        disk->backing = config->is_qcow2 ? disk_config_backing_json(config) : NULL;
         disk->identity = config->identity;
         disk->state = DISK_STATE_CURRENT;
         disk->stamp = disk_stamp_read(disk->path);
-        disk->read_only = config->read_only;
         disk->is_forgotten = disk->is_outdated = false;
     }
+    return inventory_save(&inventory, machine, err);
+}
+
+int inventory_note_move(const char *root, const char *name, const struct inventory_disk *disk,
+                        const char *to, struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    if (r || !machine)
+        return r;
+    struct inventory_disk *old = inventory_find_file(machine, disk->path);
+    if (old)
+        old->is_forgotten = true;
+    struct disk_config files = inventory_files_of(disk);
+    files.path = (char *)to;
+    files.read_only = disk->read_only;
+    files.slot = disk->slot;
+    struct inventory_disk *moved = inventory_add_disk(machine, &files);
+    if (!moved || machine_config_set_text(&moved->path, to, err))
+        return error_set(err, ENOMEM, "out of memory");
+    moved->identity = disk->identity;
+    moved->state = disk->state;
+    moved->stamp = disk_stamp_read(to);
+    moved->made_by_ferry = moved->needs_consent = disk->made_by_ferry;
+    moved->is_forgotten = false;
+    return inventory_save(&inventory, machine, err);
+}
+
+int inventory_demand_consent(const char *root, const char *name, const char *path,
+                             struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    int r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
+    struct inventory_disk *disk = inventory_find_file(machine, path);
+    if (r || !disk)
+        return r;
+    disk->needs_consent = disk->made_by_ferry;
     return inventory_save(&inventory, machine, err);
 }
 
@@ -283,16 +341,16 @@ static struct disk_facts inventory_facts_of_removal(const struct inventory_disk 
         .state = disk->state, .made_by_ferry = disk->made_by_ferry, .is_requested = true};
 }
 
-// Whether ferry uses this name for a file in a machine's directory, even temporarily. NFS renames
-// deleted files that are still open.
+// Whether ferry uses this name for a file in a machine's directory, even temporarily. NFS and FUSE
+// rename deleted files that are still open.
 static bool inventory_is_own_name(const char *name)
 {
     static const char pattern[] =
         "@(description.json|description.next|" MIGRATION_RECORD "|" INVENTORY_FILE "|restoring|"
-        "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_key|ssh_"
+        "snapshots|kernel|initrd|uefi-variables|seed.iso|ssh_key|ssh_host_@(key|credential)|ssh_"
         "config|" CHANGE_FILE_NAME "|"
         "description.libvirt|"
-        "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*)"
+        "known_hosts?(.old)|disk*([0-9])?(-ro)*(.+([0-9]))|image-+([0-9a-f])|.nfs*|.fuse_hidden*)"
         "*(.map|.pub|.new|.ferry-new|.partial|.restored*([0-9])|.incoming-+([0-9a-f]))";
     return fnmatch(pattern, name, FNM_EXTMATCH) == 0;
 }
@@ -337,7 +395,8 @@ int inventory_check_removal(const struct inventory *inventory,
 }
 
 int inventory_remove_machine(const struct inventory *inventory,
-                             const struct inventory_machine *machine, struct error *err)
+                             const struct inventory_machine *machine, int *record,
+                             struct error *err)
 {
     int r = inventory_check_removal(inventory, machine, err);
     for (size_t i = 0; i < machine->disk_count && !r; i++)
@@ -350,5 +409,5 @@ int inventory_remove_machine(const struct inventory *inventory,
     }
     // Delete the description first, so that the machine can't start after an interrupted deletion,
     // when its migration record may already be gone.
-    return r ? r : disk_files_delete_directory(machine->directory, "description.json", err);
+    return r ? r : disk_files_delete_directory(machine->directory, "description.json", record, err);
 }

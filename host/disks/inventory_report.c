@@ -8,6 +8,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 #include "host/disks/inventory.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -15,12 +16,9 @@
 
 static bool inventory_has_disk_id(const struct inventory_machine *machine, const char *text)
 {
-    for (size_t i = 0; i < machine->disk_count; i++) {
-        char id[16];
-        snprintf(id, sizeof(id), "disk%d", machine->disks[i].number);
-        if (machine->disks[i].number >= 0 && strcmp(id, text) == 0)
+    for (size_t i = 0; i < machine->disk_count; i++)
+        if (machine->disks[i].number >= 0 && machine->disks[i].number == disk_id_parse(text))
             return true;
-    }
     return false;
 }
 
@@ -29,7 +27,7 @@ const char *inventory_name_disk(const struct inventory_machine *machine,
                                 const struct inventory_disk *disk, char out[INVENTORY_NAME_SIZE])
 {
     if (disk->number >= 0)
-        snprintf(out, INVENTORY_NAME_SIZE, "%s/disk%d", machine->name, disk->number);
+        snprintf(out, INVENTORY_NAME_SIZE, "%s/%s", machine->name, DISK_ID((unsigned)disk->number));
     else
         snprintf(out, INVENTORY_NAME_SIZE, "%s/%s%s", machine->name,
                  inventory_has_disk_id(machine, basename(disk->path)) ? "./" : "",
@@ -262,7 +260,7 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
     char backing[PATH_MAX];
     if (disk->backing && qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) == 0)
         st.st_size = (off_t)header.size;
-    if (block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0)
+    if (block_overlay_has_map(disk->path) && block_overlay_map_path(disk->path, map) == 0)
         json_array_append_new(files, json_string(map));
     json_t *object = json_from_fields((const struct json_field[]){
         {"name", json_string(inventory_name_disk(machine, disk, name))},
@@ -276,7 +274,8 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
         {"made_by", json_string(disk->made_by_ferry ? "ferry" : "user")},
         {"read_only", json_boolean(disk->read_only)},
         {"missing", json_boolean(disk->is_missing)},
-        {"size_bytes", json_integer(st.st_size)},
+        {"size_bytes",
+         json_integer((json_int_t)overlay_mark_subtract(disk->path, (uint64_t)st.st_size))},
         {"stored_bytes", json_integer(st.st_blocks * 512)},
         {"used_by", users},
         {0},
@@ -287,8 +286,7 @@ static json_t *inventory_describe_with(const json_t *index, const struct invento
     if (disk->backing)
         json_object_set(object, "backing", disk->backing);
     if (machine->outgoing && disk->state != DISK_STATE_DETACHED)
-        json_object_set_new(object, "moved_to",
-                            json_string(json_field_text(machine->outgoing, "target")));
+        json_object_set_new(object, "moved_to", json_string(machine->outgoing->target));
     return object;
 }
 
@@ -336,6 +334,8 @@ static int inventory_check_disk(const struct inventory_machine *machine,
         return qcow2_chain_open(&chain, &described, false, err);
     struct block_files files = {{block_image_open(disk->path, &config, err), -1, -1}};
     int r = files.fds[BLOCK_IN_IMAGE] < 0 ? files.fds[BLOCK_IN_IMAGE] : 0;
+    if (!r && !disk->base && block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED)
+        r = error_set(err, EINVAL, "'%s' is an overlay, and its base is unknown", disk->path);
     if (!r && inventory_needs_base(disk->path, disk->base))
         r = block_overlay_open(disk->path, disk->base, &config, &files, err);
     block_files_close(&files);

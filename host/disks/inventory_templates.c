@@ -124,7 +124,7 @@ static bool templates_has_path(const struct stored_template *t, const char *path
     return strstr(real ? real : path, t->id) != NULL;
 }
 
-// For an overlay whose description is lost. Its map still has the digest of its base.
+// For an overlay whose base no record names. Its map still has the digest of its base.
 static bool templates_is_base_of(const struct stored_template *t, const char *overlay)
 {
     char path[PATH_MAX];
@@ -163,8 +163,7 @@ static json_t *templates_find_users(const struct stored_template *t,
     for (size_t m = 0; m < inventory->machine_count; m++) {
         const struct inventory_machine *machine = &inventory->machines[m];
         for (i = 0; i < machine->disk_count; i++)
-            if (machine->disks[i].number < 0 && !machine->disks[i].base &&
-                templates_is_base_of(t, machine->disks[i].path))
+            if (!machine->disks[i].base && templates_is_base_of(t, machine->disks[i].path))
                 r |= templates_add_user(users, machine->name);
     }
     return r ? NULL : json_incref(users);
@@ -339,7 +338,7 @@ static int templates_delete(const struct stored_template *t, const struct invent
         if (inventory_is_disk_name(*file) &&
             snprintf(path, sizeof(path), "%s/%s", t->directory, *file) < PATH_MAX)
             r = disk_files_check_deletion(path, &facts, err);
-    return r ? r : disk_files_delete_directory(t->directory, TEMPLATE_RECORD, err);
+    return r ? r : disk_files_delete_directory(t->directory, TEMPLATE_RECORD, NULL, err);
 }
 
 int inventory_templates_remove(const char *root, const char *id, struct error *err)

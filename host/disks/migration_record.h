@@ -5,13 +5,14 @@
 // the disks that the machine had when it left. The object names disks by identity and never by
 // path, so a compromised process can say nothing about other files:
 //
-//   {"target": ADDRESS, "disks": [{"uuid", "history", "copied", "size", "mtime_ns", "ctime_ns"}]}
+//   {"version", "target", "copies": [{"uuid", "history", "copied", "size", "mtime_ns", ...}]}
 #pragma once
 
-#include <jansson.h>
 #include <stdbool.h>
 
 #include "base/error.h"
+#include "vmm/config/machine_config.h"
+#include "vmm/disks/disk_stamp.h"
 
 #define MIGRATION_RECORD "migration"
 
@@ -29,9 +30,19 @@ static inline bool migration_record_is_here(int migration)
     return migration == SAVED_AT_HOME || migration == SAVED_STOPPED;
 }
 
-// Writes the record. `outgoing` is the object above, or NULL. Returns 0 or -errno with a message.
-int migration_record_write(int fd, enum saved_migration migration, const json_t *outgoing,
-                           struct error *err);
-// Returns an enum saved_migration or -errno. Unless `outgoing` is NULL, *outgoing receives a new
-// reference to the object above, or NULL if that is missing or damaged.
-int migration_record_read(int fd, json_t **outgoing);
+struct outgoing_record {
+    char target[300]; // for messages
+    struct outgoing_disk {
+        struct disk_identity identity;
+        struct disk_stamp stamp;
+        bool is_copied; // otherwise the target uses the same file
+    } disks[MACHINE_DISKS_LIMIT];
+    unsigned disk_count;
+};
+
+// Writes the record. `outgoing` may be NULL. Returns 0 or -errno with a message.
+int migration_record_write(int fd, enum saved_migration migration,
+                           const struct outgoing_record *outgoing, struct error *err);
+// Returns an enum saved_migration or -errno. Unless `outgoing` is NULL, *outgoing receives a
+// record that the caller frees, or NULL if that is missing or damaged.
+int migration_record_read(int fd, struct outgoing_record **outgoing);

@@ -21,56 +21,8 @@ void relocation_note_root(json_t *document, const char *root)
     json_object_set_new(document, MACHINE_CONFIG_SAVED_IN, json_string(whole));
 }
 
-// A machine's own files are always relocated: a copy of the data directory must never write to the
-// disks of the original. The image store beside them may have stayed where it was.
-static void relocation_change_path(json_t *object, const char *key, const char *then,
-                                   const char *now)
-{
-    const char *path = json_field_text(object, key);
-    const size_t length = strlen(then), above = (size_t)(strrchr(then, '/') - then);
-    if (strncmp(path, then, length) == 0 && path[length] == '/') {
-        json_object_set_new(object, key, json_sprintf("%s%s", now, path + length));
-    } else if (strncmp(path, then, above) == 0 && strncmp(path + above, "/images/", 8) == 0) {
-        json_auto_t *image =
-            json_sprintf("%.*s%s", (int)(strrchr(now, '/') - now), now, path + above);
-        if (image && access(json_string_value(image), F_OK) == 0)
-            json_object_set(object, key, image);
-    }
-}
-
-// `keep_labels` is for a snapshot's description. There the paths of the copied files only serve to
-// match files across layers, so they must not change.
-static void relocation_change_description(json_t *description, bool keep_labels, const char *then,
-                                          const char *now)
-{
-    json_t *disk;
-    size_t i;
-    relocation_change_path(description, "kernel", then, now);
-    relocation_change_path(description, "initrd", then, now);
-    if (!keep_labels)
-        relocation_change_path(description, "firmware_vars", then, now);
-    json_array_foreach (json_object_get(description, "disks"), i, disk) {
-        if (!keep_labels || json_is_true(json_object_get(disk, "read_only")))
-            relocation_change_path(disk, "path", then, now);
-        relocation_change_path(disk, "base", then, now);
-    }
-}
-
-static void relocation_change_paths(json_t *document, const char *root)
-{
-    const char *then = json_field_text(document, MACHINE_CONFIG_SAVED_IN);
-    auto_free char *now = relocation_make_absolute(root);
-    json_t *files = json_object_get(document, "files");
-    bool is_restore = json_is_true(json_object_get(document, "planned"));
-    if (then[0] != '/' || !now || strcmp(then, now) == 0)
-        return;
-    relocation_change_description(document, false, then, now);
-    relocation_change_description(json_object_get(document, "description"), !is_restore, then, now);
-    for (size_t i = 0; is_restore && i < json_array_size(files); i++)
-        relocation_change_path(json_array_get(files, i), "path", then, now);
-}
-
-int relocation_read(const char *root, const char *path, json_t **document, struct error *err)
+int relocation_load(const char *root, const char *path, json_t **document, struct relocation *moved,
+                    struct error *err)
 {
     json_error_t why;
     auto_close int fd = regular_file_open(AT_FDCWD, path);
@@ -79,7 +31,88 @@ int relocation_read(const char *root, const char *path, json_t **document, struc
     *document = json_file_read(fd, JSON_REJECT_DUPLICATES, &why);
     if (!*document)
         return error_set(err, EINVAL, "%s, line %d: %s", path, why.line, why.text);
-    relocation_change_paths(*document, root);
+    const char *then = json_field_text(*document, MACHINE_CONFIG_SAVED_IN);
+    auto_free char *now = relocation_make_absolute(root);
+    const bool has_moved = then[0] == '/' && now && strcmp(then, now) != 0;
+    snprintf(moved->then, sizeof(moved->then), "%s", has_moved ? then : "");
+    snprintf(moved->now, sizeof(moved->now), "%s", has_moved ? now : "");
     json_object_del(*document, MACHINE_CONFIG_SAVED_IN);
     return 0;
+}
+
+// A machine's own files are always relocated: a copy of the data directory must never write to the
+// disks of the original. The image store beside them may have stayed where it was.
+int relocation_apply(const struct relocation *moved, char **path, struct error *err)
+{
+    const char *then = moved->then, *now = moved->now;
+    char changed[2 * PATH_MAX];
+    if (!*then || !*path)
+        return 0;
+    const size_t length = strlen(then), above = (size_t)(strrchr(then, '/') - then);
+    if (strncmp(*path, then, length) == 0 && (*path)[length] == '/') {
+        snprintf(changed, sizeof(changed), "%s%s", now, *path + length);
+        return machine_config_set_text(path, changed, err);
+    }
+    if (strncmp(*path, then, above) != 0 || strncmp(*path + above, "/images/", 8) != 0)
+        return 0;
+    snprintf(changed, sizeof(changed), "%.*s%s", (int)(strrchr(now, '/') - now), now,
+             *path + above);
+    return access(changed, F_OK) == 0 ? machine_config_set_text(path, changed, err) : 0;
+}
+
+// `keep_labels` is for a snapshot's description. There the paths of the copied files only serve to
+// match files across layers, so they must not change.
+static int relocation_change_description(const struct relocation *moved, json_t *description,
+                                         bool keep_labels, struct error *err)
+{
+    const config_members members = config_members_in(description) & CONFIG_FILES;
+    auto_config struct machine_config config = {0};
+    if (!members)
+        return 0;
+    int r = machine_config_read_part(&config, description, members, ORIGIN_HOST, err)
+                ?: relocation_apply(moved, &config.kernel, err)
+                ?: relocation_apply(moved, &config.initrd, err);
+    if (!r && !keep_labels)
+        r = relocation_apply(moved, &config.firmware_vars, err);
+    for (unsigned i = 0; i < config.disk_count && !r; i++) {
+        struct disk_config *disk = &config.disks[i];
+        r = relocation_apply(moved, &disk->base, err);
+        if (!r && (!keep_labels || disk->read_only))
+            r = relocation_apply(moved, &disk->path, err);
+    }
+    if (!r && json_object_update_new(description, machine_config_part_to_json(&config, members)))
+        r = error_set(err, EINVAL, "'%s' isn't valid UTF-8", moved->now);
+    return r;
+}
+
+static int relocation_change_files(const struct relocation *moved, const json_t *files,
+                                   struct error *err)
+{
+    int r = 0;
+    for (size_t i = 0; i < json_array_size(files) && !r; i++) {
+        auto_free char *path = strdup(json_field_text(json_array_get(files, i), "path"));
+        r = relocation_apply(moved, &path, err);
+        if (!r && json_object_set_new(json_array_get(files, i), "path", json_string(path)))
+            r = error_set(err, EINVAL, "the list of files is damaged");
+    }
+    return r;
+}
+
+int relocation_read(const char *root, const char *path, json_t **document, struct error *err)
+{
+    struct relocation moved;
+    int r = relocation_load(root, path, document, &moved, err);
+    if (r || !*moved.then)
+        return r;
+    const bool is_restore = json_is_true(json_object_get(*document, "planned"));
+    r = relocation_change_description(&moved, *document, false, err)
+            ?: relocation_change_description(&moved, json_object_get(*document, "description"),
+                                             !is_restore, err);
+    if (!r && is_restore)
+        r = relocation_change_files(&moved, json_object_get(*document, "files"), err);
+    if (!r)
+        return 0;
+    json_decrefp(document);
+    error_prefix(err, "%s", path);
+    return r;
 }

@@ -1,15 +1,25 @@
 // Lets a data directory be moved, copied, or restored at another path. Documents with absolute
 // paths record their root: the directory of machines in which they were written.
+//
+// Functions return 0, or -errno with a message: -ENOENT if there is no such file.
 #pragma once
 
 #include <jansson.h>
+#include <limits.h>
 
 #include "base/error.h"
 
+// The root of a document then and now. `then` is empty if it hasn't moved.
+struct relocation {
+    char then[PATH_MAX], now[PATH_MAX];
+};
+
 // Notes the root in a document that is about to be saved.
 void relocation_note_root(json_t *document, const char *root);
-// Reads such a document, which has the keys of a machine's description, of a snapshot's record or
-// of a restore's marker. Paths into the former data directory are rewritten to the current one.
-// *document receives a new object. Returns 0, or -errno with a message: -ENOENT if there is no such
-// file.
+// Reads such a document. *document receives a new object.
+int relocation_load(const char *root, const char *path, json_t **document, struct relocation *moved,
+                    struct error *err);
+// Rewrites a path into the former data directory to the current one. *path may be NULL.
+int relocation_apply(const struct relocation *moved, char **path, struct error *err);
+// Both, for a machine's description, a snapshot's record or a restore's marker.
 int relocation_read(const char *root, const char *path, json_t **document, struct error *err);

@@ -16,6 +16,7 @@
 enum {
     SEED_USER_DATA_LIMIT = 1 << 20, // bytes
     SEED_CREDENTIALS = 3,
+    SEED_SECRET_CREDENTIAL = 2, // the index of the one with the private host key
 };
 
 struct seed_network {

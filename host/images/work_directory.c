@@ -9,13 +9,38 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/directory_names.h"
 #include "base/ids.h"
 #include "host/images/store_internal.h"
 
+// NFS and FUSE give such a name to a deleted file that is open, and remove it a moment after it was
+// closed.
+static bool image_is_hidden_file(const char *name)
+{
+    return strncmp(name, ".nfs", 4) == 0 || strncmp(name, ".fuse_hidden", 12) == 0;
+}
+
+static int image_remove_directory(int dir, const char *path)
+{
+    enum { TRIES = 200, PAUSE_MS = 10 };
+    for (unsigned tries = 0; unlinkat(dir, path, AT_REMOVEDIR) != 0; tries++) {
+        const int code = errno;
+        auto_free char **names = code == ENOTEMPTY ? directory_names(dir, path) : NULL;
+        bool will_go = names && tries < TRIES;
+        for (char **name = names; name && *name; name++)
+            will_go &= image_is_hidden_file(*name);
+        if (!will_go)
+            return -code;
+        clock_sleep_ns(PAUSE_MS * NSEC_PER_MSEC);
+    }
+    return 0;
+}
+
 int image_remove_tree(int dir, const char *path)
 {
-    if (unlinkat(dir, path, 0) == 0 || errno == ENOENT)
+    if (unlinkat(dir, path, 0) == 0 || errno == ENOENT ||
+        (errno == EBUSY && image_is_hidden_file(path)))
         return 0;
     auto_close int fd = openat(dir, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0)
@@ -24,7 +49,7 @@ int image_remove_tree(int dir, const char *path)
     int r = names ? 0 : -errno;
     for (char **name = names; name && *name && !r; name++)
         r = image_remove_tree(fd, *name);
-    return !r && unlinkat(dir, path, AT_REMOVEDIR) != 0 ? -errno : r;
+    return r ? r : image_remove_directory(dir, path);
 }
 
 // Opens and locks work/KEY. Returns -EAGAIN if another process has it, and -ESTALE if it was

@@ -8,22 +8,45 @@
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/rbd_address.h"
+#include "devices/pci.h"
 #include "host/disks/lock_helper.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
-// Removes the members that the machine chooses itself.
-static void forget_slot(json_t *object, bool keep_id)
+// Returns the set of the running machine's PCI slots. Without an answer, all count as used.
+static uint32_t device_list_slots(struct control_client *client)
+{
+    json_auto_t *answer = NULL;
+    uint32_t used = 0;
+    if (control_client_call(client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer,
+                            &(struct error){0}) != 0)
+        return UINT32_MAX;
+    const json_t *devices = json_object_get(answer, "devices");
+    for (size_t i = 0; i < json_array_size(devices); i++)
+        used |= UINT32_C(1) << json_field_number(json_array_get(devices, i), "slot") % PCI_SLOTS;
+    return used;
+}
+
+void device_choose_slots(struct control_client *client, struct machine_config *config,
+                         const struct machine_config *before)
+{
+    machine_slots_update(config, before, device_list_slots(client));
+}
+
+// Removes the members that the machine chooses itself. It also chooses a slot if `slot` is in use.
+static void forget_slot(struct control_client *client, json_t *object, unsigned slot, bool keep_id)
 {
     if (!keep_id)
         json_object_del(object, "id");
-    json_object_del(object, "slot");
+    if (slot && device_list_slots(client) >> slot & 1)
+        json_object_del(object, "slot");
 }
 
 // Fails if a machine writes to one of a qcow2 disk's backing files.
@@ -63,16 +86,10 @@ int device_create_disks(const char *runtime_dir, struct machine_config *config, 
                              "disk image '%s' belongs to a machine which a cluster manages, as its "
                              "'.epoch' file says",
                              config->disks[i].path);
-    int r = image_check_disks(config, err);
+    int r = machine_config_check_texts(config, err) ?: saved_machine_root(runtime_dir, root, err)
+                ?: inventory_admit(root, config, 0, err) ?: image_check_disks(config, err);
     image_check_sizes(config);
-    if (!r)
-        r = saved_machine_root(runtime_dir, root, err);
-    if (!r)
-        r = inventory_check_usable(root, config, false, err)
-                ?: inventory_check_bases(root, config, err);
-    if (!r)
-        r = inventory_identify(root, config->name, config, err);
-    int created = r ? r : machine_files_create_disks(config, UINT32_MAX, err);
+    int created = r ? r : machine_files_create_disks(config, UINT32_MAX, true, err);
     r = created < 0 ? 0 : device_check_disks_open(config, err);
     if (r)
         machine_files_undo_disks(config, (unsigned)created);
@@ -89,11 +106,12 @@ int device_record_disks(const char *runtime_dir, const struct machine_config *co
     return r ? r : inventory_attach(root, config->name, config, err);
 }
 
-static json_t *describe_disk(const struct machine_config *config, unsigned index, bool keep_id)
+static json_t *describe_disk(struct control_client *client, const struct machine_config *config,
+                             unsigned index, bool keep_id)
 {
     const struct disk_config *disk = &config->disks[index];
     json_t *object = disk_config_to_json(&config->disks[index]);
-    forget_slot(object, keep_id);
+    forget_slot(client, object, disk->slot, keep_id);
     char whole[PATH_MAX]; // absolute paths, so that the description means the same everywhere
     if (realpath(disk->path, whole))
         json_object_set_new(object, "path", json_string(whole));
@@ -126,7 +144,7 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
         block_files_close(&files);
         return r;
     }
-    json_t *object = describe_disk(config, index, keep_id);
+    json_t *object = describe_disk(client, config, index, keep_id);
     if (!control_client_has_feature(client, "disk-identity"))
         disk_identity_strip_json(object);
     for (unsigned i = 0; i < BLOCK_FILE_ROLES; i++) {
@@ -163,7 +181,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
         return r;
     json_auto_t *object = net_config_to_json(&config->nets[index]);
     json_t *files = json_array();
-    forget_slot(object, keep_id);
+    forget_slot(client, object, net->slot, keep_id);
     for (unsigned i = 0; i < net->queues; i++)
         json_array_append_new(files, json_pack("{s:i}", "fd", (int)i));
     json_object_set_new(object, "files", files);

@@ -30,3 +30,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
 // Asks the guest to release the device, and waits until it has. `force` removes it without asking.
 int device_call_remove(struct control_client *client, const char *id, bool force,
                        uint64_t timeout_ns, struct error *err);
+// Gives the devices that `config` has got since `before` PCI slots that are also free in the
+// running machine. Call this after removing devices, and before adding the new ones.
+void device_choose_slots(struct control_client *client, struct machine_config *config,
+                         const struct machine_config *before);

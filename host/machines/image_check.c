@@ -13,6 +13,7 @@
 #include "base/log.h"
 #include "devices/block/block_incomplete.h"
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
 #include "vmm/cpu/kvm_device.h"
@@ -132,8 +133,8 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     struct boot_disk found = {0};
     enum image_format format;
     int r = image_format_find_in_file(fd, &found, &format, err);
-    bool is_raw = disk->base || disk->is_raw;
     // An overlay without its base is refused later, with the right advice.
+    bool is_raw = disk->base || disk->is_raw || overlay_mark_exists(disk->path);
     if (!is_raw && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
         is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
         if (!is_raw)
@@ -192,7 +193,8 @@ void image_check_sizes(struct machine_config *config)
         struct disk_config *disk = &config->disks[i];
         const unsigned sector = disk->sector_size ? disk->sector_size : BOOT_DISK_SECTOR;
         struct stat st;
-        if (disk->base || disk->is_qcow2 || stat(disk->path, &st) != 0 || !S_ISREG(st.st_mode))
+        if (disk->base || disk->is_qcow2 || stat(disk->path, &st) != 0 || !S_ISREG(st.st_mode) ||
+            overlay_mark_exists(disk->path))
             continue;
         const uint64_t size = (uint64_t)st.st_size;
         const unsigned rest = (unsigned)(size % sector);

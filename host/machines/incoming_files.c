@@ -406,13 +406,14 @@ static int use_image(const char *runtime_dir, const char *name, const char *path
 
 // Creates the disk, from the image if there is one, and gives it to the target.
 static int incoming_files_create_disk(struct migration_target *target, unsigned index,
-                                      const char *path, struct error *err)
+                                      const char *path, bool marks, struct error *err)
 {
     struct disk_config *disk = &migration_target_config(target)->disks[index];
     bool is_similar = disk->base;
     char map[PATH_MAX];
     int map_fd = -1;
-    int r = block_create_new(path, disk->base, migration_target_disk(target, index)->size, err);
+    int r =
+        block_create_new(path, disk->base, migration_target_disk(target, index)->size, marks, err);
     if (r > 0 && disk->base && block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_COPY) {
         free(disk->base); // the disk is a reflink copy of the base
         disk->base = NULL;
@@ -500,7 +501,7 @@ static int incoming_files_create_whole(const struct incoming_files *incoming,
     if (fd < 0)
         return fd;
     int r = incoming->based_disks & 1u << index
-                ? block_overlay_create_map(path, fd, size, NULL, err)
+                ? block_overlay_create_map(path, fd, size, NULL, NULL, err)
                 : 0;
     if (r == 0)
         return migration_target_receive_disk(target, index, fd, -1, way == INCOMING_IN_PLACE, err);
@@ -574,7 +575,7 @@ static int incoming_files_create_pool_disk(struct incoming_files *incoming,
     if (!r)
         r = !is_in_place &&
                     incoming_files_has_base(disk, migration_target_disk(target, index)->size)
-                ? incoming_files_create_disk(target, index, path, err)
+                ? incoming_files_create_disk(target, index, path, false, err)
                 : incoming_files_create_whole(incoming, target, index, path, err);
     if (!r)
         r = incoming_files_keep_access(disk, path, err);
@@ -645,7 +646,7 @@ static int incoming_files_create_host_disk(const struct incoming_files *incoming
         return incoming_files_overwrite_disk(incoming, target, index, err);
     int r = disk->base ? use_image(runtime_dir, config->name, disk->base, err) : 0;
     if (!r)
-        r = incoming_files_create_disk(target, index, path, err);
+        r = incoming_files_create_disk(target, index, path, true, err);
     if (!r)
         r = incoming_files_keep_access(disk, path, err);
     if (!r && incoming->may_use_images)

@@ -9,11 +9,15 @@
 
 #include "base/cleanup.h"
 #include "base/files/whole_file.h"
+#include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "host/images/seed.h"
 #include "host/images/work_files.h"
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
+
+// The credential with the guest's private host key, which descriptions must not show.
+#define SECRET_FILE "ssh_host_credential"
 
 enum { PORT_TRIES = 200, KEY_LIMIT = 16 * 1024 };
 
@@ -290,7 +294,8 @@ static unsigned list_shares(const struct machine_config *config, struct seed_sha
     return config->share_count;
 }
 
-int login_add_credentials(struct machine_config *config, const struct seed *seed, struct error *err)
+int login_add_credentials(struct machine_config *config, const struct seed *seed,
+                          const char *directory, struct error *err)
 {
     char *credentials[SEED_CREDENTIALS];
     if (!config->firmware || strcmp(seed->user, "root") != 0)
@@ -300,10 +305,23 @@ int login_add_credentials(struct machine_config *config, const struct seed *seed
         return error_set(err, ENOMEM, "out of memory");
     for (int i = 0; i < SEED_CREDENTIALS; i++) {
         if (!r && credentials[i])
-            r = machine_config_add_oem_string(config, credentials[i], err);
+            r = i == SEED_SECRET_CREDENTIAL
+                    ? login_write_file(directory, SECRET_FILE, credentials[i], err)
+                    : machine_config_add_oem_string(config, credentials[i], err);
         free(credentials[i]);
     }
     return r;
+}
+
+void login_load_secret(struct machine_config *config, const char *directory)
+{
+    char *text;
+    if (login_read_file(directory, SECRET_FILE, &text, NULL) != 0)
+        return;
+    free(config->secret_oem_string);
+    config->secret_oem_string = *text ? text : NULL;
+    if (!*text)
+        free(text);
 }
 
 static int login_write_seed(struct machine_config *config, const struct login_files *files,
@@ -334,7 +352,7 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
                               .has_program = config->guest_program};
     r = seed_write(&seed, path, err);
     if (!r)
-        r = login_add_credentials(config, &seed, err);
+        r = login_add_credentials(config, &seed, files->directory, err);
     free(user_data);
     return r;
 }
@@ -429,7 +447,7 @@ int login_renew_port(struct machine_config *config, const char *directory, struc
 
 json_t *login_export(const char *directory)
 {
-    static const char *const files[] = {"ssh_key", "ssh_key.pub", "ssh_host_key.pub"};
+    static const char *const files[] = {"ssh_key", "ssh_key.pub", "ssh_host_key.pub", SECRET_FILE};
     char user[LOGIN_USER_SIZE], *text;
     if (login_read_user(directory, user, NULL) != 0)
         return NULL;
@@ -467,6 +485,8 @@ int login_import(struct machine_config *config, const char *directory, const jso
         r = login_write_file(directory, "ssh_key.pub", public_key, err);
     if (!r)
         r = login_write_file(directory, "ssh_host_key.pub", host, err);
+    if (!r && seed_is_credential(json_field_text(login, SECRET_FILE)))
+        r = login_write_file(directory, SECRET_FILE, json_field_text(login, SECRET_FILE), err);
     if (!r)
         r = write_known_hosts(config, &files, err);
     if (!r)

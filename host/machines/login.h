@@ -55,9 +55,12 @@ int login_read_user_data(const char *path, char **text, size_t *length, struct e
 // Returns their number.
 unsigned login_list_networks(const struct machine_config *config, struct seed_network *networks);
 // Images without cloud-init can still let root in, if they have systemd. Adds the necessary
-// credentials to the description. Returns 0 or -errno with a message.
+// credentials to the description, but writes the one with a private host key to the machine's
+// `directory`. Returns 0 or -errno with a message.
 int login_add_credentials(struct machine_config *config, const struct seed *seed,
-                          struct error *err);
+                          const char *directory, struct error *err);
+// For the machine's process: reads that credential into config->secret_oem_string, if it exists.
+void login_load_secret(struct machine_config *config, const char *directory);
 
 // Checks the user's name and the file for cloud-init, before anything is created. Returns 0 or
 // -errno with a message.

@@ -103,13 +103,14 @@ static int settle_base(struct disk_config *disk, struct error *err)
     return 0;
 }
 
-static int machine_files_create_disk(struct disk_config *disk, bool create, struct error *err)
+static int machine_files_create_disk(struct disk_config *disk, bool create, bool marks,
+                                     struct error *err)
 {
     int missing = create ? machine_files_check_disk(disk, err) : 0;
     if (missing)
         return missing;
     int created = create && !disk->read_only && (disk->size || disk->base)
-                      ? block_create(disk->path, disk->base, disk->size, err)
+                      ? block_create(disk->path, disk->base, disk->size, marks, err)
                       : 0;
     int r = created < 0 ? created : settle_base(disk, err);
     if (r < 0 && created > 0)
@@ -118,11 +119,12 @@ static int machine_files_create_disk(struct disk_config *disk, bool create, stru
     return r < 0 ? r : created;
 }
 
-int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err)
+int machine_files_create_disks(struct machine_config *config, unsigned create, bool marks,
+                               struct error *err)
 {
     int created = 0;
     for (unsigned i = 0; i < config->disk_count; i++) {
-        int r = machine_files_create_disk(&config->disks[i], create & 1u << i, err);
+        int r = machine_files_create_disk(&config->disks[i], create & 1u << i, marks, err);
         if (r < 0) {
             machine_files_undo_disks(config, (unsigned)created);
             return r;
@@ -146,13 +148,9 @@ static int open_overlay(const struct disk_config *disk, const struct block_file_
     int kind = disk->base ? BLOCK_OVERLAY_NEEDED : block_overlay_find_kind(disk->path, err);
     if (disk->base)
         return block_overlay_open(disk->path, disk->base, config, files, err);
-    return kind == BLOCK_OVERLAY_NEEDED
-               ? error_set(err, EINVAL,
-                           "disk image '%s' has only the changes to another image, its base: name "
-                           "that with ',base=IMAGE'",
-                           disk->path)
-           : kind < 0 ? kind
-                      : 0;
+    if (kind == BLOCK_OVERLAY_NEEDED)
+        return block_overlay_refuse_alone(disk->path, err);
+    return kind < 0 ? kind : 0;
 }
 
 int machine_files_open_disk(const struct disk_config *disk, bool lock, struct block_files *files,

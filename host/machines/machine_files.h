@@ -7,8 +7,9 @@
 // description says. Afterwards the description has no sizes, and a base only where the image needs
 // it. Don't call this for a restored or incoming machine. `create` has one bit for each disk;
 // without its bit, a missing image stays missing. Returns one bit for each disk that was created,
-// or -errno with a message.
-int machine_files_create_disks(struct machine_config *config, unsigned create, struct error *err);
+// or -errno with a message. `marks` is as for block_create(), and false in a cluster.
+int machine_files_create_disks(struct machine_config *config, unsigned create, bool marks,
+                               struct error *err);
 // Removes the disks that machine_files_create_disks() has created, after a start that failed.
 void machine_files_undo_disks(const struct machine_config *config, unsigned created);
 // Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named

@@ -13,11 +13,23 @@
 #include "base/files/bounded_read.h"
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
+#include "base/process/environment.h"
 #include "base/process/run_program.h"
 #include "host/machines/logout.h"
 #include "host/machines/machine_program.h"
 
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
+
+// A guest that takes over its machine's process can read that process's environment. So the process
+// only gets what ferry, its helpers and the programs that it starts need. FERRY_TEST_* is for
+// libraries that tests preload.
+#define MACHINE_VARIABLES                                                                          \
+    "PATH HOME USER LOGNAME TERM TZ LANG LC_* TMPDIR XDG_* JOURNAL_STREAM SSH_CONNECTION "         \
+    "DBUS_SESSION_BUS_ADDRESS FERRY_RUNTIME_DIR FERRY_DATA_DIR FERRY_IMAGE_DIR "                   \
+    "FERRY_LOGOUT_CHECK "                                                                          \
+    "FERRY_RESTARTS FERRY_TEMPLATE_CACHE FERRY_TEST_* CEPH_CONF CEPH_ARGS CEPH_KEYRING "           \
+    "SANLOCK_RUN_DIR LVM_SYSTEM_DIR GNUTLS_* LD_PRELOAD LD_LIBRARY_PATH GLIBC_TUNABLES "           \
+    "ASAN_OPTIONS LSAN_OPTIONS UBSAN_OPTIONS"
 
 const char *const sandbox_choice_names[] = {"on", "off", NULL};
 
@@ -146,7 +158,7 @@ static int spawn_write_request(const json_t *object, struct error *err)
 struct spawn_call {
     char program[PATH_MAX], descriptor[16];
     char *line; // this process's command line
-    char **arguments;
+    char **arguments, **environment;
 };
 
 // The machine's process shows the arguments of this command, so that `ps` tells machines apart.
@@ -163,7 +175,8 @@ static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct er
     for (size_t i = 0; i < length; i++)
         count += !call->line[i];
     char **next = call->arguments = calloc(count + 4, sizeof(char *));
-    if (!next)
+    call->environment = environment_select(MACHINE_VARIABLES);
+    if (!next || !call->environment)
         return error_set(err, ENOMEM, "out of memory");
     snprintf(call->descriptor, sizeof(call->descriptor), "%d", request_fd);
     *next++ = call->program;
@@ -185,7 +198,8 @@ static int spawn_start_program(const struct spawn_call *call, int output, pid_t 
         return -code;
     code = posix_spawn_file_actions_adddup2(&actions, output, STDOUT_FILENO);
     if (!code)
-        code = posix_spawn(child, call->program, &actions, NULL, call->arguments, environ);
+        code =
+            posix_spawn(child, call->program, &actions, NULL, call->arguments, call->environment);
     posix_spawn_file_actions_destroy(&actions);
     return -code;
 }
@@ -264,12 +278,13 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
     int r = fd < 0 ? fd : spawn_prepare_call(&call, fd, err);
     if (!r && request->command) {
         fflush(NULL);
-        execv(call.program, call.arguments);
+        execve(call.program, call.arguments, call.environment);
         error_set_errno(err, errno, "starting '%s'", call.program);
     } else if (!r) {
         status = spawn_in_background(&call, request, d->failure, err);
     }
     free(call.arguments);
+    free(call.environment);
     free(call.line);
     return status;
 }

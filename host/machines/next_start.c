@@ -43,26 +43,22 @@ static const struct disk_config *next_start_find_disk(const struct machine_confi
 }
 
 // The target saves exactly the disks that arrive, because its inventory is derived from the
-// description. Returns whether `saved` has each of them.
-static bool next_start_merge_disks(struct machine_config *next,
+// description.
+static void next_start_merge_disks(struct machine_config *next,
                                    const struct machine_config *running,
                                    const struct machine_config *saved)
 {
-    bool has_all = true;
     unsigned kept = 0;
     for (unsigned i = 0; i < next->disk_count; i++) {
         const struct disk_config *now = machine_config_find_disk(running, next->disks[i].number);
         const struct disk_config *later = now ? next_start_find_disk(saved, now) : NULL;
         if (later && now->read_only == later->read_only)
             next_start_merge_disk(&next->disks[i], now, later);
-        else
-            has_all = false;
     }
     for (unsigned i = 0; i < next->boot_count; i++)
         if (machine_config_find_disk(next, next->boot[i]))
             next->boot[kept++] = next->boot[i];
     next->boot_count = kept;
-    return has_all;
 }
 
 static int next_start_merge_card(struct net_config *next, const struct net_config *now,
@@ -122,10 +118,8 @@ static int next_start_apply(struct machine_config *next, const struct machine_co
                             err);
     if (!r)
         r = next_start_merge_cards(next, arrived, running, saved, err);
-    // A hot-plugged disk's PCI slot may belong to another device in the saved description, so let
-    // the next start choose all slots again.
-    if (!r && !next_start_merge_disks(next, running, saved))
-        next_start_forget_slots(next);
+    if (!r)
+        next_start_merge_disks(next, running, saved);
     return r;
 }
 

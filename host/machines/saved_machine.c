@@ -18,6 +18,7 @@
 #include "host/disks/inventory_templates.h"
 #include "host/disks/relocation.h"
 #include "host/machines/removal_proof.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 
@@ -127,7 +128,9 @@ static int saved_machine_print(const char *runtime_dir, const struct machine_con
         r = inventory_detach_others(root, config, err);
     if (r)
         return r;
-    json_auto_t *object = machine_config_to_json(config);
+    struct machine_config placed = *config; // shares its strings
+    machine_slots_assign(&placed);
+    json_auto_t *object = machine_config_to_json(&placed);
     relocation_note_root(object, root);
     auto_free char *text = object ? json_dumps(object, JSON_INDENT(2)) : NULL;
     if (!text)
@@ -201,12 +204,16 @@ int saved_machine_edit(const char *runtime_dir, const char *name, struct machine
     if (r)
         return r;
     r = saved_machine_read(runtime_dir, name, config, err);
+    const struct machine_config before = *config; // only for its slots
     if (!r)
         r = edit(config, opaque, err);
     if (!r)
         r = machine_config_check(config, err);
+    machine_slots_update(config, &before, 0);
+    struct machine_config sorted = *config; // shares its strings
+    machine_slots_sort_disks(&sorted);
     if (!r)
-        r = saved_machine_print(runtime_dir, config, file.stream, err);
+        r = saved_machine_print(runtime_dir, &sorted, file.stream, err);
     return whole_file_end(&file, r, err);
 }
 
@@ -233,6 +240,7 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
     r = machine_config_from_json(config, description, ORIGIN_HOST, err);
     if (r)
         error_prefix(err, "%s", path);
+    machine_slots_assign(config); // ferry 0.2.0 has saved none
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
     // of the machine that its description names.
     if (!r && strcmp(config->name, name) != 0)
@@ -314,7 +322,7 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     r = saved_machine_inventory(runtime_dir, name, INVENTORY_LOCK | INVENTORY_EVERYTHING,
                                 &inventory, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    if (r || !machine || (r = inventory_remove_machine(&inventory, machine, err)))
+    if (r || !machine || (r = inventory_remove_machine(&inventory, machine, &record, err)))
         return r;
     inventory_unlock(&inventory);
     saved_machine_collect_templates(runtime_dir);

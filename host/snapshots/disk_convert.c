@@ -32,9 +32,8 @@ static int disk_convert_one(struct disk_config *disk, json_t *converted, struct 
     int r = path ? disk_export_files(disk, path, err) : error_set(err, ENOMEM, "out of memory");
     if (r)
         return r;
-    json_array_append_new(converted,
-                          json_pack("{s:o, s:s, s:s}", "id", json_sprintf("disk%u", disk->number),
-                                    "from", disk->path, "path", path));
+    json_array_append_new(converted, json_pack("{s:s, s:s, s:s}", "id", DISK_ID(disk->number),
+                                               "from", disk->path, "path", path));
     disk_files_copy_access(disk->path, path); // if this fails, only the caller can read the copy
     disk->is_qcow2 = false;
     disk_config_clear_backing(disk);

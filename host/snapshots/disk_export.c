@@ -124,18 +124,6 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
     return r;
 }
 
-static const struct disk_config *disk_export_find(const struct machine_config *config,
-                                                  const char *id)
-{
-    for (unsigned i = 0; i < config->disk_count; i++) {
-        char own[24];
-        snprintf(own, sizeof(own), "disk%u", config->disks[i].number);
-        if (strcmp(own, id) == 0)
-            return &config->disks[i];
-    }
-    return NULL;
-}
-
 static int disk_export_snapshot(const struct snapshot_home *home, const char *snapshot,
                                 const char *id, disk_export_sink *sink, void *opaque,
                                 struct error *err)
@@ -145,7 +133,7 @@ static int disk_export_snapshot(const struct snapshot_home *home, const char *sn
     int r = snapshot_source_open(&source, home, snapshot, err);
     if (r)
         return r;
-    const struct disk_config *disk = disk_export_find(&source.then, id);
+    const struct disk_config *disk = machine_config_find_disk_id(&source.then, id);
     if (!disk || disk->read_only)
         return error_set(err, ENOENT, "the snapshot '%s' has no copy of %s%s", snapshot, id,
                          disk ? ", which was read-only" : "");
@@ -167,7 +155,7 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
     int r = snapshot_restore_recover(home, err);
     if (r || (r = snapshots_read_description(home, &config, err)))
         return r;
-    const struct disk_config *disk = disk_export_find(&config, id);
+    const struct disk_config *disk = machine_config_find_disk_id(&config, id);
     return disk ? disk_export_open_files(disk, sink, opaque, err)
                 : error_set(err, ENOENT, "'%s' has no %s", home->machine, id);
 }

@@ -7,6 +7,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
+#include "devices/pci.h"
 #include "host/machines/machine_options.h"
 #include "host/snapshots/snapshot_description.h"
 #include "host/snapshots/snapshot_seal.h"
@@ -30,9 +31,9 @@ static const struct disk_config *receive_find_disk(const struct machine_config *
                                                    const struct disk_identity *identity)
 {
     const json_t *number = json_object_get(offered, "number_now");
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (disk_identity_same_disk(identity, &config->disks[i].identity))
-            return &config->disks[i];
+    const struct disk_config *same = machine_config_find_identity(config, identity);
+    if (same)
+        return same;
     for (unsigned i = 0; number && i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         if (json_integer_value(number) == disk->number &&
@@ -45,10 +46,10 @@ static const struct disk_config *receive_find_disk(const struct machine_config *
 static int receive_describe_disk(const struct receive_files *f, const json_t *offered,
                                  struct machine_config *then, json_t *record)
 {
-    char id[24], label[64];
+    char label[64];
     struct disk_identity identity = {0};
     unsigned number = (unsigned)json_field_number(offered, "number");
-    snprintf(id, sizeof(id), "disk%u", number);
+    const char *id = DISK_ID(number);
     snprintf(label, sizeof(label), DETACHED "%s", id);
     int r = disk_identity_from_json(&identity, offered, &f->link->err);
     if (r)
@@ -57,11 +58,14 @@ static int receive_describe_disk(const struct receive_files *f, const json_t *of
     struct disk_config disk = now ? *now : (struct disk_config){.path = label};
     disk.base = NULL;
     disk.size = 0;
+    disk.slot = (unsigned)json_field_number(offered, "slot") % PCI_SLOTS;
     disk.read_only = json_is_true(json_object_get(offered, "read_only"));
     disk.sector_size = (uint32_t)json_field_number(offered, "sector_size");
     if (json_is_integer(json_object_get(offered, "sums")))
         json_object_set_new(json_object_get(record, "read_only_sums"), id,
                             json_pack("{s:O}", "sums", json_object_get(offered, "sums")));
+    if (machine_config_find_disk(then, number))
+        return transfer_refuse(f->link, "the same disk twice");
     return snapshot_describe_disk(then, &disk, number, &f->link->err);
 }
 
@@ -73,14 +77,11 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     auto_hardware struct guest_hardware hardware;
     const json_t *disks = json_object_get(f->offer, "disks");
     struct error *err = &f->link->err;
-    json_auto_t *description = machine_config_to_json(f->config);
-    json_object_del(description, "disks");
     int r =
         guest_hardware_read(&hardware, json_object_get(f->offer, "settings"), ORIGIN_STREAM, err);
     if (!r)
-        r = guest_hardware_put_settings(&hardware, description, err);
-    if (!r)
-        r = machine_config_from_json(then, description, ORIGIN_HOST, err);
+        r = machine_config_copy(then, f->config, err) ?: machine_config_reset(then, CONFIG_DISKS, err)
+                ?: guest_hardware_apply(&hardware, CONFIG_GUEST_SETTINGS, then, err);
     // Record no more cards than the snapshot had. A cluster compares the recorded cards with the
     // current ones before it restores the snapshot's memory.
     while (!r && then->net_count > hardware.card_count + hardware.has_net_none)

@@ -91,6 +91,7 @@ static int clone_take_disk(struct clone *c, const struct disk_config *then, stru
         return r;
     struct disk_config *disk = &c->config.disks[c->config.disk_count - 1];
     disk->read_only = then->read_only;
+    disk->slot = then->slot;
     return then->read_only && !clone_is_of_first(c, disk->path)
                ? 0
                : clone_copy_disk(c, then, disk, err);
@@ -101,10 +102,8 @@ static int clone_describe(struct clone *c, struct error *err)
 {
     const struct machine_config *then = &c->source.then;
     struct machine_config *config = &c->config;
-    json_auto_t *description = machine_config_to_json(&c->source.present);
-    json_object_del(description, "disks");
-    json_object_del(description, "boot");
-    int r = machine_config_from_json(config, description, ORIGIN_HOST, err);
+    int r = machine_config_copy(config, &c->source.present, err)
+                ?: machine_config_reset(config, CONFIG_DISKS | CONFIG_BOOT, err);
     for (unsigned i = 0; i < then->disk_count && !r; i++)
         r = clone_take_disk(c, &then->disks[i], err);
     for (unsigned i = 0; i < then->boot_count; i++)

@@ -14,16 +14,8 @@
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/machine_migration.h"
-
-static const struct disk_config *describe_disk_at(const struct machine_config *config,
-                                                  const char *path)
-{
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (strcmp(config->disks[i].path, path) == 0)
-            return &config->disks[i];
-    return NULL;
-}
 
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
                            unsigned number, struct error *err)
@@ -31,17 +23,7 @@ int snapshot_describe_disk(struct machine_config *config, const struct disk_conf
     if (config->disk_count == MACHINE_DISKS_LIMIT)
         return error_set(err, E2BIG, "the machine would have more than %d disks",
                          MACHINE_DISKS_LIMIT);
-    struct disk_config *copy = &config->disks[config->disk_count++];
-    *copy = *disk;
-    copy->number = number;
-    copy->slot = 0;
-    copy->path = strdup(disk->path);
-    copy->base = disk->base ? strdup(disk->base) : NULL;
-    memset(copy->backing, 0, sizeof(copy->backing));
-    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
-        if (disk_config_allow_backing(copy, disk->backing[i], err) != 0)
-            return -ENOMEM;
-    return !copy->path || (disk->base && !copy->base) ? error_set(err, ENOMEM, "out of memory") : 0;
+    return machine_config_append_disk(config, disk, number, err);
 }
 
 // ---- the disks after a restore ----
@@ -64,7 +46,7 @@ static const struct disk_config *describe_find_read_only(const struct snapshot_s
 {
     const struct disk_config *now = snapshot_source_find_disk(source, then);
     if (!now)
-        now = describe_disk_at(&source->present, then->path);
+        now = machine_config_find_path(&source->present, then->path);
     if (now || access(then->path, R_OK) != 0)
         return now;
     return source->has_own_paths || describe_was_attached(&source->home, then) ? then : NULL;
@@ -82,7 +64,7 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
         snprintf(file, sizeof(file), "disk%u.%u", disk->number, ++attempt);
         r = snapshots_path(&source->home, file, path, err);
     } while (!r && (faccessat(AT_FDCWD, path, F_OK, AT_SYMLINK_NOFOLLOW) == 0 ||
-                    describe_disk_at(&source->present, path)));
+                    machine_config_find_path(&source->present, path)));
     if (r)
         return r;
     json_array_append_new(notes,
@@ -109,28 +91,49 @@ static int describe_writable_disk(struct restore_plan *plan, const struct snapsh
     return is_kept ? 0 : describe_new_disk(source, &plan->config.disks[index], notes, err);
 }
 
+// Devices that the machine has now stay in their slots. A disk that comes back gets its former slot
+// if that is free, and the guest finds the first `restored` disks in their former order.
+static void describe_keep_slots(struct restore_plan *plan, const struct snapshot_source *source,
+                                unsigned restored)
+{
+    struct machine_config *config = &plan->config;
+    uint32_t used = 0;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (machine_config_find_path(&source->present, config->disks[i].path))
+            used |= UINT32_C(1) << config->disks[i].slot;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!machine_config_find_path(&source->present, config->disks[i].path) &&
+            used >> config->disks[i].slot & 1)
+            config->disks[i].slot = 0;
+    machine_slots_assign(config);
+    machine_slots_follow_order(config, restored);
+}
+
 // Without memory, the machine keeps its other disks, unless the snapshot needs their IDs.
 static int describe_disks_only(struct restore_plan *plan, const struct snapshot_source *source,
                                json_t *notes, struct error *err)
 {
     struct machine_config *config = &plan->config;
     int r = 0;
-    for (unsigned i = 0; i < source->then.disk_count && !r; i++) {
-        const struct disk_config *then = &source->then.disks[i];
+    struct machine_config sorted = source->then; // shares its strings
+    machine_slots_sort_disks(&sorted);
+    for (unsigned i = 0; i < sorted.disk_count && !r; i++) {
+        const struct disk_config *then =
+            machine_config_find_disk(&source->then, sorted.disks[i].number);
         const struct disk_config *now = snapshot_source_find_disk(source, then);
         if (!then->read_only)
             r = describe_writable_disk(plan, source, then, notes, err);
         else if (now)
             r = snapshot_describe_disk(config, now, then->number, err);
     }
+    const unsigned restored = config->disk_count;
     for (unsigned i = 0; i < source->present.disk_count && !r; i++) {
         const struct disk_config *now = &source->present.disks[i];
-        const struct disk_config *kept = describe_disk_at(config, now->path);
+        const struct disk_config *kept = machine_config_find_path(config, now->path);
         if (!kept && !machine_config_find_disk(config, now->number))
             r = snapshot_describe_disk(config, now, now->number, err);
-        if (!r && (kept = describe_disk_at(config, now->path)))
-            config->disks[kept - config->disks].slot = now->slot;
     }
+    describe_keep_slots(plan, source, restored);
     return r;
 }
 
@@ -191,31 +194,22 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
     if (r)
         return r;
     struct disk_config *disk = &plan->config.disks[index];
-    disk->slot = seen->slot;
-    disk->sector_size = seen->sector_size;
-    disk->read_only = seen->read_only;
+    guest_disk_apply(seen, disk);
     disk->size = 0;
     return shared ? describe_check_read_only(source, state, index, disk, err) : 0;
-}
-
-// Returns the network with this number as a new object, or NULL.
-static json_t *describe_find_net(const struct machine_config *config, unsigned number)
-{
-    const struct net_config *net = machine_config_find_net(config, number);
-    return net ? net_config_to_json(net) : NULL;
 }
 
 static int describe_seen_net(struct machine_config *config, const struct snapshot_source *source,
                              const struct guest_card *seen, struct error *err)
 {
-    json_auto_t *own = describe_find_net(&source->present, seen->number);
+    const struct net_config *own = machine_config_find_net(&source->present, seen->number);
     if (!own && source->has_own_paths)
-        own = describe_find_net(&source->then, seen->number);
+        own = machine_config_find_net(&source->then, seen->number);
     if (!own)
         return error_set(err, ENODEV,
                          "the machine's description lacks net%u (ferry set %s --net ...)",
                          seen->number, config->name);
-    int r = machine_config_add_net_json(config, own, ORIGIN_HOST, err);
+    int r = machine_config_append_net(config, own, seen->number, err);
     if (r)
         return r;
     struct net_config *net = &config->nets[config->net_count - 1];
@@ -223,13 +217,13 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
     if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
         return error_set(err, ENODEV, "net%u has a different kind or number of queues now",
                          seen->number);
-    net->slot = seen->slot;
-    memcpy(net->mac, seen->mac, sizeof(net->mac));
+    guest_card_apply(seen, net);
     return 0;
 }
 
 // Takes the settings that don't refer to host resources from `seen`.
-static int describe_seen_settings(json_t *description, const struct snapshot_source *source,
+static int describe_seen_settings(struct machine_config *config,
+                                  const struct snapshot_source *source,
                                   const struct guest_hardware *seen, struct error *err)
 {
     if (source->has_own_paths &&
@@ -240,18 +234,16 @@ static int describe_seen_settings(json_t *description, const struct snapshot_sou
         return error_set(err, EINVAL, "the machine has different firmware now");
     if (seen->vsock_cid && !source->present.vsock.socket)
         return error_set(err, ENODEV, "the machine's description lacks the vsock device");
-    if (seen->vsock_cid)
-        json_object_set_new(json_object_get(description, "vsock"), "cid",
-                            json_integer(seen->vsock_cid));
-    else
-        json_object_del(description, "vsock");
-    json_object_del(description, "shares"); // a machine with shared folders can't save its memory
-    json_object_del(description, "nets");
-    return guest_hardware_put_settings(seen, description, err);
+    config->vsock.cid = seen->vsock_cid;
+    // A machine with shared folders can't save its memory.
+    const config_members dropped =
+        CONFIG_SHARES | CONFIG_NETS | (seen->vsock_cid ? 0 : CONFIG_VSOCK);
+    return machine_config_reset(config, dropped, err)
+               ?: guest_hardware_apply(seen, CONFIG_GUEST_SETTINGS, config, err);
 }
 
 static int describe_with_memory(struct restore_plan *plan, const struct snapshot_source *source,
-                                json_t *description, json_t *notes, struct error *err)
+                                json_t *notes, struct error *err)
 {
     char path[PATH_MAX];
     struct snapshot_file *state;
@@ -261,9 +253,7 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
     if (r || (r = snapshot_open(&state, path, err)))
         return r;
     const struct guest_hardware *seen = &snapshot_offer(state)->hardware;
-    r = describe_seen_settings(description, source, seen, err);
-    if (!r)
-        r = machine_config_from_json(&plan->config, description, ORIGIN_HOST, err);
+    r = describe_seen_settings(&plan->config, source, seen, err);
     for (unsigned i = 0; i < seen->disk_count && !r; i++)
         r = describe_seen_disk(plan, source, state, i, notes, err);
     for (unsigned i = 0; i < seen->card_count && !r; i++)
@@ -281,20 +271,17 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
                                bool memory, json_t *notes, struct error *err)
 {
     struct error why = {0};
-    json_auto_t *description = machine_config_to_json(&source->present);
-    json_object_del(description, "disks");
-    if (machine_config_init(&plan->config) != 0 || !description)
-        return error_set(err, ENOMEM, "out of memory");
-    if (memory && describe_with_memory(plan, source, description, notes, &why))
+    if (machine_config_copy(&plan->config, &source->present, err) ||
+        machine_config_reset(&plan->config, CONFIG_DISKS, err))
+        return -ENOMEM;
+    if (memory && describe_with_memory(plan, source, notes, &why))
         return error_set(err, why.code,
                          "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
                          "use --disks-only",
                          why.message);
-    int r = memory ? 0 : machine_config_from_json(&plan->config, description, ORIGIN_HOST, err);
-    if (!r && !memory)
-        r = describe_disks_only(plan, source, notes, err);
+    int r = memory ? 0 : describe_disks_only(plan, source, notes, err);
     for (unsigned i = 0; i < source->present.disk_count && !r; i++)
-        if (!describe_disk_at(&plan->config, source->present.disks[i].path))
+        if (!machine_config_find_path(&plan->config, source->present.disks[i].path))
             json_array_append_new(
                 notes,
                 json_sprintf("'%s' isn't part of the snapshot: it is detached, and keeps its data",

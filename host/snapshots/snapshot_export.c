@@ -125,7 +125,6 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
 void snapshot_export_list_host_settings(const struct machine_config *then,
                                         char omitted[SNAPSHOT_OMITTED_SIZE])
 {
-    json_auto_t *description = machine_config_to_json(then);
     bool networks = false, ports = false, limits = false, caches = false;
     for (unsigned i = 0; i < then->net_count; i++) {
         const struct net_config *net = &then->nets[i];
@@ -141,8 +140,8 @@ void snapshot_export_list_host_settings(const struct machine_config *then,
                                     ports ? "published ports" : NULL,
                                     limits ? "I/O limits" : NULL,
                                     caches ? "cache modes" : NULL,
-                                    json_object_get(description, "cpu_time") ? "CPU time settings"
-                                                                             : NULL,
+                                    !cpu_settings_are_default(&then->cpu_time) ? "CPU time settings"
+                                                                               : NULL,
                                     host_tuning_is_set(&then->tuning) ? "tuning" : NULL,
                                     then->share_count ? "shared folders" : NULL,
                                     then->vsock.socket ? "the vsock device" : NULL,
@@ -161,22 +160,12 @@ static int export_add_hardware(struct snapshot_archive *e, struct error *err)
             machine_config_net_mac(then, i, mac);
         memcpy(then->nets[i].mac, mac, sizeof(mac));
     }
-    json_auto_t *description = machine_config_to_json(then);
     auto_hardware struct guest_hardware hardware;
-    int r = guest_hardware_read(&hardware, description, ORIGIN_HOST, err);
+    int r = guest_hardware_of(&hardware, then, err);
     if (r)
         return r;
-    json_t *disks = json_array();
-    json_t *nets = hardware.has_net_none ? json_pack("[{s:s}]", "kind", "none") : json_array();
-    for (unsigned i = 0; i < hardware.disk_count; i++)
-        json_array_append_new(disks, guest_disk_to_json(&hardware.disks[i]));
-    for (unsigned i = 0; i < hardware.card_count; i++) {
-        hardware.cards[i].has_offloads = false;
-        json_array_append_new(nets, guest_card_to_json(&hardware.cards[i]));
-    }
-    json_object_set_new(hardware.settings, "disks", disks);
-    json_object_set_new(hardware.settings, "nets", nets);
-    json_object_set(e->settings, "hardware", hardware.settings);
+    if (json_object_set_new(e->settings, "hardware", guest_hardware_to_json(&hardware)))
+        return error_set(err, ENOMEM, "out of memory");
     snapshot_export_list_host_settings(then, e->omitted);
     return 0;
 }

@@ -13,7 +13,6 @@
 #include "base/crc32c.h"
 #include "base/files/confined_path.h"
 #include "base/files/directory_names.h"
-#include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
@@ -31,15 +30,14 @@
 #define NEW       ".restored"
 
 // Returns the disk of a description that has this image or map, or NULL.
-static const json_t *snapshots_find_disk(const json_t *description, const char *path)
+static const struct disk_config *snapshots_find_disk(const struct machine_config *config,
+                                                     const char *path)
 {
-    const json_t *disks = json_object_get(description, "disks");
-    for (size_t i = 0; i < json_array_size(disks); i++) {
-        const char *image = json_field_text(json_array_get(disks, i), "path");
-        size_t length = strlen(image);
-        if (strncmp(path, image, length) == 0 &&
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        size_t length = strlen(config->disks[i].path);
+        if (strncmp(path, config->disks[i].path, length) == 0 &&
             (!path[length] || strcmp(path + length, ".map") == 0))
-            return json_array_get(disks, i);
+            return &config->disks[i];
     }
     return NULL;
 }
@@ -66,22 +64,22 @@ static bool snapshots_name_copy(const json_t *record, const char *destination, c
 static const char *snapshots_destination_of(const struct snapshot_home *home, const json_t *record,
                                             const json_t *file, char out[PATH_MAX])
 {
-    const json_t *description = json_object_get(record, "description");
+    auto_config struct machine_config recorded = {0};
     const char *path = snapshot_path_of(file);
     if (!path || !home->config)
         return path;
-    if (strcmp(path, json_field_text(description, "firmware_vars")) == 0)
+    if (machine_config_read_part(&recorded, json_object_get(record, "description"), CONFIG_FILES,
+                                 ORIGIN_HOST, NULL) != 0)
+        return NULL;
+    if (recorded.firmware_vars && strcmp(path, recorded.firmware_vars) == 0)
         return home->config->firmware_vars;
-    const json_t *then = snapshots_find_disk(description, path);
-    const char *image = json_field_text(then, "path");
-    struct disk_config recorded = {.path = (char *)(uintptr_t)image};
-    if (sscanf(json_field_text(then, "id"), "disk%u", &recorded.number) != 1 ||
-        disk_identity_from_json(&recorded.identity, then, NULL) != 0)
+    const struct disk_config *then = snapshots_find_disk(&recorded, path);
+    if (!then)
         return NULL;
     for (unsigned i = 0; i < home->config->disk_count; i++) {
         const struct disk_config *disk = &home->config->disks[i];
-        if (snapshots_is_plain_file(disk) && snapshot_is_same_disk(home, &recorded, disk) &&
-            snprintf(out, PATH_MAX, "%s%s", disk->path, path + strlen(image)) < PATH_MAX)
+        if (snapshots_is_plain_file(disk) && snapshot_is_same_disk(home, then, disk) &&
+            snprintf(out, PATH_MAX, "%s%s", disk->path, path + strlen(then->path)) < PATH_MAX)
             return out;
     }
     return NULL;
@@ -135,16 +133,6 @@ void snapshot_remove_copies_of(const char *path)
     }
 }
 
-static int replace_text(char **text, const char *with, struct error *err)
-{
-    char *copy = with ? strdup(with) : NULL;
-    if (with && !copy)
-        return error_set(err, ENOMEM, "out of memory");
-    free(*text);
-    *text = copy;
-    return 0;
-}
-
 // For a marker of ferry 0.2, whose description is from the time of the snapshot: takes only the
 // paths and bases of the writable disks from it.
 static int take_disk_paths(struct machine_config *config, void *opaque, struct error *err)
@@ -156,9 +144,9 @@ static int take_disk_paths(struct machine_config *config, void *opaque, struct e
             const struct disk_config *disk = &snapshot->disks[k];
             if (disk->number != config->disks[i].number || disk->read_only)
                 continue;
-            r = replace_text(&config->disks[i].path, disk->path, err);
+            r = machine_config_set_text(&config->disks[i].path, disk->path, err);
             if (!r)
-                r = replace_text(&config->disks[i].base, disk->base, err);
+                r = machine_config_set_text(&config->disks[i].base, disk->base, err);
         }
     return r;
 }
@@ -179,6 +167,20 @@ static int restore_save_description(const struct snapshot_home *home, const json
                ? saved_machine_write(home->runtime_dir, &next, err)
                : saved_machine_edit(home->runtime_dir, home->machine, &config, take_disk_paths,
                                     &next, err);
+}
+
+static int restore_note_stand_ins(const struct snapshot_home *home, const json_t *marker,
+                                  struct error *err)
+{
+    const json_t *paths = json_object_get(marker, "stand_ins");
+    char root[PATH_MAX];
+    if (home->config || !json_array_size(paths))
+        return 0;
+    int r = saved_machine_root(home->runtime_dir, root, err);
+    for (size_t i = 0; i < json_array_size(paths) && !r; i++)
+        r = inventory_demand_consent(root, home->machine,
+                                     json_string_value(json_array_get(paths, i)) ?: "", err);
+    return r;
 }
 
 int snapshot_has_run_since(const struct snapshot_home *home, const json_t *record, uint64_t epoch,
@@ -242,7 +244,8 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
                                err);
     }
     if (!r)
-        r = restore_save_description(home, record, err);
+        r = restore_save_description(home, record, err)
+                ?: restore_note_stand_ins(home, record, err);
     auto_close int snapshots = r ? -1 : snapshots_open(home, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)
@@ -365,8 +368,7 @@ static int restore_write_record(const struct snapshot_restore *restore, const ch
     if (dir < 0)
         return error_set_errno(err, -dir, "'%s'", directory);
     snapshots_note_root(&restore->home, restore->record);
-    auto_free char *text = json_dumps(restore->record, JSON_INDENT(2));
-    r = text ? replace_file(dir, name, text, 0600) : -ENOMEM;
+    r = snapshot_tree_write(dir, name, restore->record);
     return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine) : 0;
 }
 
@@ -441,6 +443,19 @@ static int restore_write_whole_map(const char *path, struct error *err)
     return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
 }
 
+// Whether the disk gets a new file, because the machine no longer writes to the user's file.
+static bool restore_is_stand_in(const struct snapshot_source *source,
+                                const struct disk_config *then, const struct disk_config *disk)
+{
+    auto_inventory struct inventory inventory = {0};
+    if (source->home.config || machine_config_find_path(&source->present, disk->path))
+        return false;
+    saved_machine_inventory(source->home.runtime_dir, source->home.machine, 0, &inventory, NULL);
+    const struct inventory_disk *former =
+        inventory_find_file(inventory_find_machine(&inventory, source->home.machine), then->path);
+    return former && !former->made_by_ferry;
+}
+
 // An image and its map are always replaced together. The disk may be an overlay only now, or only
 // in the snapshot.
 static int restore_stage_disk(struct snapshot_restore *restore,
@@ -453,6 +468,10 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     bool has_map = then->base || disk->base || kind == BLOCK_OVERLAY_NEEDED;
     const bool made_by_ferry = restore_is_made_by_ferry(&restore->home, disk->path);
     int r = restore_add_file(restore, disk->path, made_by_ferry, image_copy, err);
+    if (!r && restore_is_stand_in(source, then, disk) &&
+        json_array_append_new(json_object_get(restore->record, "stand_ins"),
+                              json_string(disk->path)))
+        r = error_set(err, ENOMEM, "out of memory");
     if (!r && has_map && block_overlay_map_path(disk->path, map) == 0)
         r = restore_add_file(restore, map, made_by_ferry, map_copy, err);
     if (!r)
@@ -463,7 +482,7 @@ static int restore_stage_disk(struct snapshot_restore *restore,
         r = restore_copy_access(disk->path, image_copy, err);
     if (!r && has_map)
         r = restore_copy_access(kind == BLOCK_OVERLAY_NONE ? disk->path : map, map_copy, err);
-    return r ? r : replace_text(&disk->base, base, err);
+    return r ? r : machine_config_set_text(&disk->base, base, err);
 }
 
 static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,
@@ -495,9 +514,7 @@ static int restore_make_plan(struct restore_plan *plan, const struct snapshot_so
     if (!r)
         r = saved_machine_root(source->home.runtime_dir, root, err);
     // Like a start, a restore must not write to the old copy of a machine that has migrated away.
-    if (!r)
-        r = inventory_check_usable(root, &plan->config, plan->config.force, err);
-    return r ? r : inventory_check_bases(root, &plan->config, err);
+    return r ? r : inventory_admit(root, &plan->config, plan->config.force ? ADMIT_FORCE : 0, err);
 }
 
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err)
@@ -527,11 +544,13 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
         return error_set(err, EIO, "getrandom() failed");
     restore->was_running = json_is_true(json_object_get(source->record, "running"));
     restore->has_memory = source->has_memory && !restore->home.without_memory;
-    restore->before = machine_config_to_json(&source->present);
+    if (machine_config_copy(&restore->before, &source->present, err))
+        return -ENOMEM;
     restore->notes = json_array();
-    restore->record = json_pack("{s:s, s:b, s:I, s:[], s:O}", "snapshot", source->name, "planned",
-                                true, "attempt", (json_int_t)(attempt | 1u << 31), "files",
-                                "description", restore->before);
+    restore->record =
+        json_pack("{s:s, s:b, s:I, s:[], s:[], s:o}", "snapshot", source->name, "planned", true,
+                  "attempt", (json_int_t)(attempt | 1u << 31), "files", "stand_ins", "description",
+                  machine_config_to_json(&restore->before));
     int r = restore->record ? restore_make_plan(&plan, source, restore->notes, err)
                             : error_set(err, ENOMEM, "out of memory");
     if (!r)
@@ -553,8 +572,7 @@ static int restore_check_unchanged(const struct snapshot_restore *restore, struc
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = snapshots_read_description(&restore->home, &config, err);
-    json_auto_t *now = r ? NULL : machine_config_to_json(&config);
-    return r || json_equal(now, restore->before)
+    return r || !machine_config_differences(&config, &restore->before)
                ? r
                : error_set(err, EBUSY,
                            "another command has changed '%s' during the restore: try again",
@@ -666,8 +684,8 @@ static int restore_stage_former(const struct snapshot_restore *restore,
         // If the restore has added a map to an existing image (the previous entry), stage a map
         // that says the image is complete. Otherwise a crash during the undo could leave the old
         // image with the snapshot's overlay map.
-        const json_t *disk = snapshots_find_disk(restore->before, path);
-        bool is_map = index && disk && strcmp(json_field_text(disk, "path"), path) != 0;
+        const struct disk_config *disk = snapshots_find_disk(&restore->before, path);
+        bool is_map = index && disk && strcmp(disk->path, path) != 0;
         return is_map && former->fds[index - 1] >= 0 ? restore_write_whole_map(copy, err) : 0;
     }
     int r = fd < 0 ? error_set_errno(err, -fd, "keeping a copy of '%s'", path)
@@ -689,7 +707,8 @@ static int restore_undo(struct snapshot_restore *restore, const struct restore_f
         r = restore_check_space(restore, err);
     if (r)
         return r;
-    if (json_object_set(restore->record, "description", restore->before) ||
+    if (json_object_set_new(restore->record, "description",
+                            machine_config_to_json(&restore->before)) ||
         json_object_set_new(restore->record, "snapshot", json_string(former->snapshot)))
         return error_set(err, ENOMEM, "out of memory");
     r = snapshot_restore_claim(restore, err);
@@ -744,7 +763,7 @@ void snapshot_restore_end(struct snapshot_restore *restore)
         restore_clear_staging(&restore->home);
     restore_release_claims(restore);
     json_decref(restore->record);
-    json_decref(restore->before);
+    machine_config_free(&restore->before);
     json_decref(restore->notes);
     snapshot_tree_unlock(restore->snapshots);
 }

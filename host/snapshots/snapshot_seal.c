@@ -126,26 +126,25 @@ json_t *snapshot_seal_read_only_disk(const char *path, json_t *before)
                : json_pack("{s:s, s:o}", "file", stamp, "sums", seal_crc_of(fd));
 }
 
-void snapshot_seal_read_only_disks(json_t *record, const json_t *parent)
+void snapshot_seal_read_only_disks(json_t *record, const struct machine_config *config,
+                                   const json_t *parent)
 {
-    const json_t *disk, *before = json_object_get(parent, "read_only_sums");
+    const json_t *before = json_object_get(parent, "read_only_sums");
     json_t *all = json_object();
-    size_t i;
-    json_array_foreach (json_object_get(json_object_get(record, "description"), "disks"), i, disk) {
-        const char *id = json_field_text(disk, "id");
-        if (json_is_true(json_object_get(disk, "read_only")))
-            json_object_set_new(all, id,
-                                snapshot_seal_read_only_disk(json_field_text(disk, "path"),
-                                                             json_object_get(before, id)));
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        const char *id = DISK_ID(disk->number);
+        if (disk->read_only)
+            json_object_set_new(
+                all, id, snapshot_seal_read_only_disk(disk->path, json_object_get(before, id)));
     }
     json_object_set_new(record, "read_only_sums", all);
 }
 
 bool snapshot_seal_fits_read_only_disk(const json_t *record, unsigned number, int fd)
 {
-    char id[24];
-    snprintf(id, sizeof(id), "disk%u", number);
-    const json_t *entry = json_object_get(json_object_get(record, "read_only_sums"), id);
+    const json_t *entry =
+        json_object_get(json_object_get(record, "read_only_sums"), DISK_ID(number));
     json_auto_t *found = entry ? seal_crc_of(fd) : NULL;
     return json_equal(found, json_object_get(entry, "sums"));
 }

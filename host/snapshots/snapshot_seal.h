@@ -5,6 +5,7 @@
 #include <stdbool.h>
 
 #include "base/error.h"
+#include "vmm/config/machine_config.h"
 
 // Syncs the files in `directory` of `snapshots`, and writes their checksums. Adds the sizes and the
 // CRCs to `record`, and saves it. The caller holds the lock that blocks merges, and then gives the
@@ -15,7 +16,8 @@ int snapshot_seal(int snapshots, const char *directory, json_t *record, struct e
 // aren't copied, and a migration changes their timestamps. So this function adds their checksums to
 // `record`, except for very large ones. It reads only disks that have changed since `parent`, which
 // may be NULL.
-void snapshot_seal_read_only_disks(json_t *record, const json_t *parent);
+void snapshot_seal_read_only_disks(json_t *record, const struct machine_config *config,
+                                   const json_t *parent);
 // Returns the entry for one read-only disk as a new object {"file", "sums"}, or NULL. `before` is
 // the parent snapshot's entry, or NULL.
 json_t *snapshot_seal_read_only_disk(const char *path, json_t *before);

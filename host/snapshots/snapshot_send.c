@@ -151,16 +151,15 @@ static int send_files(struct sender *s, const struct snapshot_source *source,
 static json_t *send_describe_disk(const struct snapshot_source *source,
                                   const struct disk_config *then)
 {
-    char id[24];
-    snprintf(id, sizeof(id), "disk%u", then->number);
+    const char *id = DISK_ID(then->number);
     const struct disk_config *now = snapshot_source_find_disk(source, then);
     const json_t *sums = json_object_get(source->record, "read_only_sums");
     json_auto_t *read_only = !sums && then->read_only && source->has_memory
                                  ? snapshot_describe_read_only(source, then)
                                  : json_incref(json_object_get(sums, id));
-    json_t *disk = json_pack("{s:i, s:b, s:i, s:O*}", "number", (int)then->number, "read_only",
-                             then->read_only, "sector_size", (int)then->sector_size, "sums",
-                             json_object_get(read_only, "sums"));
+    json_t *disk = json_pack("{s:i, s:i, s:b, s:i, s:O*}", "number", (int)then->number, "slot",
+                             (int)then->slot, "read_only", then->read_only, "sector_size",
+                             (int)then->sector_size, "sums", json_object_get(read_only, "sums"));
     if (now)
         json_object_set_new(disk, "number_now", json_integer(now->number));
     disk_identity_to_json(now ? &now->identity : &then->identity, disk);
@@ -170,15 +169,15 @@ static json_t *send_describe_disk(const struct snapshot_source *source,
 static int send_offer(struct sender *s, const struct snapshot_source *source, const json_t *entry,
                       const char *parent)
 {
-    json_auto_t *then = machine_config_to_json(&source->then);
+    // The OEM strings are long, and of no use to the target.
+    json_auto_t *then = machine_config_part_to_json(
+        &source->then, CONFIG_ALL & ~(CONFIG_DISKS | CONFIG_OEM_STRINGS));
     json_t *disks = json_array();
     for (unsigned i = 0; i < source->then.disk_count; i++)
         json_array_append_new(disks, send_describe_disk(source, &source->then.disks[i]));
     json_auto_t *offer = json_pack("{s:s, s:o, s:b, s:O*, s:O}", "parent", parent, "disks", disks,
                                    "variables", snapshot_source_has_variables(source), "running",
                                    json_object_get(source->record, "running"), "settings", then);
-    json_object_del(then, "disks");
-    json_object_del(then, "oem_strings"); // long, and of no use to the target
     json_object_update_missing(offer, (json_t *)(uintptr_t)entry);
     auto_free char *text = json_dumps(offer, JSON_COMPACT);
     return text ? transfer_send(&s->link, SNAPSHOT_OFFER, text, strlen(text))

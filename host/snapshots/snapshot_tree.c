@@ -11,6 +11,7 @@
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
 #include "base/json_fields.h"
+#include "base/json_record.h"
 #include "host/images/store_internal.h"
 #include "host/snapshots/snapshots.h"
 
@@ -54,6 +55,41 @@ int snapshot_tree_open_directory(int snapshots, const char *name)
     return fd < 0 ? -errno : fd;
 }
 
+enum { SNAPSHOT_RECORD_VERSION = 1 };
+
+// The members of a snapshot's record and of a restore's marker that decide about data. A wrong type
+// must not read as "no memory" or "no files".
+struct tree_record {
+    uint64_t created, created_ns, attempt, epoch;
+    bool memory, running, own_paths, planned;
+    json_t *files;
+};
+#define FIELD(name, kind)                                                                          \
+    {                                                                                              \
+        .key = #name, kind, offsetof(struct tree_record, name)                                     \
+    }
+static const struct record_field tree_record_fields[] = {
+    FIELD(created, RECORD_U64),    FIELD(created_ns, RECORD_U64),
+    FIELD(attempt, RECORD_U64),    FIELD(epoch, RECORD_U64),
+    FIELD(memory, RECORD_BOOL),    FIELD(running, RECORD_BOOL),
+    FIELD(own_paths, RECORD_BOOL), FIELD(planned, RECORD_BOOL),
+    FIELD(files, RECORD_ARRAY),    {0}};
+
+json_t *snapshot_tree_check_record(json_t *record, const char *path, struct error *err)
+{
+    struct tree_record read = {0};
+    if (!record)
+        return NULL;
+    const int r = json_record_check_version(record, SNAPSHOT_RECORD_VERSION, err)
+                      ?: json_record_read(tree_record_fields, record, &read, err);
+    json_decref(read.files);
+    if (!r)
+        return record;
+    error_prefix(err, r == -EINVAL ? "'%s' is damaged" : "'%s'", path);
+    json_decref(record);
+    return NULL;
+}
+
 json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
 {
     json_error_t why;
@@ -68,7 +104,7 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
         fclose(file);
     else if (fd >= 0)
         close(fd);
-    return record;
+    return snapshot_tree_check_record(record, path, err);
 }
 
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
@@ -80,10 +116,9 @@ json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
     return NULL;
 }
 
-int snapshot_tree_write(int dir, const char *file, const json_t *record)
+int snapshot_tree_write(int dir, const char *file, json_t *record)
 {
-    auto_free char *text = json_dumps(record, JSON_INDENT(2));
-    return text ? replace_file(dir, file, text, 0600) : -ENOMEM;
+    return json_record_save(dir, file, record, SNAPSHOT_RECORD_VERSION);
 }
 
 bool snapshot_tree_is_removed(int snapshots, const char *name)

@@ -31,7 +31,10 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err);
 // Reads the record of a snapshot, even of a removed one.
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err);
 // Writes a record to the directory `dir`, atomically. Returns 0 or -errno.
-int snapshot_tree_write(int dir, const char *file, const json_t *record);
+int snapshot_tree_write(int dir, const char *file, json_t *record);
+// Checks a record's version and the types of its members. Returns the record, or frees it and
+// returns NULL with a message. `record` may be NULL.
+json_t *snapshot_tree_check_record(json_t *record, const char *path, struct error *err);
 // Whether the snapshot is removed, and not merged yet.
 bool snapshot_tree_is_removed(int snapshots, const char *name);
 // Reads which snapshot the machine's disks come from. "" for none.

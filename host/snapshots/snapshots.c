@@ -70,7 +70,7 @@ json_t *snapshots_read_record(const struct snapshot_home *home, const char *path
         return snapshots_read_in_pool(path, err);
     if (saved_machine_root(home->runtime_dir, root, err) == 0)
         relocation_read(root, path, &record, err);
-    return record;
+    return snapshot_tree_check_record(record, path, err);
 }
 
 void snapshots_note_root(const struct snapshot_home *home, json_t *record)
@@ -160,8 +160,8 @@ bool snapshot_has_map(const struct disk_config *disk)
 
 // Only the map says whether a disk needs its base, because a description may also name the base of
 // a reflink copy.
-static int snapshots_add_disk(struct snapshot_copy *copy, const struct disk_config *disk,
-                              json_t *described, struct error *err)
+static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *disk,
+                              struct error *err)
 {
     char map[PATH_MAX];
     int r = snapshots_add_file(copy, disk->path, "disk", true, err);
@@ -173,21 +173,19 @@ static int snapshots_add_disk(struct snapshot_copy *copy, const struct disk_conf
                          "disk '%s' is an overlay, and the machine's description lacks its base",
                          disk->path);
     if (kind == BLOCK_OVERLAY_COPY || !disk->base) {
-        json_object_del(described, "base");
-        return 0;
+        return machine_config_set_text(&disk->base, NULL, err);
     }
     block_overlay_map_path(disk->path, map);
     return snapshots_add_file(copy, map, "disk", false, err);
 }
 
-static int find_files(struct snapshot_copy *copy, const struct machine_config *config,
-                      struct error *err)
+static int find_files(struct snapshot_copy *copy, struct error *err)
 {
-    const json_t *disks = json_object_get(copy->description, "disks");
+    struct machine_config *config = &copy->config;
     int r = 0;
     for (unsigned i = 0; i < config->disk_count && !r; i++)
         if (!config->disks[i].read_only)
-            r = snapshots_add_disk(copy, &config->disks[i], json_array_get(disks, i), err);
+            r = snapshots_add_disk(copy, &config->disks[i], err);
     if (!r && config->firmware_vars && access(config->firmware_vars, F_OK) == 0)
         r = snapshots_add_file(copy, config->firmware_vars, "UEFI variables", false, err);
     return r;
@@ -239,8 +237,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                                    .snapshots = -1,
                                    .layers = -1,
                                    .fd = -1,
-                                   .files = json_array(),
-                                   .description = machine_config_to_json(config)};
+                                   .files = json_array()};
     if (machine_config_check_raw(config, "the machine can't have snapshots", err) != 0)
         return -ENOTSUP;
     copy->snapshots = snapshots_lock(home, err);
@@ -257,7 +254,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
     if (!r)
         r = open_partial(copy, err);
     if (!r)
-        r = find_files(copy, config, err);
+        r = machine_config_copy(&copy->config, config, err) ?: find_files(copy, err);
     return r ? r : snapshots_find_parent(copy, err);
 }
 
@@ -417,15 +414,15 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
         json_object_del(file, "layer"); // not recorded, because a merge can make a layer whole
         json_object_del(file, "since");
     }
-    json_auto_t *record =
-        json_pack("{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:O, s:b}", "created",
-                  (json_int_t)time(NULL), "created_ns", (json_int_t)clock_realtime_ns(), "memory",
-                  copy->has_state, "running", copy->was_running, "parent", copy->parent,
-                  "parent_created_ns", json_object_get(copy->parent_record, "created_ns"), "files",
-                  copy->files, "description", copy->description, "own_paths", true);
+    json_auto_t *record = json_pack(
+        "{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:o, s:b}", "created", (json_int_t)time(NULL),
+        "created_ns", (json_int_t)clock_realtime_ns(), "memory", copy->has_state, "running",
+        copy->was_running, "parent", copy->parent, "parent_created_ns",
+        json_object_get(copy->parent_record, "created_ns"), "files", copy->files, "description",
+        machine_config_to_json(&copy->config), "own_paths", true);
     snapshots_note_root(&copy->home, record);
     if (copy->has_state)
-        snapshot_seal_read_only_disks(record, copy->parent_record);
+        snapshot_seal_read_only_disks(record, &copy->config, copy->parent_record);
     int r = snapshot_seal(copy->snapshots, SNAPSHOT_PARTIAL, record, err);
     if (r)
         return r;
@@ -453,7 +450,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
     snapshot_tree_unlock(copy->snapshots);
     json_decref(copy->parent_record);
     json_decref(copy->files);
-    json_decref(copy->description);
+    machine_config_free(&copy->config);
     return r;
 }
 
@@ -498,8 +495,7 @@ int snapshots_read_description(const struct snapshot_home *home, struct machine_
 {
     if (!home->config)
         return saved_machine_read(home->runtime_dir, home->machine, config, err);
-    json_auto_t *description = machine_config_to_json(home->config);
-    return machine_config_from_json(config, description, ORIGIN_HOST, err);
+    return machine_config_copy(config, home->config, err);
 }
 
 json_t *snapshot_read(const struct snapshot_home *home, const char *name,
@@ -537,44 +533,66 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
 
 // ---- snapshots of ferry 0.2 ----
 
+// Which disks without a UUID get one: the disk at `path`, or else those that `present` lacks.
+struct identification {
+    const char *path;
+    const struct disk_identity *identity;
+    const char *moved_to; // the new path of that disk, or NULL
+    const struct machine_config *present;
+};
+
 // Returns 1 if the record has changed, 0, or -errno with a message.
-static int snapshots_identify_disks(json_t *record, const json_t *present, struct error *err)
+static int snapshots_identify_disks(json_t *record, const struct identification *which,
+                                    struct error *err)
 {
-    json_t *disk;
-    size_t i;
-    int changed = 0;
-    json_array_foreach (json_object_get(json_object_get(record, "description"), "disks"), i, disk) {
-        struct disk_identity identity;
-        if (json_object_get(disk, "uuid") ||
-            json_list_find(present, "path", json_field_text(disk, "path")))
+    json_t *description = json_object_get(record, "description");
+    auto_config struct machine_config then = {0};
+    bool has_changed = false;
+    if (machine_config_read_part(&then, description, CONFIG_DISKS, ORIGIN_HOST, NULL) != 0)
+        return 0; // nothing can be restored from this snapshot
+    for (struct disk_config *disk = then.disks; disk < then.disks + then.disk_count; disk++) {
+        // The path of a writable disk is only the label of its copy.
+        if (which->moved_to && disk->read_only && strcmp(which->path, disk->path) == 0 &&
+            disk_identity_same_disk(&disk->identity, which->identity)) {
+            if (machine_config_set_text(&disk->path, which->moved_to, err))
+                return -ENOMEM;
+            has_changed = true;
+        }
+        if (disk_identity_is_set(&disk->identity) ||
+            (which->path ? strcmp(which->path, disk->path) != 0
+                         : machine_config_find_path(which->present, disk->path) != NULL))
             continue;
-        int r = disk_identity_create(&identity, err);
-        if (r)
-            return r;
-        disk_identity_to_json(&identity, disk);
-        changed = 1;
+        if (which->path)
+            disk->identity = *which->identity;
+        else if (disk_identity_create(&disk->identity, err))
+            return -EIO;
+        has_changed = true;
     }
-    return changed;
+    if (has_changed &&
+        json_object_update_new(description, machine_config_part_to_json(&then, CONFIG_DISKS)))
+        return error_set(err, ENOMEM, "out of memory");
+    return has_changed;
 }
 
-static int snapshots_identify(int snapshots, const char *name, const json_t *present,
+static int snapshots_identify(int snapshots, const char *name, const struct identification *which,
                               struct error *err)
 {
     json_auto_t *unlocked = snapshot_tree_read(snapshots, name, NULL);
-    int r = snapshots_identify_disks(unlocked, present, err);
+    int r = snapshots_identify_disks(unlocked, which, err);
     if (r <= 0)
         return r;
     int lock = snapshot_tree_lock(snapshots, LOCK_EX, err); // a merge writes records, too
     json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);
     auto_close int dir = snapshot_tree_open_directory(snapshots, name);
-    r = lock < 0 ? lock : snapshots_identify_disks(record, present, err);
+    r = lock < 0 ? lock : snapshots_identify_disks(record, which, err);
     if (r > 0 && (r = snapshot_tree_write(dir, "snapshot.json", record)))
         error_set_errno(err, -r, "writing the record of the snapshot '%s'", name);
     snapshot_tree_unlock(lock);
     return r;
 }
 
-int snapshot_identify_removed_disks(const struct snapshot_home *home, struct error *err)
+static int snapshots_identify_all(const struct snapshot_home *home, struct identification which,
+                                  struct error *err)
 {
     auto_config struct machine_config config = {0};
     auto_close int snapshots = snapshots_open(home, false, NULL);
@@ -584,11 +602,24 @@ int snapshot_identify_removed_disks(const struct snapshot_home *home, struct err
         return error_set(err, ENOMEM, "out of memory");
     json_auto_t *names = snapshot_list_names(home, err);
     int r = names ? snapshots_read_description(home, &config, err) : -err->code;
-    json_auto_t *present = machine_config_to_json(&config);
+    which.present = &config;
     for (size_t i = 0; i < json_array_size(names) && !r; i++)
-        r = snapshots_identify(snapshots, json_string_value(json_array_get(names, i)),
-                               json_object_get(present, "disks"), err);
+        r = snapshots_identify(snapshots, json_string_value(json_array_get(names, i)), &which, err);
     return r;
+}
+
+int snapshot_identify_removed_disks(const struct snapshot_home *home, struct error *err)
+{
+    return snapshots_identify_all(home, (struct identification){0}, err);
+}
+
+int snapshot_identify_disk(const struct snapshot_home *home, const char *path,
+                           const struct disk_identity *identity, const char *moved_to,
+                           struct error *err)
+{
+    return snapshots_identify_all(
+        home, (struct identification){.path = path, .identity = identity, .moved_to = moved_to},
+        err);
 }
 
 // ---- list and remove ----

@@ -64,7 +64,7 @@ struct snapshot_copy {
     char parent[NAME_LIMIT + 1];
     json_t *parent_record; // NULL: the snapshot has no parent
     json_t *files;         // "path", and later "size" and "changed_ns"
-    json_t *description;
+    struct machine_config config;
     bool has_state, was_running;
     bool is_elsewhere; // set by the caller if `home` is not the machine's own directory
 };
@@ -106,7 +106,7 @@ struct snapshot_restore {
     struct snapshot_home home;
     int snapshots;    // the directory of all snapshots, locked
     json_t *record;   // the marker: the "files" to replace, and the machine's next "description"
-    json_t *before;   // the description that was current when the restore was planned
+    struct machine_config before; // the description that was current when the restore was planned
     json_t *notes;    // messages for the user about added and removed disks
     int *claims;      // the machine's files, locked; 0 or below: none
     bool was_running; // the machine was running when the snapshot was taken
@@ -153,6 +153,11 @@ int snapshot_restore_recover(const struct snapshot_home *home, struct error *err
 // the machine no longer has. Call it before a disk is added, which may have the same path. Returns
 // 0 or -errno with a message.
 int snapshot_identify_removed_disks(const struct snapshot_home *home, struct error *err);
+// Gives the disk at `path` its UUID in such snapshots, before that disk gets another path.
+// Afterwards, `moved_to` gives that path to the snapshots that need the file as a read-only disk.
+int snapshot_identify_disk(const struct snapshot_home *home, const char *path,
+                           const struct disk_identity *identity, const char *moved_to,
+                           struct error *err);
 
 // Returns an array of {"name", "created", "created_ns", "bytes", "memory", "parent", "present"},
 // oldest first, or NULL with a message.

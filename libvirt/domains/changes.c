@@ -61,6 +61,46 @@ static bool change_find(const struct domain_config *described, const struct chan
     return disk || card;
 }
 
+// Whether the guest must find the disk with the target `first` before the one with `second`: vdb
+// comes before vdc, and vdz before vdaa. Targets of different buses have no order.
+static bool change_comes_before(const char *first, const char *second)
+{
+    if (strncmp(first, second, 2) != 0)
+        return false;
+    return strlen(first) == strlen(second) ? strcmp(first, second) < 0
+                                           : strlen(first) < strlen(second);
+}
+
+// Moves the last disk before the first one with a later target. A former slot that contradicts this
+// order is dropped. ISO images keep the last slots.
+static void change_order_disk(struct domain_config *next)
+{
+    struct machine_config *config = &next->config;
+    const unsigned last = config->disk_count - 1;
+    struct disk_config disk = config->disks[last];
+    unsigned at = 0;
+    while (at < last && !change_comes_before(next->targets[disk.number],
+                                             next->targets[config->disks[at].number]))
+        at++;
+    if (at == last || (disk.read_only && disk.slot > config->disks[last - 1].slot))
+        return;
+    if (disk.slot >= config->disks[at].slot || (at && disk.slot <= config->disks[at - 1].slot))
+        disk.slot = 0;
+    memmove(&config->disks[at + 1], &config->disks[at], (last - at) * sizeof(disk));
+    config->disks[at] = disk;
+}
+
+// Gives a device that is both plugged in and saved one slot that is free in both descriptions.
+static void change_share_slot(const struct domain *domain, struct machine_config *saved,
+                              struct machine_config *added)
+{
+    device_choose_slots(domain->client, saved, &domain->saved->config);
+    if (added->disk_count)
+        added->disks[0].slot = machine_config_find_disk(saved, added->disks[0].number)->slot;
+    else
+        added->nets[0].slot = machine_config_find_net(saved, added->nets[0].number)->slot;
+}
+
 // Makes `next` a checked copy of the description with the device.
 static int change_add(struct libvirt_call *call, const struct domain_config *described,
                       const struct change_device *device, struct domain_config *next)
@@ -74,6 +114,8 @@ static int change_add(struct libvirt_call *call, const struct domain_config *des
         memcpy(next->targets[device->disk->number], device->name, DOMAIN_TARGET_SIZE);
         r = machine_config_append_disk(&next->config, device->disk, device->disk->number,
                                        call->err);
+        if (!r)
+            change_order_disk(next);
     } else if (!r) {
         r = machine_config_append_net(&next->config, device->card, device->card->number, call->err);
     }
@@ -89,9 +131,7 @@ static int change_plug(struct libvirt_call *call, const struct domain *domain,
         return r;
     if (!config->disk_count)
         return device_call_add_net(domain->client, config, 0, true, &result, call->err);
-    const struct disk_identity identity = config->disks[0].identity;
     r = device_create_disks(call->runtime_dir, config, call->err);
-    config->disks[0].identity = identity;
     return r < 0 ? r
                  : device_call_add_disk(domain->client, config, 0, true, false, &result, call->err);
 }
@@ -110,6 +150,8 @@ static int change_attach(struct libvirt_call *call, struct domain *domain)
     if ((is_saved && change_add(call, domain->saved, &device, &saved)) ||
         (is_live && change_add(call, domain->running, &device, &running)))
         return -EINVAL;
+    if (is_live && is_saved)
+        change_share_slot(domain, &saved.config, &added.config);
     int r = is_live ? change_plug(call, domain, &added.config) : 0;
     if (r || !domain->saved)
         return r;

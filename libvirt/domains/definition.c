@@ -12,13 +12,14 @@
 #include "libvirt/domains/transient.h"
 #include "libvirt/networks/networks.h"
 #include "libvirt/storage/volume.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 
 #define VARIABLES_FILE "uefi-variables"
 
 // ISO images get the last PCI slots. So the cards keep their slots, and their names in the guest,
 // when the installer is removed.
-enum { LAST_SLOT = 30 };
+enum { LAST_SLOT = 30, MEDIA_SLOTS = 4 };
 
 bool definition_has_own_variables(const struct machine_config *config)
 {
@@ -170,9 +171,11 @@ static int definition_inherit(struct merging *m)
         r = definition_inherit_card(m, &config->nets[i]);
     for (unsigned i = 0; i < config->share_count; i++)
         for (unsigned k = 0; k < old->share_count && !r; k++)
-            if (strcmp(config->shares[i].tag, old->shares[k].tag) == 0)
+            if (strcmp(config->shares[i].tag, old->shares[k].tag) == 0) {
+                config->shares[i].slot = old->shares[k].slot;
                 r = machine_config_set_text(&config->shares[i].mount, old->shares[k].mount,
                                             m->call->err);
+            }
     return r;
 }
 
@@ -252,7 +255,7 @@ static int definition_begin_devices(const struct domain *domain, struct machine_
     return r;
 }
 
-// Gives the new disks their identities, and the new cards their addresses.
+// Gives the new disks their identities, bases and former slots, and the new cards their addresses.
 static int definition_identify(const struct merging *m)
 {
     struct machine_config *config = &m->result->config;
@@ -265,7 +268,7 @@ static int definition_identify(const struct merging *m)
         machine_config_take(&devices, config, CONFIG_DEVICES, err) ||
         machine_config_check(&devices, err) ||
         saved_machine_root(m->call->runtime_dir, root, err) ||
-        inventory_identify(root, m->domain->machine, &devices, err))
+        inventory_admit(root, &devices, ADMIT_LATER, err))
         return -err->code;
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];
@@ -274,6 +277,9 @@ static int definition_identify(const struct merging *m)
             disk->identity = plugged && disk_identity_is_set(&plugged->identity)
                                  ? plugged->identity
                                  : devices.disks[i].identity;
+        disk->slot = disk->slot ?: devices.disks[i].slot;
+        if (machine_config_set_text(&disk->base, devices.disks[i].base, err))
+            return -ENOMEM;
     }
     return 0;
 }
@@ -332,6 +338,14 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
         definition_complete(call, domain, xml, DOMAIN_XML_MEMBERS, merged) ||
         definition_complete_firmware(call, domain, config))
         return -EINVAL;
+    // The disks are in the order of their targets now. ISO images are last, and keep their slots.
+    unsigned count = 0;
+    while (count < config->disk_count &&
+           !xml->is_cdrom[xml->described.config.disks[count].number] &&
+           config->disks[count].slot <= LAST_SLOT - MEDIA_SLOTS)
+        count++;
+    machine_slots_assign(config);
+    machine_slots_follow_order(config, count);
     for (const char *line = xml->dropped, *end; (end = strchr(line, '\n')); line = end + 1)
         log_info("%s: dropped: %.*s", domain->machine, (int)(end - line), line);
     return machine_config_check(config, call->err);
@@ -391,6 +405,13 @@ static int definition_save_existing(struct libvirt_call *call, const struct doma
 static int definition_save_new(struct libvirt_call *call, const struct domain *domain,
                                const struct domain_config *described)
 {
+    if (saved_machine_exists(call->runtime_dir, domain->machine) &&
+        saved_migration_read(call->runtime_dir, domain->machine) == SAVED_MIGRATED)
+        return error_set(call->err, EEXIST,
+                         "'%s' has migrated to another host, and its disk files here are old "
+                         "copies (see `ferry disk ls`): migrate it back, or let ferry forget that "
+                         "(ferry rm %s)",
+                         domain->name, domain->machine);
     if (saved_machine_has_directory(call->runtime_dir, domain->machine) ||
         runtime_dir_is_alive(call->dir, domain->machine) == 1)
         return error_set(call->err, EEXIST,
@@ -484,12 +505,42 @@ static int definition_make_transient(struct libvirt_call *call, const struct dom
     return r;
 }
 
+// A domain has migrated, and has left a file of the user behind. ferry must remember that: the file
+// gets the disk's contents when the domain returns, and nothing may run from it meanwhile. So the
+// domain is only hidden from libvirt's clients. Returns 1 in that case, else 0 or -errno.
+static int definition_hide(struct libvirt_call *call, const struct domain *domain)
+{
+    auto_inventory struct inventory inventory = {0};
+    bool is_awaited = false;
+    int r = saved_machine_inventory(call->runtime_dir, domain->machine,
+                                    INVENTORY_LOCK | INVENTORY_EVERYTHING, &inventory, call->err);
+    struct inventory_machine *machine = inventory_find_machine(&inventory, domain->machine);
+    if (r || !machine || machine->migration != SAVED_MIGRATED)
+        return r;
+    for (const struct inventory_disk *disk = machine->disks;
+         disk < machine->disks + machine->disk_count; disk++)
+        is_awaited |= !disk->made_by_ferry && !disk->read_only && !disk->is_missing &&
+                      !disk->is_forgotten && disk->state != DISK_STATE_SHARED &&
+                      disk->state != DISK_STATE_DETACHED;
+    for (size_t i = 0; i < machine->disk_count && is_awaited && !r; i++)
+        if (machine->disks[i].made_by_ferry && !machine->disks[i].is_forgotten)
+            r = saved_machine_delete_disk(call->runtime_dir, &inventory, machine,
+                                          &machine->disks[i], true, call->err);
+    if (r || !is_awaited)
+        return r;
+    json_object_set(domain->labels, DOMAIN_HIDDEN, json_true());
+    return domain_save_labels(call, domain, NULL) ?: 1;
+}
+
 int definition_remove(struct libvirt_call *call, const struct domain *domain,
                       bool has_just_migrated)
 {
     int r = definition_check_removal(call, domain, has_just_migrated);
     if (r || domain->running)
         return r ?: definition_make_transient(call, domain);
+    r = definition_hide(call, domain);
+    if (r)
+        return r < 0 ? r : 0;
     // The user's files stay, so an interrupted restore must not leave them half done.
     r = snapshot_restore_recover(SNAPSHOTS_OF(call->runtime_dir, domain->machine), call->err);
     return r ? r

@@ -28,3 +28,6 @@ int definition_remove(struct libvirt_call *call, const struct domain *domain,
                       bool has_just_migrated);
 // Whether the UEFI variables are in the machine's data directory.
 bool definition_has_own_variables(const struct machine_config *config);
+
+// The label of an undefined domain that ferry keeps until it migrates back.
+#define DOMAIN_HIDDEN "hidden"

@@ -277,6 +277,12 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
         return r;
     domain->uuid = domain->client ? running.uuid : saved.uuid;
     domain->labels = domain_read_labels(call->runtime_dir, domain->machine, &domain->uuid);
+    if (json_object_del(domain->labels, DOMAIN_HIDDEN) == 0 && domain->id < 0 &&
+        !migration_record_is_here(saved_migration_read(call->runtime_dir, domain->machine))) {
+        json_decrefp(&domain->labels);
+        domain->labels = NULL;
+        return error_set(call->err, ENOENT, "'%s' has migrated to another host", domain->machine);
+    }
     if (!r && uuid_equal(&saved.uuid, &domain->uuid) &&
         domain_keep(&domain->saved, &saved, domain->labels, call->err))
         return -ENOMEM;

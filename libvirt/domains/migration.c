@@ -386,6 +386,14 @@ static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *
     return 0;
 }
 
+static bool transfer_is_defined(struct libvirt_call *call, const char *machine)
+{
+    auto_domain struct domain domain = {0};
+    const bool is_defined = domain_open(call, machine, false, &domain) == 0 && domain.saved;
+    *call->err = (struct error){0};
+    return is_defined;
+}
+
 static int transfer_prepare(struct libvirt_call *call)
 {
     json_auto_t *cookie = json_loads(call->arguments[1].text, 0, NULL);
@@ -406,7 +414,7 @@ static int transfer_prepare(struct libvirt_call *call)
     migration->labels = json_incref(json_object_get(cookie, "labels"));
     migration->is_transient = json_is_true(json_object_get(cookie, "transient")) &&
                               !(call->flags & MOVE_PERSISTENT) &&
-                              !saved_machine_exists(call->runtime_dir, machine);
+                              !transfer_is_defined(call, machine);
     int r = transfer_listen(call, migration, json_object_get(cookie, "request"));
     if (r)
         transfer_forget(call, machine);

@@ -4,6 +4,8 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 #include "host/images/image_format.h"
 #include "host/machines/saved_machine.h"
 
@@ -54,7 +56,7 @@ bool volume_is_companion(const char *path)
     for (const char *const *suffix = companions; dot && *suffix; suffix++) {
         auto_free char *disk = strcmp(dot, *suffix) ? NULL : strndup(path, (size_t)(dot - path));
         if (disk && access(disk, F_OK) == 0)
-            return true;
+            return suffix != companions || block_overlay_has_map(disk);
     }
     return false;
 }
@@ -77,7 +79,8 @@ static json_t *volume_identify_file(const char *path)
     return json_sprintf("%llu-%lld.%u", st.stx_ino, st.stx_btime.tv_sec, st.stx_btime.tv_nsec);
 }
 
-int volume_record_format(struct libvirt_call *call, const char *path, enum volume_format format)
+int volume_record_format(struct libvirt_call *call, const char *path, enum volume_format format,
+                         const char *backing)
 {
     auto_pools struct storage_pools pools = {0};
     int r = storage_pools_open(call, true, &pools);
@@ -89,9 +92,18 @@ int volume_record_format(struct libvirt_call *call, const char *path, enum volum
     json_object_del(formats, basename(path));
     if (format != VOLUME_UNKNOWN)
         json_object_set_new(formats, basename(path),
-                            json_pack("{s:o, s:b}", "file", volume_identify_file(path), "qcow2",
-                                      format == VOLUME_QCOW2));
+                            json_pack("{s:o, s:b, s:s*}", "file", volume_identify_file(path),
+                                      "qcow2", format == VOLUME_QCOW2, "backing", backing));
     return storage_pools_save(call, &pools);
+}
+
+// Returns what volume_record_format() has recorded about this very file, or NULL.
+static const json_t *volume_find_record(const struct storage *storage, const char *path)
+{
+    const json_t *pool = storage_pools_find_file(&storage->pools, path),
+                 *record = json_object_get(json_object_get(pool, "formats"), basename(path));
+    json_auto_t *file = volume_identify_file(path);
+    return json_equal(file, json_object_get(record, "file")) ? record : NULL;
 }
 
 // Returns the format that a machine's description or the volume's creator has given.
@@ -100,10 +112,8 @@ static enum volume_format volume_declared_format(const struct storage *storage, 
     const struct inventory_disk *disk = storage_find_disk(storage, path);
     if (disk)
         return disk->backing ? VOLUME_QCOW2 : VOLUME_RAW;
-    const json_t *pool = storage_pools_find_file(&storage->pools, path),
-                 *record = json_object_get(json_object_get(pool, "formats"), basename(path));
-    json_auto_t *file = volume_identify_file(path);
-    if (!json_equal(file, json_object_get(record, "file")))
+    const json_t *record = volume_find_record(storage, path);
+    if (!record)
         return VOLUME_UNKNOWN;
     return object_is(record, "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
 }
@@ -126,8 +136,9 @@ void volume_describe(const struct storage *storage, const char *path, struct sto
         volume->format = VOLUME_RAW;
     else if (volume_is_meant_as_qcow2(storage, path))
         volume->format = VOLUME_QCOW2;
-    volume->capacity =
-        volume->format == VOLUME_QCOW2 ? volume->header.size : (uint64_t)volume->st.st_size;
+    volume->capacity = volume->format == VOLUME_QCOW2
+                           ? volume->header.size
+                           : overlay_mark_subtract(path, (uint64_t)volume->st.st_size);
 }
 
 int volume_find(const struct storage *storage, const char *pool_name, const char *name,
@@ -160,6 +171,17 @@ int volume_reply(struct libvirt_call *call, const json_t *pool, const char *path
 
 // ---- backing files ----
 
+// A header is a claim: a downloaded file could name the disk of another domain. The host grants it
+// if a client has created the volume `above` with this backing file, or if the file is
+// write-protected, as base images are.
+static bool volume_is_granted(const struct storage *storage, const char *above, const char *path)
+{
+    struct stat st;
+    return inventory_is_same_file(path,
+                                  json_field_text(volume_find_record(storage, above), "backing")) ||
+           (stat(path, &st) == 0 && !(st.st_mode & 0222));
+}
+
 // libvirt follows any header, so XML seldom names backing files. ferry follows a header only to a
 // disk image in a pool or beside the disk, to which no machine writes.
 static bool volume_is_base_image(const struct storage *storage, const char *top, const char *path)
@@ -184,8 +206,14 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
 {
     const struct inventory_disk *known = storage_find_disk(storage, disk->path);
     struct qcow2_header header = {.backing_format = "qcow2"};
-    char path[PATH_MAX], backing[PATH_MAX];
+    char above[PATH_MAX], path[PATH_MAX], backing[PATH_MAX];
     int r = 0;
+    // A detached disk keeps what it was allowed, unless the file has changed since.
+    for (size_t i = 0; i < storage->inventory.machine_count && !known; i++) {
+        known = inventory_find_file(&storage->inventory.machines[i], disk->path);
+        if (known && disk_stamp_compare(&known->stamp, disk->path) != DISK_UNCHANGED)
+            known = NULL;
+    }
     if (known && known->backing) {
         for (size_t i = 0; i < json_array_size(known->backing) && !r; i++)
             r = disk_config_allow_backing(
@@ -195,16 +223,19 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
     snprintf(path, sizeof(path), "%s", disk->path);
     // Whoever opens the disk reports missing files and loops.
     for (unsigned depth = 0; depth < QCOW2_CHAIN_LIMIT && !r; depth++) {
+        strcpy(above, path);
         if (strcmp(header.backing_format, "qcow2") != 0 ||
             qcow2_chain_peek(path, &header, backing, &(struct error){0}) != 0 ||
             !realpath(backing, path))
             break;
-        r = volume_is_base_image(storage, disk->path, path)
+        r = volume_is_granted(storage, above, path) &&
+                    volume_is_base_image(storage, disk->path, path)
                 ? disk_config_allow_backing(disk, path, storage->call->err)
                 : libvirt_fail(storage->call, LIBVIRT_DENIED,
                                "'%s' names the backing file '%s', which isn't an unused disk image "
-                               "in a pool. If the guest may read that file, name it in the disk's "
-                               "<backingStore>",
+                               "in a pool that is write-protected (chmod a-w). If the guest may "
+                               "read that file, "
+                               "protect it, or name it in the disk's <backingStore>",
                                disk->path, path);
     }
     return r;

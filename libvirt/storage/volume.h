@@ -46,8 +46,10 @@ int volume_find(const struct storage *storage, const char *pool, const char *nam
 // Opens the storage, and finds the volume of the call's first argument.
 int volume_open_argument(struct libvirt_call *call, bool lock, struct storage *storage,
                          struct storage_volume *volume);
-// Remembers the format that a client has chosen. VOLUME_UNKNOWN forgets it.
-int volume_record_format(struct libvirt_call *call, const char *path, enum volume_format format);
+// Remembers the format and the backing file, or NULL, that a client has chosen. VOLUME_UNKNOWN
+// forgets both.
+int volume_record_format(struct libvirt_call *call, const char *path, enum volume_format format,
+                         const char *backing);
 // Adds the reference to the volume to the reply, and returns 0.
 int volume_reply(struct libvirt_call *call, const json_t *pool, const char *path);
 // Sets the backing files of a qcow2 disk, as far as a client needn't name them.

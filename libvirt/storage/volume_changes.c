@@ -6,8 +6,6 @@
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
 #include "base/process/run_program.h"
-#include "devices/block/block_image.h"
-#include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/images/import/appliance_rules.h"
 #include "host/images/sparse.h"
@@ -16,6 +14,7 @@
 #include "libvirt/rpc/stream.h"
 #include "libvirt/storage/volume.h"
 #include "vmm/disks/disk_epoch.h"
+#include "vmm/disks/foreign_file.h"
 #include "vmm/qcow2/qcow2_helper.h"
 
 enum { RESIZE_ALLOCATE = 1, RESIZE_DELTA = 2, RESIZE_SHRINK = 4, STREAM_SPARSE = 1 };
@@ -62,21 +61,8 @@ static int volume_check_changeable(const struct storage *storage, const char *pa
 // Returns a descriptor whose lock keeps machines of ferry and QEMU away, or -errno with a message.
 static int volume_claim(const struct storage *storage, const char *path, bool writes)
 {
-    struct error *err = storage->call->err;
-    if (block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_NEEDED)
-        return error_set(err, ENOTSUP,
-                         "'%s' has only the changes to its base: use `ferry disk export`, `ferry "
-                         "clone` or `ferry device resize`",
-                         path);
-    int r = writes ? volume_check_changeable(storage, path) : 0;
-    int fd = r ?: block_image_open(path, &(struct block_file_config){.read_only = !writes}, err);
-    if (fd < 0)
-        return fd;
-    r = writes ? block_image_claim(fd, path, false, err)
-               : qcow2_chain_lock_for_reading(fd, path, err);
-    if (r)
-        close(fd);
-    return r ?: fd;
+    const int r = writes ? volume_check_changeable(storage, path) : 0;
+    return r ?: foreign_file_open(path, writes, storage->call->err);
 }
 
 static int volume_refuse_unknown(const struct storage_volume *volume, struct error *err)
@@ -232,7 +218,7 @@ static int volume_create(struct libvirt_call *call)
     if (r)
         return r;
     r = storage_set_permissions(call, permissions, path)
-            ?: volume_record_format(call, path, volume.format);
+            ?: volume_record_format(call, path, volume.format, volume.backing);
     if (r)
         disk_files_undo_creation(path);
     return r ?: volume_reply(call, pool, path);
@@ -254,7 +240,7 @@ static int volume_transfer(struct libvirt_call *call)
     if (lseek(fd, (off_t)offset, SEEK_SET) < 0)
         r = error_set_errno(call->err, errno, "the offset %" PRIu64, offset);
     else if (writes && !offset && volume.format == VOLUME_RAW) // users upload qcow2 files to these
-        r = volume_record_format(call, volume.path, VOLUME_UNKNOWN);
+        r = volume_record_format(call, volume.path, VOLUME_UNKNOWN, NULL);
     if (r)
         close(fd);
     return r
@@ -321,7 +307,7 @@ static int volume_delete(struct libvirt_call *call)
     if (r)
         return r;
     inventory_unlock(&storage.inventory);
-    volume_record_format(call, volume.path, VOLUME_UNKNOWN); // a stale record matches no file
+    volume_record_format(call, volume.path, VOLUME_UNKNOWN, NULL); // a stale record matches no file
     return 0;
 }
 

@@ -12,6 +12,7 @@
 
 #include "base/bytes.h"
 #include "base/files/file_range.h"
+#include "devices/block/overlay_mark.h"
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine_migration.h"
 
@@ -34,7 +35,6 @@ static int find_unit(struct snapshot_file_copy *file, int map_fd, struct error *
 {
     struct block_map_header header;
     int r = map_fd < 0 ? 0 : block_map_read_header(map_fd, file->path, &header, err);
-    file->is_overlay = map_fd >= 0;
     file->unit = map_fd < 0 || r ? DIRTY_BLOCK_SIZE : header.block_size;
     return r;
 }
@@ -63,12 +63,15 @@ static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_c
     return 0;
 }
 
-// Reads the size and the time of the original, which may be a block device.
-static int snapshot_disks_measure(struct snapshot_file_copy *file)
+// Reads the size and the time of the original, which may be a block device. A snapshot keeps an
+// overlay's mark, and a backup only has the disk's contents.
+static int snapshot_disks_measure(const struct snapshot_disks *d, struct snapshot_file_copy *file)
 {
     int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
     off_t end = lseek(file->from, 0, SEEK_END);
     file->size = (uint64_t)end;
+    if (d->buffer_limit && file->is_overlay)
+        file->size = overlay_disk_size(file->size);
     return end < 0 ? -errno : r;
 }
 
@@ -82,7 +85,8 @@ static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_f
     if (disk >= 0 && snapshot_disks_have(d, (unsigned)disk))
         return error_set(err, EINVAL, "'%s' is named twice", file->path);
     file->disk = disk;
-    int r = snapshot_disks_measure(file);
+    file->is_overlay = map_fd >= 0;
+    int r = snapshot_disks_measure(d, file);
     if (r == 0 && ftruncate(file->fd, (off_t)file->size) < 0)
         r = -errno;
     if (r < 0)
@@ -314,7 +318,7 @@ static int snapshot_disks_finish_file(struct snapshot_disks *d, struct snapshot_
                                       struct snapshot_file_copy *file)
 {
     uint64_t size = file->size;
-    int r = snapshot_disks_measure(file);
+    int r = snapshot_disks_measure(d, file);
     if (r == 0 && file->size != size && file->changes)
         return -ESTALE;
     // The pause has saved an overlay's map, which grows with the guest's writes.

@@ -36,6 +36,7 @@ def read_disk(path, base=None):
     kind, size = struct.unpack_from("<II", block_map, 12)
     if kind == 2:
         return image
+    image = image[:len(image) // SECTOR * SECTOR]  # without its mark
     below, written = pathlib.Path(base).read_bytes().ljust(len(image), b"\0"), int.from_bytes(block_map[4096:], "little")
     return b"".join((image if written >> at // size & 1 else below)[at:at + size] for at in range(0, len(image), size))
 

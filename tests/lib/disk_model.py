@@ -54,6 +54,7 @@ class Machine:
         self.saved, self.live = {}, None  # {ID: Attachment}, for the next start and while it runs
         self.snapshots, self.detached, self.has_left = {}, [], False
         self.has_migrated = self.has_doubtful_copies = False
+        self.slots = []  # [(Attachment, its PCI slot)], as far as a guest has seen them
         self.images = set()  # of all disks that it has had on this host
 
     def __str__(self):
@@ -235,11 +236,24 @@ class Hosts:
     def listed_snapshots(self, machine):
         return {entry["name"] for entry in self.query(machine.host, "snapshot", "ls", machine.name)}
 
+    def verify_slots(self, machine, seen):
+        """`seen` has the IDs of the disks in the guest's order. Attachments count by identity: equal ones may be new."""
+        slots = {entry["id"]: entry["slot"] for entry in self.query(machine.host, "device", "list", machine.name)}
+        if seen != sorted(seen, key=slots.get):
+            raise Wrong(f"the guest of {machine} finds its disks in another order than their slots\n{seen} for {slots}")
+        for disk_id, attachment in machine.disks.items():
+            known = [slot for other, slot in machine.slots if other is attachment]
+            if known and known[0] != slots[disk_id]:
+                raise Wrong(f"a disk of {machine} has moved to another PCI slot\n{disk_id}: from {known[0]} to {slots[disk_id]}")
+            machine.slots += [(attachment, slots[disk_id])] * (not known)
+
     def verify_machine(self, machine):
         self.verify_description(machine)
         wanted = {disk_id: summary(disk.data, read_only) for disk_id, (disk, read_only) in machine.disks.items()}
         if machine.runs and (found := machine.guest.disks()) != wanted:
             raise Wrong(f"the guest of {machine} reads something else\n{found} instead of {wanted}")
+        if machine.runs:
+            self.verify_slots(machine, list(found))
         if (machine.snapshots or machine.has_migrated) and (listed := self.listed_snapshots(machine)) != set(machine.snapshots):
             raise Wrong(f"{machine} has other snapshots than it should\n{listed} instead of {set(machine.snapshots)}")
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: soak lab
-# Disks with a base image, and their tests, on an NFS server. Runs itself in the lab, which has the kernel's server.
+# A machine's whole life, and disks with a base image, on an NFS server. Runs itself in the lab, which has the kernel's server.
 
 if [ "$1" != inside ]; then
     server=$(scripts/debian-package nfs-kernel-server)/usr/sbin || exit
@@ -24,4 +24,4 @@ serve() {
     exportfs -a && rpc.mountd --no-nfs-version 3 && rpc.nfsd --no-nfs-version 3 --no-udp 2
 }
 serve && mount -t nfs4 -o vers=4.2,addr=127.0.0.1,clientaddr=127.0.0.1 127.0.0.1:/ /tmp || exit
-exec tests/machine/devices/overlay.sh
+tests/machine/disks/network_storage.sh mounted && exec tests/machine/devices/overlay.sh

@@ -205,9 +205,7 @@ OTHER_FORMATS = {
     "cluster/records/record_values.c": "disks",
     "cluster/worker/cluster_disk.c": "disks",
     "cluster/worker/cluster_inventory.c": "disks",
-    "ferry-machine/machine_saving.c": "disks",
     "host/backups/backup_make.c": "disks",
-    "host/disks/migration_record.c": "disks",
     "host/images/import/import_machine.c": "disks nets",
     "host/images/import/vagrant_box.c": "disks",
     "host/images/store_names.c": "disks",
@@ -216,23 +214,11 @@ OTHER_FORMATS = {
     "host/provision/boot_cache.c": "kernel initrd",
     "host/provision/imported_machine.c": "disks nets",
     "host/provision/new_machine.c": "disks",
+    "host/snapshots/receive_files.c": "disks sector_size",
+    "host/snapshots/snapshot_send.c": "disks sector_size",
     "migrate/description.c": "disks",
     "migrate/migrate_control.c": "disks",
     "migrate/source_status.c": "disks",
-}
-# These files still read descriptions by hand. The list only shrinks.
-DESCRIPTIONS_BY_HAND = {
-    "host/clones/template.c",
-    "host/disks/inventory.c",
-    "host/disks/relocation.c",
-    "host/snapshots/receive_files.c",
-    "host/snapshots/snapshot_clone.c",
-    "host/snapshots/snapshot_description.c",
-    "host/snapshots/snapshot_export.c",
-    "host/snapshots/snapshot_restore.c",
-    "host/snapshots/snapshot_seal.c",
-    "host/snapshots/snapshot_send.c",
-    "host/snapshots/snapshots.c",
 }
 REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|image_remove_tree"
                      r"|uv_fs_unlink|uv_fs_rename)\(([^;{]*)")
@@ -334,8 +320,6 @@ def description_faults(path, text):
     code = re.sub(r"//.*", "", text)
     keys = {key for call in JSON_CALL.findall(code) for key in DESCRIPTION_KEY.findall(call)}
     found = [f'"{key}"' for key in sorted(keys - set(OTHER_FORMATS.get(path, "").split()))] + INTO_DESCRIPTION.findall(code)
-    if path in DESCRIPTIONS_BY_HAND:
-        return [] if found else [f"{path}: remove it from DESCRIPTIONS_BY_HAND"]
     return [f"{path}: {what}: use struct machine_config, or list a key of another format in OTHER_FORMATS" for what in found]
 
 

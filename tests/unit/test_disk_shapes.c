@@ -72,7 +72,7 @@ static void make_machine(unsigned number)
         fill(disk.windows[i], length);
         must(file_range_write(base, disk.windows[i], length, window_at(i)));
     }
-    must(block_create("disk", shape->base_size ? "base" : NULL, shape->size, &err));
+    must(block_create("disk", shape->base_size ? "base" : NULL, shape->size, true, &err));
     snprintf(text, sizeof(text), shape->base_size ? "%s/disk,base=%s/base" : "%s/disk", root, root);
     must(machine_config_init(&config));
     strcpy(config.name, "web");

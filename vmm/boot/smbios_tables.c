@@ -125,10 +125,16 @@ static int smbios_tables_build(struct tables *t, uint8_t anchor[ANCHOR_SIZE],
     byte_writer_init(&t->w);
     write_system(t, config->uuid);
     write_chassis(t);
-    if (config->oem_string_count) {
+    const char *strings[SMBIOS_OEM_STRINGS_LIMIT + 1];
+    unsigned count = 0;
+    for (; count < config->oem_string_count; count++)
+        strings[count] = config->oem_strings[count];
+    if (config->last_oem_string)
+        strings[count++] = config->last_oem_string;
+    if (count) {
         smbios_tables_begin(t, TYPE_OEM_STRINGS);
-        byte_writer_u8(&t->w, (uint8_t)config->oem_string_count);
-        smbios_tables_end(t, (const char *const *)config->oem_strings, config->oem_string_count);
+        byte_writer_u8(&t->w, (uint8_t)count);
+        smbios_tables_end(t, strings, count);
     }
     smbios_tables_begin(t, TYPE_END);
     smbios_tables_end(t, NULL, 0);

@@ -39,7 +39,9 @@ enum config_member {
 
 typedef uint64_t config_members;
 
+#define CONFIG_SLOTS   (UINT64_C(1) << 31) // of built-in devices; too large for an enum
 #define CONFIG_ALL     UINT64_MAX
+#define CONFIG_FILES   (CONFIG_KERNEL | CONFIG_INITRD | CONFIG_FIRMWARE_VARS | CONFIG_DISKS)
 #define CONFIG_DEVICES (CONFIG_DISKS | CONFIG_NETS)
 
 // The allow list of the gate. A new member belongs to the host until it is listed here.
@@ -47,6 +49,6 @@ typedef uint64_t config_members;
     (CONFIG_CPUS | CONFIG_MEMORY | CONFIG_CPU_MODEL | CONFIG_FIRMWARE | CONFIG_BOOT |              \
      CONFIG_APPEND | CONFIG_OEM_STRINGS | CONFIG_VIRTIO_CONSOLE | CONFIG_GUEST_AGENT |             \
      CONFIG_GUEST_PROGRAM | CONFIG_RNG | CONFIG_BALLOON | CONFIG_SCREEN | CONFIG_DEBUG_EXIT |      \
-     CONFIG_ON_REBOOT | CONFIG_ON_TRIPLE_FAULT | CONFIG_ON_PANIC)
+     CONFIG_ON_REBOOT | CONFIG_ON_TRIPLE_FAULT | CONFIG_ON_PANIC | CONFIG_SLOTS)
 // A tenant has no kernel of its own, and no test devices.
 #define CONFIG_TENANT_SETTINGS (CONFIG_GUEST_SETTINGS & ~(CONFIG_APPEND | CONFIG_DEBUG_EXIT))

@@ -6,6 +6,7 @@
 #include "base/json_fields.h"
 #include "devices/net/net_mac.h"
 #include "vmm/config/machine_config_internal.h"
+#include "vmm/config/machine_slots.h"
 
 // The allow lists of devices. That of the settings is CONFIG_GUEST_SETTINGS.
 static const char *const guest_disk_members[] = {"id", "slot", "read_only", "sector_size", NULL};
@@ -116,6 +117,7 @@ int guest_hardware_read(struct guest_hardware *hardware, const json_t *descripti
     int r = guest_hardware_try(&trial, hardware->settings, description, err);
     if (r)
         return r;
+    machine_slots_assign(&trial); // before a host leaves out a device, such as the vsock
     guest_hardware_take(hardware, &trial);
     // Whether the machine can boot depends on the host's part, too.
     trial.firmware = FIRMWARE_NONE;
@@ -136,27 +138,14 @@ void guest_hardware_free(struct guest_hardware *hardware)
     hardware->settings = NULL;
 }
 
-int guest_hardware_put_settings(const struct guest_hardware *hardware, json_t *description,
-                                struct error *err)
-{
-    json_auto_t *old = config_members_pick(description, CONFIG_GUEST_SETTINGS);
-    const char *key;
-    json_t *value;
-    json_object_foreach (old, key, value)
-        json_object_del(description, key);
-    return json_object_update(description, hardware->settings)
-               ? error_set(err, ENOMEM, "out of memory")
-               : 0;
-}
-
-json_t *guest_disk_to_json(const struct guest_disk *disk)
+static json_t *guest_disk_to_json(const struct guest_disk *disk)
 {
     return json_pack("{s:o, s:o*, s:b, s:o*}", "id", json_sprintf("disk%u", disk->number), "slot",
                      disk->slot ? json_integer(disk->slot) : NULL, "read_only", disk->read_only,
                      "sector_size", disk->sector_size ? json_integer(disk->sector_size) : NULL);
 }
 
-json_t *guest_card_to_json(const struct guest_card *card)
+static json_t *guest_card_to_json(const struct guest_card *card)
 {
     static const uint8_t derived[6];
     char mac[NET_MAC_TEXT_SIZE];

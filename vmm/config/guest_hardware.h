@@ -59,11 +59,3 @@ void guest_card_apply(const struct guest_card *seen, struct net_config *net);
 // Returns a new object for guest_hardware_read(), or NULL. It has no vsock device, and no card with
 // offloads.
 json_t *guest_hardware_to_json(const struct guest_hardware *hardware);
-
-// Replaces the guest's settings in a description of the host. Disks, cards and vsock stay as they
-// are, because the caller has to connect each of them. Returns 0 or -ENOMEM with a message.
-int guest_hardware_put_settings(const struct guest_hardware *hardware, json_t *description,
-                                struct error *err);
-// Return a new element for "disks" or "nets", to which the caller adds the host's part.
-json_t *guest_disk_to_json(const struct guest_disk *disk);
-json_t *guest_card_to_json(const struct guest_card *card);

@@ -111,6 +111,7 @@ void machine_config_free(struct machine_config *config)
     free(config->append);
     free(config->firmware_vars);
     machine_config_clear_oem_strings(config);
+    free(config->secret_oem_string);
     free(config->cpu_model);
     free(config->vsock.socket);
     *config = (struct machine_config){0};
@@ -306,7 +307,7 @@ int machine_config_check(const struct machine_config *config, struct error *err)
     if (!name_is_valid(config->name))
         return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
                          config->name);
-    int r = config_check_firmware(config, err);
+    int r = machine_config_check_texts(config, err) ?: config_check_firmware(config, err);
     if (r)
         return r;
     if (config->initrd && !*config->initrd)

@@ -36,11 +36,11 @@ enum {
 };
 
 // Disks and networks keep their number, from which their ID ("disk0") and their default MAC address
-// are derived. After the first hot plug, they also keep their PCI slot. The number and the slot
-// determine how the guest sees the device.
+// are derived. They also keep their PCI slot (machine_slots.h). The number and the slot determine
+// how the guest sees the device.
 struct disk_config {
     unsigned number; // unique among the disks
-    unsigned slot;   // PCI slot; 0 = the lowest free one
+    unsigned slot;   // PCI slot; 0: none yet
     struct disk_identity identity;
     char *path;
     char *base;    // a raw image that the disk begins as; NULL for none. The image at `path` then
@@ -95,6 +95,22 @@ struct share_config {
     char *tag;   // the name of the file system in the guest
     char *mount; // where the guest mounts it, if the machine has a seed (host/images/seed.h)
     bool read_only;
+    unsigned slot;
+};
+
+// The PCI devices of which a machine has at most one, in the order in which they get slots.
+enum builtin_device {
+    BUILTIN_CONSOLE,
+    BUILTIN_RNG,
+    BUILTIN_BALLOON,
+    BUILTIN_AGENT,
+    BUILTIN_GUEST,
+    BUILTIN_GPU,
+    BUILTIN_KEYBOARD,
+    BUILTIN_TABLET,
+    BUILTIN_CLIPBOARD,
+    BUILTIN_VSOCK,
+    BUILTIN_DEVICES
 };
 
 enum on_reboot { ON_REBOOT_RESTART, ON_REBOOT_EXIT };
@@ -147,6 +163,9 @@ struct machine_config {
     // "io.systemd.credential:NAME=VALUE". Only machines with firmware have these tables.
     char *oem_strings[MACHINE_OEM_STRINGS_LIMIT];
     unsigned oem_string_count;
+    // One more such string, with the guest's private SSH key, or NULL. It is no part of the
+    // description: only the machine's process has it (host/machines/login.h).
+    char *secret_oem_string;
     unsigned cpus;
     uint64_t memory; // bytes
     char *cpu_model; // "host", "x86-64-v2", ... and optionally ",+feature,-feature"
@@ -165,6 +184,7 @@ struct machine_config {
     struct vsock_config vsock;
     struct share_config shares[MACHINE_SHARES_LIMIT];
     unsigned share_count;
+    unsigned builtin_slots[BUILTIN_DEVICES];
     enum on_reboot on_reboot;
     enum on_triple_fault on_triple_fault;
     enum on_panic on_panic;
@@ -184,6 +204,8 @@ void machine_config_free(struct machine_config *config);
 int machine_config_parse_restart(const char *text, enum restart_policy *restart, unsigned *limit,
                                  struct error *err);
 const char *machine_config_network_name(const struct machine_config *config);
+// Fails if a text isn't UTF-8, which JSON demands. machine_config_check() includes this.
+int machine_config_check_texts(const struct machine_config *config, struct error *err);
 // Checks everything that needs no access to files: ranges, names, duplicates.
 int machine_config_check(const struct machine_config *config, struct error *err);
 // Replaces a string of a description by a copy of `text`, which may be NULL.
@@ -222,6 +244,9 @@ int machine_config_from_json(struct machine_config *config, const json_t *object
 // The same, but first replaces `config`, which may be zeroed, by the defaults.
 int machine_config_read(struct machine_config *config, const json_t *object,
                         enum config_origin origin, struct error *err);
+// The same for only these members. Others aren't checked.
+int machine_config_read_part(struct machine_config *config, const json_t *object,
+                             config_members members, enum config_origin origin, struct error *err);
 // Applies a file. The message names the file and, if it is not JSON, the line.
 int machine_config_from_file(struct machine_config *config, const char *path,
                              enum config_origin origin, struct error *err);
@@ -316,7 +341,7 @@ int machine_config_add_disk_json(struct machine_config *config, const json_t *ob
                                  enum config_origin origin, struct error *err);
 int machine_config_add_net_json(struct machine_config *config, const json_t *object,
                                 enum config_origin origin, struct error *err);
-// Return a disk or network as such an element: a new object.
+// Return a disk or network as such an element: a new object, or NULL if it would lack a member.
 json_t *disk_config_to_json(const struct disk_config *disk);
 json_t *net_config_to_json(const struct net_config *net);
 

@@ -48,8 +48,9 @@ int machine_config_copy(struct machine_config *to, const struct machine_config *
         return 0;
     machine_config_free(to);
     *to = *from;
-    char **const texts[] = {&to->kernel,        &to->initrd,    &to->append,
-                            &to->firmware_vars, &to->cpu_model, &to->vsock.socket};
+    char **const texts[] = {&to->kernel,           &to->initrd,    &to->append,
+                            &to->firmware_vars,    &to->cpu_model, &to->vsock.socket,
+                            &to->secret_oem_string};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
         config_own_text(texts[i], &is_whole);
     for (unsigned i = 0; i < to->oem_string_count; i++)

@@ -14,13 +14,8 @@
 static int read_id_or_slot(const char *kind, const char *key, const json_t *value, unsigned *number,
                            unsigned *slot, struct error *err)
 {
-    if (strcmp(key, "slot") == 0) {
-        json_int_t n = json_integer_value(value);
-        if (!json_is_integer(value) || n < 0 || n >= SLOT_LIMIT)
-            return error_set(err, EINVAL, "slot: must be a number from 0 to %d", SLOT_LIMIT - 1);
-        *slot = (unsigned)n;
-        return 1;
-    }
+    if (strcmp(key, "slot") == 0)
+        return config_read_slot(slot, value, err) ?: 1;
     if (strcmp(key, "id") != 0)
         return 0;
     const char *text = json_string_value(value);
@@ -131,29 +126,30 @@ static json_t *write_id_and_slot(const char *kind, unsigned number, unsigned slo
 
 json_t *disk_config_to_json(const struct disk_config *disk)
 {
+    int r = 0;
     json_t *object = write_id_and_slot("disk", disk->number, disk->slot);
     disk_identity_to_json(&disk->identity, object);
-    json_object_set_new(object, "path", json_string(disk->path));
+    r |= json_object_set_new(object, "path", json_string(disk->path));
     if (disk->base)
-        json_object_set_new(object, "base", json_string(disk->base));
+        r |= json_object_set_new(object, "base", json_string(disk->base));
     if (disk->is_qcow2) {
-        json_object_set_new(object, "format", json_string("qcow2"));
-        json_object_set_new(object, "backing", disk_config_backing_json(disk));
+        r |= json_object_set_new(object, "format", json_string("qcow2"));
+        r |= json_object_set_new(object, "backing", disk_config_backing_json(disk));
     }
     if (disk->size)
-        json_object_set_new(object, "size", json_integer((json_int_t)disk->size));
-    json_object_set_new(object, "read_only", json_boolean(disk->read_only));
+        r |= json_object_set_new(object, "size", json_integer((json_int_t)disk->size));
+    r |= json_object_set_new(object, "read_only", json_boolean(disk->read_only));
     if (disk->no_links)
-        json_object_set_new(object, "no_links", json_true());
-    json_object_set_new(object, "cache", json_string(config_disk_cache_names[disk->cache]));
+        r |= json_object_set_new(object, "no_links", json_true());
+    r |= json_object_set_new(object, "cache", json_string(config_disk_cache_names[disk->cache]));
     if (disk->sector_size)
-        json_object_set_new(object, "sector_size", json_integer(disk->sector_size));
+        r |= json_object_set_new(object, "sector_size", json_integer(disk->sector_size));
     if (disk->reconnect_delay.limited)
-        json_object_set_new(object, "reconnect_delay_ns",
-                            json_integer((json_int_t)disk->reconnect_delay.ns));
+        r |= json_object_set_new(object, "reconnect_delay_ns",
+                                 json_integer((json_int_t)disk->reconnect_delay.ns));
     if (!machine_limits_are_none(&disk->limits))
-        json_object_set_new(object, "limits", machine_limits_to_json(&disk->limits));
-    return object;
+        r |= json_object_set_new(object, "limits", machine_limits_to_json(&disk->limits));
+    return config_whole_or_null(object, r);
 }
 
 json_t *config_write_disks(const struct machine_config *config)
@@ -329,27 +325,28 @@ json_t *net_config_to_json(const struct net_config *net)
     char mac[NET_MAC_TEXT_SIZE];
     if (net->kind == NET_NONE)
         return json_pack("{s:s}", "kind", "none");
+    int r = 0;
     json_t *object = write_id_and_slot("net", net->number, net->slot);
-    json_object_set_new(object, "kind", json_string(net_kind_names[net->kind]));
+    r |= json_object_set_new(object, "kind", json_string(net_kind_names[net->kind]));
     if (net_has_tap(net)) {
-        json_object_set_new(object, net->kind == NET_TAP ? "interface" : "network",
-                            json_string(net->interface));
-        json_object_set_new(object, "queues", json_integer(net->queues));
+        r |= json_object_set_new(object, net->kind == NET_TAP ? "interface" : "network",
+                                 json_string(net->interface));
+        r |= json_object_set_new(object, "queues", json_integer(net->queues));
     } else if (net->kind == NET_USER) {
-        json_object_set_new(object, "forward", write_list(net->forwards));
+        r |= json_object_set_new(object, "forward", write_list(net->forwards));
         if (net->allow)
-            json_object_set_new(object, "allow", write_list(net->allow));
+            r |= json_object_set_new(object, "allow", write_list(net->allow));
     } else {
-        json_object_set_new(object, "path", json_string(net->interface));
-        json_object_set_new(object, "listen", json_boolean(net->listens));
+        r |= json_object_set_new(object, "path", json_string(net->interface));
+        r |= json_object_set_new(object, "listen", json_boolean(net->listens));
     }
     if (net->kind == NET_NAMED)
         card_rules_to_json(&net->rules, object);
     if (!machine_limits_are_none(&net->limits))
-        json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
+        r |= json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
     if (memcmp(net->mac, derived, 6) != 0)
-        json_object_set_new(object, "mac", json_string(net_mac_format(net->mac, mac)));
-    return object;
+        r |= json_object_set_new(object, "mac", json_string(net_mac_format(net->mac, mac)));
+    return config_whole_or_null(object, r);
 }
 
 json_t *config_write_nets(const struct machine_config *config)
@@ -387,8 +384,9 @@ int machine_config_add_net_json(struct machine_config *config, const json_t *obj
 // A card in a named network, or a "user" or "none" card that publishes no ports on the host.
 static bool config_net_is_plain(const json_t *net)
 {
-    static const char *const named[] = {"kind", "id", "network", "queues", "ip", "open", NULL};
-    static const char *const others[] = {"kind", "id", NULL};
+    static const char *const named[] = {"kind",   "id", "slot", "network",
+                                        "queues", "ip", "open", NULL};
+    static const char *const others[] = {"kind", "id", "slot", NULL};
     const char *kind = json_field_text(net, "kind");
     const bool is_named = strcmp(kind, "named") == 0 && json_object_get(net, "network");
     const json_t *ports = json_object_get(net, "forward");

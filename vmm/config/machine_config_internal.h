@@ -40,6 +40,16 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
 // Appends what the guest may reach (vmm/net_reach.h).
 int config_add_allow(struct net_config *net, const char *entry, struct error *err);
 
+// Returns `value`, or frees it and returns NULL if `failures` isn't 0. A description that lacks a
+// member would have another meaning.
+json_t *config_whole_or_null(json_t *value, int failures);
+
+// machine_slots.c: the key "slot" of a device, and the member "slots".
+int config_read_slot(unsigned *slot, const json_t *value, struct error *err);
+int config_read_builtin_slots(struct machine_config *config, const json_t *value,
+                              struct error *err);
+json_t *config_write_builtin_slots(const struct machine_config *config);
+
 // machine_config_qcow2.c: read the keys "format" and "backing" of a disk.
 int config_read_disk_format(struct disk_config *disk, const json_t *value, struct error *err);
 int config_read_backing(struct disk_config *disk, const json_t *value, struct error *err);

@@ -160,6 +160,14 @@ int config_unknown_key(struct error *err, const char *key)
     return error_set(err, EINVAL, "'%s' is not a key that is known here", key);
 }
 
+json_t *config_whole_or_null(json_t *value, int failures)
+{
+    if (!failures)
+        return value;
+    json_decref(value);
+    return NULL;
+}
+
 static int read_boot(struct machine_config *config, const json_t *value, struct error *err)
 {
     size_t i;
@@ -209,9 +217,10 @@ static json_t *write_oem_strings(const struct machine_config *config)
     if (!config->oem_string_count)
         return json_null();
     json_t *array = json_array();
+    int r = 0;
     for (unsigned i = 0; i < config->oem_string_count; i++)
-        json_array_append_new(array, json_string(config->oem_strings[i]));
-    return array;
+        r |= json_array_append_new(array, json_string(config->oem_strings[i]));
+    return config_whole_or_null(array, r);
 }
 
 static int read_firmware(struct machine_config *config, const json_t *value, struct error *err)
@@ -326,6 +335,8 @@ static const struct config_field config_fields[] = {
     {"vsock", CONFIG_VSOCK, ONE(vsock), OWN(read_vsock, write_vsock)},
     {"shares", CONFIG_SHARES, TWO(shares, share_count),
      OWN(config_read_shares, config_write_shares), .newer = true},
+    {"slots", CONFIG_SLOTS, ONE(builtin_slots),
+     OWN(config_read_builtin_slots, config_write_builtin_slots), .newer = true},
     {"on_reboot", CONFIG_ON_REBOOT, ONE(on_reboot), FIELD_CHOICE,
      .choices = machine_on_reboot_names},
     {"on_triple_fault", CONFIG_ON_TRIPLE_FAULT, ONE(on_triple_fault), FIELD_CHOICE,
@@ -430,6 +441,13 @@ static void config_check_texts(const struct machine_config *config, struct error
     }
     for (unsigned i = 0; i < config->oem_string_count; i++)
         config_check_text(config->oem_strings[i], err);
+}
+
+int machine_config_check_texts(const struct machine_config *config, struct error *err)
+{
+    struct error why = {0};
+    config_check_texts(config, &why);
+    return why.code ? error_set(err, why.code, "%s", why.message) : 0;
 }
 
 json_t *machine_config_to_request(const struct machine_config *config, struct error *err)
@@ -564,6 +582,13 @@ int machine_config_read(struct machine_config *config, const json_t *object,
     return machine_config_from_json(config, object, origin, err);
 }
 
+int machine_config_read_part(struct machine_config *config, const json_t *object,
+                             config_members members, enum config_origin origin, struct error *err)
+{
+    json_auto_t *part = json_is_object(object) ? config_members_pick(object, members) : NULL;
+    return machine_config_read(config, part, origin, err);
+}
+
 int machine_config_from_file(struct machine_config *config, const char *path,
                              enum config_origin origin, struct error *err)
 {
@@ -615,7 +640,7 @@ const char *config_members_format(config_members members, char *out, size_t size
 {
     *out = 0;
     for (const struct config_field *field = config_fields; field < CONFIG_FIELDS_END; field++)
-        if (members & field->member)
+        if (members & field->member & ~CONFIG_SLOTS) // which only change with their devices
             text_list_add(out, size, ", ", "%s", field->key);
     return out;
 }

@@ -119,6 +119,8 @@ static int config_shares_read_key(struct share_config *share, const char *key, c
     // What `ferry inspect` says of a folder that the running machine has lost.
     if (strcmp(key, "connected") == 0 || strcmp(key, "reason") == 0)
         return 0;
+    if (strcmp(key, "slot") == 0)
+        return config_read_slot(&share->slot, value, err);
     if (strcmp(key, "read_only") == 0) {
         share->read_only = json_is_true(value);
         return json_is_boolean(value) ? 0
@@ -170,13 +172,15 @@ json_t *config_write_shares(const struct machine_config *config)
     if (!config->share_count)
         return json_null();
     json_t *array = json_array();
+    int r = 0;
     for (unsigned i = 0; i < config->share_count; i++) {
         const struct share_config *share = &config->shares[i];
-        json_array_append_new(array, json_pack("{s:s, s:s, s:s, s:b}", "path", share->path, "tag",
-                                               share->tag, "mount", share->mount, "read_only",
-                                               share->read_only));
+        r |= json_array_append_new(
+            array, json_pack("{s:s, s:s, s:s, s:b, s:o*}", "path", share->path, "tag", share->tag,
+                             "mount", share->mount, "read_only", share->read_only, "slot",
+                             share->slot ? json_integer(share->slot) : NULL));
     }
-    return array;
+    return config_whole_or_null(array, r);
 }
 
 json_t *machine_config_share_in(const json_t *description, unsigned index)

@@ -6,6 +6,7 @@
 #include "base/files/bounded_read.h"
 #include "base/files/file_range.h"
 #include "devices/block/block_map.h"
+#include "devices/block/overlay_mark.h"
 
 enum { MAGIC_SIZE = 8, VERSION = 1, HEADER_SIZE = MAGIC_SIZE + 4, CRC_SIZE = 4 };
 static const char saved_magic[] = "ferryCHG", in_use_magic[] = "ferryRUN";
@@ -91,7 +92,8 @@ static void change_file_load_map(struct tracked_disk *disk, const struct change_
                                                          : CHANGES_FILE_CHANGED;
         return;
     }
-    disk->map = change_map_create(now.file.size);
+    disk->map =
+        change_map_create(disk->overlay_fd < 0 ? now.file.size : overlay_disk_size(now.file.size));
     if (!disk->map || change_map_merge(disk->map, map, length))
         return;
     change_map_free(disk->map);

@@ -1,7 +1,6 @@
 #include "vmm/disks/disk_stamp.h"
 
 #include "base/clock.h"
-#include "base/json_fields.h"
 
 static uint64_t disk_stamp_time_ns(const struct timespec *time)
 {
@@ -30,18 +29,4 @@ enum disk_change disk_stamp_compare(const struct disk_stamp *stamp, const char *
     if (now.size != stamp->size || (now.mtime_ns != stamp->mtime_ns && now.mtime_ns != after_tar))
         return DISK_WRITTEN;
     return now.ctime_ns == stamp->ctime_ns ? DISK_UNCHANGED : DISK_TOUCHED;
-}
-
-void disk_stamp_to_json(const struct disk_stamp *stamp, json_t *object)
-{
-    json_object_set_new(object, "size", json_integer((json_int_t)stamp->size));
-    json_object_set_new(object, "mtime_ns", json_integer((json_int_t)stamp->mtime_ns));
-    json_object_set_new(object, "ctime_ns", json_integer((json_int_t)stamp->ctime_ns));
-}
-
-struct disk_stamp disk_stamp_from_json(const json_t *object)
-{
-    return (struct disk_stamp){.size = json_field_number(object, "size"),
-                               .mtime_ns = json_field_number(object, "mtime_ns"),
-                               .ctime_ns = json_field_number(object, "ctime_ns")};
 }

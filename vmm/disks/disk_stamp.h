@@ -2,7 +2,6 @@
 // of the inode's last change.
 #pragma once
 
-#include <jansson.h>
 #include <stdint.h>
 #include <sys/stat.h>
 
@@ -21,6 +20,11 @@ struct disk_stamp disk_stamp_of(const struct stat *st);
 struct disk_stamp disk_stamp_read(const char *path);
 // Returns what has happened to the file since the stamp was taken.
 enum disk_change disk_stamp_compare(const struct disk_stamp *stamp, const char *path);
-// Set and read the keys "size", "mtime_ns" and "ctime_ns" of an object.
-void disk_stamp_to_json(const struct disk_stamp *stamp, json_t *object);
-struct disk_stamp disk_stamp_from_json(const json_t *object);
+
+// The rows of a stamp in a table of base/json_record.h.
+#define DISK_STAMP_FIELDS(type, stamp)                                                             \
+    {.key = "size", RECORD_U64, offsetof(type, stamp.size)},                                       \
+        {.key = "mtime_ns", RECORD_U64, offsetof(type, stamp.mtime_ns)},                           \
+    {                                                                                              \
+        .key = "ctime_ns", RECORD_U64, offsetof(type, stamp.ctime_ns)                              \
+    }

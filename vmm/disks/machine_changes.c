@@ -3,6 +3,7 @@
 #include <unistd.h>
 
 #include "devices/block/block_overlay.h"
+#include "devices/block/overlay_mark.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
@@ -36,7 +37,9 @@ void machine_changes_void(struct machine *m, unsigned index, enum change_loss lo
 const struct change_map *machine_changes_get(struct machine *m, unsigned index, struct error *err)
 {
     struct machine_disk_changes *disk = &m->changes.disks[index];
-    const off_t size = lseek(m->lock_fds[index], 0, SEEK_END);
+    off_t size = lseek(m->lock_fds[index], 0, SEEK_END);
+    if (size > 0 && m->map_fds[index] >= 0)
+        size = (off_t)overlay_disk_size((uint64_t)size);
     if (disk->map && change_map_size(disk->map) != (uint64_t)size)
         machine_changes_void(m, index, CHANGES_RESIZED);
     if (disk->map)

@@ -27,7 +27,7 @@ static void machine_screen_on_changed(void *opaque)
         machine_screen_report(m);
 }
 
-int machine_screen_create(struct machine *m, struct virtio_environment *env, struct error *err)
+int machine_screen_create(struct machine *m, struct error *err)
 {
     struct machine_screen *s = &m->screen;
     const struct ps2_keyboard_config ps2 = {.id = "ps2",
@@ -38,18 +38,18 @@ int machine_screen_create(struct machine *m, struct virtio_environment *env, str
     const struct virtio_serial_options clipboard = {
         .port = VDAGENT_PORT, .changed = machine_screen_report, .keeps_output = true, .opaque = m};
     int r = ps2_keyboard_create(&s->ps2, &m->bus, &m->ports, &ps2, err);
-    env->id = "gpu0";
+    struct virtio_environment env = machine_devices_builtin(m, BUILTIN_GPU);
     if (r == 0)
-        r = virtio_gpu_create(&s->gpu, env, &gpu, err);
-    env->id = "keyboard0";
+        r = virtio_gpu_create(&s->gpu, &env, &gpu, err);
+    env = machine_devices_builtin(m, BUILTIN_KEYBOARD);
     if (r == 0)
-        r = virtio_input_create(&s->keyboard, env, VIRTIO_INPUT_KEYBOARD, err);
-    env->id = "tablet0";
+        r = virtio_input_create(&s->keyboard, &env, VIRTIO_INPUT_KEYBOARD, err);
+    env = machine_devices_builtin(m, BUILTIN_TABLET);
     if (r == 0)
-        r = virtio_input_create(&s->tablet, env, VIRTIO_INPUT_TABLET, err);
-    env->id = "clipboard0";
+        r = virtio_input_create(&s->tablet, &env, VIRTIO_INPUT_TABLET, err);
+    env = machine_devices_builtin(m, BUILTIN_CLIPBOARD);
     if (r == 0)
-        r = virtio_serial_create(&s->clipboard, env, &clipboard, err);
+        r = virtio_serial_create(&s->clipboard, &env, &clipboard, err);
     if (r == 0 && m->config.firmware == FIRMWARE_BIOS)
         r = vga_text_create(&s->text, &m->ports, "vga-text", LAYOUT_PORT_VGA_CRTC, &m->ram.memory,
                             err);

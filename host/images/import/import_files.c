@@ -11,9 +11,9 @@
 #include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
-#include "devices/block/block_overlay.h"
 #include "host/images/digest.h"
 #include "host/images/import/appliance.h"
+#include "vmm/disks/foreign_file.h"
 
 enum { MEMBERS_LIMIT = 4096 };
 
@@ -160,15 +160,9 @@ bool import_files_is_public_sibling(const char *description, const char *path)
 static int import_files_open_of_host(const char *path, struct error *err)
 {
     char link[32], opened[PATH_MAX] = "";
-    if (block_overlay_find_kind(path, NULL) == BLOCK_OVERLAY_NEEDED)
-        return error_set(err, EINVAL,
-                         "'%s' has only the changes to another image, its base: write the whole "
-                         "disk to a file first (ferry disk export)",
-                         path);
-    int fd = regular_file_open(AT_FDCWD, path);
+    int fd = foreign_file_open(path, false, err);
     if (fd < 0)
-        return fd == -EINVAL ? error_set(err, EINVAL, "'%s' is not a file", path)
-                             : error_set_errno(err, -fd, "'%s'", path);
+        return fd;
     snprintf(link, sizeof(link), "/proc/self/fd/%d", fd);
     if (readlink(link, opened, sizeof(opened) - 1) > 0 && strcmp(opened, path) == 0)
         return fd;

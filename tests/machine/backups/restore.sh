@@ -38,9 +38,10 @@ scribble "$work/data.raw" 7
 cp "$work/data.raw" "$work/changed"
 says "a disk that the backup lacks" 1 "*no disk7*" ferry backup restore web --disk disk7
 check "a stopped machine gets one disk back" ferry backup restore web --disk disk1 --start
-check "in its place" cmp "$machines/two/disk1" "$(jq -r '.disks[1].path' "$machines/web/description.json")"
-check "the disk before keeps its data" cmp "$work/changed" "$work/data.raw"
-says "and is detached" 0 "*web/data.raw*detached*" ferry disk ls
+check "at the path of the user's file" jq -e ".disks[1].path == \"$work/data.raw\"" "$machines/web/description.json"
+check "with the backup's data" cmp "$machines/two/disk1" "$work/data.raw"
+check "the former contents stay" cmp "$work/changed" "$machines/web/disk1.2"
+says "as a detached disk" 0 "*web/disk1.2*detached*" ferry disk ls
 check "the next backup reads the new disk" json_is '.disks[1].why_everything != null' ferry backup web --to "$repository"
 
 says "another host makes a copy" 0 "*may still run elsewhere*" elsewhere backup restore web --from "$repository"

@@ -4,7 +4,7 @@
 . tests/lib/machine.sh
 
 mkdir "$work/folder"
-has_share() { ferry inspect "$1" | jq -e ".shares == [{path: \"$work/folder\", tag: \"share0\", mount: \"/srv\", read_only: true}]"; }
+has_share() { ferry inspect "$1" | jq -e ".shares | map(del(.slot)) == [{path: \"$work/folder\", tag: \"share0\", mount: \"/srv\", read_only: true}]"; }
 # Other tests have their own virtiofsd. This one's has the environment of this test.
 serves() {
     for process in $(pgrep -f 'virtiofsd --fd'); do

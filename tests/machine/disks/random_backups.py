@@ -23,7 +23,7 @@ import random_commands  # first, because it finds tests/lib
 import model
 from backup_model import BLOB, Repository, check_one_moment, reasons, result_of
 from disk_guest import SECTOR, read_disk
-from disk_model import Attachment, Disk, Machine
+from disk_model import Attachment, Disk, Machine, UserFile
 from model import Wrong, operation
 from single_hosts import ROOT, wait_until
 
@@ -193,7 +193,18 @@ class World(random_commands.World):
         name, identity, contents = self.backups[backup]
         machine = self.pick_machine(dice, lambda machine: machine.identity is identity and not machine.runs)
         disk_id = dice.pick(set(machine.writable()) & set(contents))
+        disk, path = machine.saved[disk_id].disk, self.described_disks(machine)[disk_id]["path"]
+        before = {entry["path"] for entry in self.query(machine.host, "disk", "ls")}
         self.ferry(machine.host, *self.repository.restore_command(name, backup), "--disk", disk_id)
+        if self.described_disks(machine)[disk_id]["path"] == path:
+            former = Disk(disk.data)
+            former.path = min({entry["path"] for entry in self.query(machine.host, "disk", "ls")} - before)
+            machine.detached.append(former)
+            disk.data[:] = contents[disk_id]
+            return
+        if isinstance(disk, UserFile) and not disk.away and not self.others_with(disk, machine):
+            raise Wrong(f"the restore has left the user's file {disk} behind")
+        machine.has_doubtful_copies = True
         with machine.changing_disks():
             machine.saved[disk_id] = Attachment(Disk(contents[disk_id]), False)
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-# test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure
+# test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk
+# test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
 # test[clone-power]: soak kvm namespaces -- --file-system ext4 --replay run:3,write:1,snapshot:1,write:2,stop:1,each_step_of_snapshot:1,each_step_of_stopped:1
@@ -8,6 +9,7 @@
 """The model of disks: every command that touches a disk, in random order, on hosts without a cluster. The rules:
 
 - Each disk and each snapshot has the model's contents, until the user deletes it.
+- A disk keeps its PCI slot, and the guest finds its disks in the order of their slots.
 - A command that fails has changed nothing.
 - No file of the user changes, except by the guest, or by a restore, a resize or a return of that disk.
 - When all is removed, nothing is left.
@@ -29,13 +31,13 @@ import model
 from disk_clones import CloneOperations
 from disk_guest import fill, read_disk, summary
 from disk_model import IMAGES, Attachment, Disk, Hosts, Machine, Snapshot, UserFile, compare, lineages, random_contents
+from disk_places import FILES, PlaceOperations
 from model import Inapplicable, Wrong, operation
 from qcow2_operations import Qcow2Operations
 from single_hosts import ROOT, wait_until
 
 MACHINES = ("m1", "m2", "m3")
 SNAPSHOTS = ("s1", "s2", "s3")
-FILES = ("f1", "f2", "f3", "f4", "f5")
 DISK_LIMIT = 4
 IMAGE_DISK_SIZE = 192 << 10
 OWNER = 4321
@@ -176,7 +178,7 @@ class MachineOperations(Qcow2Operations, Hosts):
         if (not machine.has_left and any(file.away is machine for file in self.files[machine.host].values())
                 and not all(isinstance(disk, UserFile) for disk in machine.attached())):
             return "the machine has come back without a file of the user, whose data another disk may have"
-        return machine.has_doubtful_copies and "ferry can't prove that an old copy is unchanged"
+        return machine.has_doubtful_copies and "ferry can't prove that an old copy is unchanged, or a disk stands in for a file of the user"
 
     def remove(self, machine):
         self.kill(machine)
@@ -301,6 +303,7 @@ class SnapshotOperations(MachineOperations):
                 disk, read_only = by_path.get(entry["path"]), entry["read_only"]
                 if not disk and disk_id in snapshot.contents:  # a removed disk comes back in a new file
                     disk = Disk(b"", snapshot.disks[disk_id].disk.image, snapshot.disks[disk_id].disk.lineage)
+                    machine.has_doubtful_copies = True
                 elif not disk and read_only and snapshot.has_memory and disk_id in snapshot.disks:
                     former = snapshot.disks[disk_id].disk  # it was removed on another host, and this one still has a copy
                     disk = Disk(former.data, former.image, former.lineage)
@@ -465,7 +468,7 @@ class SnapshotOperations(MachineOperations):
         self.ferry(machine.host, "snapshot", "verify", machine.name, name)
 
 
-class World(SnapshotOperations, CloneOperations):
+class World(SnapshotOperations, CloneOperations, PlaceOperations):
     def waiting_files(self, machine, old):
         """{ID: UserFile}: the files on the target that the machine's disks return to."""
         files = {disk_id: disk.former_files.get(old.host) for disk_id, (disk, _) in machine.disks.items()}
@@ -496,6 +499,8 @@ class World(SnapshotOperations, CloneOperations):
             disks[disk_id] = Attachment(copy, read_only)
         arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
         arrived.snapshots = dict(machine.snapshots)
+        arrived.slots = [(disks[disk_id], slot) for attachment, slot in machine.slots
+                         for disk_id, there in machine.disks.items() if there is attachment]
         with machine.changing_disks():
             machine.saved, machine.live, machine.has_left = machine.disks, None, True
         machine.has_migrated = True

@@ -45,6 +45,11 @@ says "undefine spares the copy" 1 "*would be deleted*" virsh -c "$b" undefine We
 check "back" virsh -c "$b" migrate --live Web "$a" $to --suspend --undefinesource
 check "without leaving the old copy" not test -e "$work/data-b/machines/web"
 check "and paused" domain_is Web paused
+check "--undefinesource with a file of the user" virsh migrate --live Web "$b" $to --undefinesource
+check "undefines the domain" not virsh domstate Web
+says "whose stale file can't be defined again" 1 "*old copies*" virsh define "$work/Web.xml"
+check "it returns" virsh -c "$b" migrate --live Web "$a" $to --undefinesource
+says "to that file" 0 "*vdd*$work/disks/own*" virsh domblklist Web
 
 virsh create "$(domain_xml brief idle)" >/dev/null
 check "a transient domain, with another name" virsh migrate --live brief "$b" $to --dname short

@@ -1,0 +1,266 @@
+// The file moves first, and then the records follow. After a crash in between, the same command
+// finds a file that was moved already.
+#include "host/snapshots/disk_move.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/cleanup.h"
+#include "base/files/sync_directory.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/disk_files.h"
+#include "host/machines/machine_files.h"
+#include "host/machines/saved_machine.h"
+#include "host/snapshots/disk_export.h"
+#include "vmm/disks/disk_epoch.h"
+#include "vmm/qcow2/qcow2_chain.h"
+
+struct move {
+    const char *runtime_dir;
+    const struct inventory *inventory;
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    const char *to;
+    bool is_there;  // the user has moved the file
+    bool is_copied; // to another file system
+};
+
+// ---- checks ----
+
+static int disk_move_choose_path(const char *from, const char *to, char path[PATH_MAX],
+                                 struct error *err)
+{
+    struct stat st;
+    const bool is_directory = stat(to, &st) == 0 && S_ISDIR(st.st_mode);
+    auto_free char *given = strndup(to, is_directory ? strlen(to) : (size_t)(basename(to) - to));
+    auto_free char *directory = given ? realpath(*given ? given : ".", NULL) : NULL;
+    if (!directory)
+        return error_set_errno(err, errno, "the directory of '%s'", to);
+    if (snprintf(path, PATH_MAX, "%s/%s", strcmp(directory, "/") ? directory : "",
+                 basename(is_directory ? from : to)) >= PATH_MAX)
+        return error_set_errno(err, ENAMETOOLONG, "'%s'", to);
+    json_auto_t *utf8 = json_string(path);
+    return utf8 ? 0 : error_set(err, EINVAL, "'%s' isn't valid UTF-8", path);
+}
+
+static int disk_move_check_target(const struct move *move, struct error *err)
+{
+    const struct inventory_machine all = {.directory = move->inventory->root};
+    auto_free char *directory = strndup(move->to, (size_t)(basename(move->to) - move->to));
+    if (!directory || inventory_is_inside(&all, directory) ||
+        inventory_is_same_file(all.directory, directory))
+        return error_set(err, EINVAL, "ferry names the files in '%s' itself: choose another place",
+                         all.directory);
+    for (size_t m = 0; m < move->inventory->machine_count; m++) {
+        const struct inventory_machine *machine = &move->inventory->machines[m];
+        const struct inventory_disk *other = inventory_find_file(machine, move->to);
+        if (other && other != move->disk && !other->is_forgotten &&
+            (other->number >= 0 || !other->is_missing))
+            return error_set(err, EEXIST, "'%s' is another disk of '%s' (see `ferry disk ls`)",
+                             move->to, machine->name);
+    }
+    return 0;
+}
+
+// Nothing else may rely on the former path.
+static int disk_move_check_users(const struct move *move, struct error *err)
+{
+    const char *from = move->disk->path;
+    struct qcow2_header header;
+    char backing[PATH_MAX];
+    if (disk_epoch_exists(from) || (move->is_there && disk_epoch_exists(move->to)))
+        return error_set(err, EPERM, "the file belongs to a machine which a cluster manages");
+    if (move->is_there)
+        return 0;
+    for (size_t i = 0; i < move->machine->disk_count; i++)
+        if (inventory_is_overlay_of(&move->machine->disks[i], from))
+            return error_set(err, EBUSY, "'%s' is based on '%s', which has to stay where it is",
+                             move->machine->disks[i].path, from);
+    if (move->disk->backing && qcow2_chain_peek(from, &header, backing, err) == 0 &&
+        *header.backing && *header.backing != '/' &&
+        (basename(from) - from != basename(move->to) - move->to ||
+         strncmp(from, move->to, (size_t)(basename(from) - from)) != 0))
+        return error_set(err, EINVAL,
+                         "'%s' names its backing file by a relative path: change that first "
+                         "(qemu-img rebase -u -b %s)",
+                         from, backing);
+    return inventory_check_unneeded(move->inventory, from, move->machine, err);
+}
+
+static int disk_move_check(struct move *move, struct error *err)
+{
+    const struct inventory_disk *disk = move->disk;
+    struct stat st;
+    if (!migration_record_is_here(move->machine->migration) || disk->path[0] != '/' ||
+        (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED))
+        return error_set(err, EINVAL,
+                         "'%s' can't be moved: only current and detached disks that are files of "
+                         "a machine on this host can",
+                         disk->path);
+    if (strcmp(disk->path, move->to) == 0)
+        return error_set(err, EEXIST, "the disk is at '%s' already", move->to);
+    if (disk_move_check_target(move, err) != 0)
+        return -err->code;
+    move->is_there = lstat(move->to, &st) == 0;
+    if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))
+        return error_set(err, EEXIST,
+                         "'%s' exists: choose another path. If that is a copy which is to become "
+                         "the disk, move '%s' away first",
+                         move->to, disk->path);
+    if (!move->is_there && (lstat(disk->path, &st) != 0 || !S_ISREG(st.st_mode)))
+        return error_set(err, EINVAL,
+                         "'%s' is missing or not a regular file: move the disk yourself, and then "
+                         "name its new path with this command",
+                         disk->path);
+    return disk_move_check_users(move, err);
+}
+
+// ---- the file ----
+
+static int disk_move_write_copy(void *from, const char *raw, struct error *err)
+{
+    int r = snapshot_copy_file(from, raw, err);
+    if (r)
+        return r;
+    r = disk_files_copy_access(from, raw);
+    return r ? error_set_errno(err, -r, "giving the copy the owner and the mode of '%s'",
+                               (const char *)from)
+             : 0;
+}
+
+static int disk_move_copy(const char *from, const char *to, struct error *err)
+{
+    return disk_export_as("", disk_move_write_copy, (void *)from, to, err);
+}
+
+// An overlay is never without its map: that is copied first, and its original is deleted last.
+static int disk_move_file(struct move *move, struct error *err)
+{
+    const char *from = move->disk->path;
+    char map[PATH_MAX], new_map[PATH_MAX];
+    if (block_overlay_map_path(from, map) || block_overlay_map_path(move->to, new_map))
+        return error_set_errno(err, ENAMETOOLONG, "'%s'", move->to);
+    // A map without its image is what a crash has left.
+    if (!move->is_there)
+        disk_files_delete_map(move->to);
+    const bool needs_map =
+        block_overlay_has_map(from) && !(move->is_there && block_overlay_has_map(move->to));
+    int r = needs_map ? disk_move_copy(map, new_map, err) : 0;
+    if (r)
+        return r;
+    if (!move->is_there)
+        r = disk_files_move(from, move->to, err);
+    move->is_copied = r == -EXDEV;
+    if (move->is_copied)
+        r = disk_move_copy(from, move->to, err);
+    if (r && needs_map)
+        disk_files_delete_map(move->to);
+    return r;
+}
+
+// The user may have named the wrong file.
+static int disk_move_check_moved(const struct move *move, struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    struct disk_config disk = inventory_files_of(move->disk);
+    struct block_files files;
+    disk.path = (char *)move->to;
+    if (disk.is_qcow2)
+        return qcow2_chain_open(&chain, &disk, false, err);
+    if (!inventory_needs_base(disk.path, disk.base))
+        disk.base = NULL;
+    int r = machine_files_open_disk(&disk, false, &files, err);
+    if (!r)
+        block_files_close(&files);
+    return r;
+}
+
+// ---- the records ----
+
+static int disk_move_edit(struct machine_config *config, void *opaque, struct error *err)
+{
+    const struct move *move = opaque;
+    int r = 0;
+    // A read-only file can be attached twice.
+    for (struct disk_config *disk;
+         !r && (disk = machine_config_find_path(config, move->disk->path));) {
+        if (!disk_identity_is_set(&disk->identity))
+            disk->identity = move->disk->identity;
+        r = machine_config_set_text(&disk->path, move->to, err);
+    }
+    return r;
+}
+
+static int disk_move_record(const struct move *move, struct error *err)
+{
+    auto_config struct machine_config config;
+    char root[PATH_MAX];
+    if (machine_config_init(&config) != 0)
+        return error_set(err, ENOMEM, "out of memory");
+    int r = saved_machine_root(move->runtime_dir, root, err);
+    if (!r && move->disk->number >= 0)
+        r = saved_machine_edit(move->runtime_dir, move->machine->name, &config, disk_move_edit,
+                               (void *)move, err);
+    return r ? r : inventory_note_move(root, move->machine->name, move->disk, move->to, err);
+}
+
+static int disk_move_locked(struct move *move, struct error *err)
+{
+    const struct snapshot_home *home = SNAPSHOTS_OF(move->runtime_dir, move->machine->name);
+    struct inventory_disk *disk = move->disk;
+    const struct block_file_config access = {.read_only = disk->read_only};
+    int r = disk_move_check(move, err);
+    auto_close int fd =
+        r ? r : block_image_open(move->is_there ? move->to : disk->path, &access, err);
+    r = fd < 0 ? fd : block_image_claim(fd, disk->path, disk->read_only, err);
+    if (!r && !disk_identity_is_set(&disk->identity))
+        r = disk_identity_create(&disk->identity, err);
+    if (!r)
+        r = snapshot_identify_disk(home, disk->path, &disk->identity, NULL, err);
+    const bool had_map = block_overlay_has_map(move->to);
+    if (r || (r = disk_move_file(move, err)))
+        return r;
+    r = move->is_there ? disk_move_check_moved(move, err) : 0;
+    if (r && !had_map)
+        disk_files_delete_map(move->to);
+    if (r)
+        return r;
+    if (disk_move_record(move, err) != 0 ||
+        snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
+        return error_prefix(err, "the file is at '%s' now, but ferry can't record that", move->to);
+    return disk_files_delete_moved(disk->path, move->is_copied, err);
+}
+
+static int disk_move_find(const char *runtime_dir, const char *reference,
+                          struct inventory *inventory, struct move *move, struct error *err)
+{
+    inventory_close(inventory);
+    return saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, inventory, err)
+               ?: inventory_find(inventory, reference, &move->machine, &move->disk, err);
+}
+
+int disk_move(const char *runtime_dir, const char *reference, const char *to, char path[PATH_MAX],
+              struct error *err)
+{
+    auto_inventory struct inventory inventory = {0};
+    struct move move = {.runtime_dir = runtime_dir, .inventory = &inventory, .to = path};
+    char name[NAME_LIMIT + 1];
+    int r = disk_move_find(runtime_dir, reference, &inventory, &move, err);
+    if (r)
+        return r;
+    snprintf(name, sizeof(name), "%s", move.machine->name);
+    // This lock keeps the machine stopped.
+    auto_close int record = saved_migration_open(runtime_dir, name, false, err);
+    if (record == -EBUSY)
+        return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
+    r = record < 0 ? record : snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err);
+    if (!r)
+        r = disk_move_find(runtime_dir, reference, &inventory, &move, err);
+    if (!r && strcmp(name, move.machine->name) != 0)
+        r = error_set(err, EBUSY, "another command has just changed '%s': try again", reference);
+    if (!r)
+        r = disk_move_choose_path(move.disk->path, to, path, err);
+    return r ? r : disk_move_locked(&move, err);
+}

@@ -1,0 +1,71 @@
+#!/bin/sh
+# test: quick kvm
+# Devices keep their PCI slots, and disks keep their UUIDs and bases, whatever happens to the description or to the files.
+. tests/lib/machine.sh
+random() { { head -c 512 /dev/zero && head -c 1048064 /dev/urandom; } >"$work/$1"; }
+slots() { ferry device list "$1" --format json | jq -r 'sort_by(.slot) | map("\(.id)@\(.slot)") | join(" ")'; }
+field() { ferry inspect "$1" | jq -r "$2"; }
+stop() { ferry kill "$1" && await not test -e "$FERRY_RUNTIME_DIR/$1/control.sock"; }
+random system && random log && random base
+
+# ---- slots ----
+require "a machine" run web idle --disk "$work/system" --disk "$work/log" --net "socket=$work/net,listen"
+says "has its slots" 0 "console0@1 rng0@2 disk0@3 disk1@4 net0@5" slots web
+ferry set web --screen >/dev/null
+check "a disk is added while a screen waits for the next start" ferry set web --disk "$work/more,size=1M"
+says "in a slot that is free at that start, too" 0 "* net0@5 disk2@10" slots web
+stop web >/dev/null && ferry start web >/dev/null
+says "no device has moved" 0 "* disk1@4 net0@5 gpu0@6 * clipboard0@9 disk2@10" slots web
+stop web >/dev/null
+uuid=$(field web '.disks[0].uuid')
+ferry set web --no-screen --remove disk0 >/dev/null && ferry set web --disk "$work/system" --disk "$work/last,size=1M" >/dev/null
+ferry start web >/dev/null
+says "a disk returns to its place, and a new one comes last" 0 "* disk0@3 disk1@4 net0@5 disk2@10 disk3@11" slots web
+says "with its UUID" 0 "$uuid" field web '.disks[0].uuid'
+
+# ---- ferry disk move ----
+says "a running machine's disk doesn't move" 1 "*stop it first*" ferry disk move web/disk0 "$work/moved"
+stop web >/dev/null
+cp "$work/system" "$work/then" && ferry snapshot web good >/dev/null
+says "no file is replaced" 1 "*another disk*" ferry disk move web/disk0 "$work/log"
+says "not even a foreign one" 1 "*exists*" ferry disk move web/disk0 "$work/base"
+other=$(mktemp -d /dev/shm/ferry-test.XXXXXX) && at_exit "rm -r $other"
+says "a disk moves to another file system" 0 "$other/system" ferry disk move web/disk0 "$other"
+check "and is gone here" [ ! -e "$work/system" ]
+mv "$other/system" "$work/ssd" && random ssd
+check "the user has moved it" ferry disk move web/disk0 "$work/ssd"
+check "its snapshot is restored" ferry restore web good --yes
+check "to the new path" cmp "$work/ssd" "$work/then"
+says "it is the same disk" 0 "$uuid 3" field web '.disks[0] | "\(.uuid) \(.slot)"'
+says "and the former paths are forgotten" 0 4 sh -c 'ferry disk ls --format json | jq length'
+
+# ---- overlays ----
+require "two overlays" run thin "blk mode=write size=64K exit=none" --disk "$work/a,base=$work/base" --disk "$work/b,base=$work/base,cache=none"
+await grep -q result=pass "$FERRY_RUNTIME_DIR/thin/console.log"
+check "one grows" ferry device resize thin disk1 2049K
+stop thin >/dev/null
+if [ "$(field thin '.disks[0].base')" = null ] || [ "$(stat -c %s "$work/a")" = 1048576 ]; then
+    finish # the file system has reflinks, so these disks are whole
+fi
+check "an overlay is detached, moved and attached without its base" sh -c \
+    "ferry set thin --remove disk0 && ferry disk move $work/a $work/c && ferry set thin --disk $work/c && ferry disk check"
+says "and has its base again" 0 "$work/base" field thin '.disks[0].base'
+cp "$work/c" "$work/copy"
+says "a copy without its map doesn't run" 1 "*copy of an overlay*" run copy idle --disk "$work/copy,format=raw"
+says "and is no image" 1 "*only the changes*" ferry image import "$work/copy"
+cp "$work/b" "$work/c"
+says "another overlay in its place is refused" 1 "*of another disk than its map*" ferry start thin
+cp "$work/then" "$work/c"
+says "and so is a whole image" 1 "*replaced or resized*" ferry start thin
+cp "$work/copy" "$work/c"
+check "the right file runs" ferry start thin
+says "an import respects the lock" 1 "*being written*" sh -c "ferry start web && ferry image import $work/ssd"
+
+# ---- secrets ----
+RESTIC_PASSWORD=secret run quiet idle >/dev/null
+pid=$(ferry ps --format json | jq '.[] | select(.name == "quiet").pid')
+if grep -qa FERRY_RUNTIME_DIR= "/proc/$pid/environ" 2>/dev/null; then # only root may read that
+    check "a machine's process lacks the user's secrets" not grep -qa RESTIC_PASSWORD "/proc/$pid/environ"
+fi
+says "a path that isn't UTF-8" 1 "*UTF-8*" ferry device add quiet --disk "$work/$(printf 'caf\351'),size=1M"
+finish

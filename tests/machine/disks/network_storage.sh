@@ -1,0 +1,39 @@
+#!/bin/sh
+# test: check kvm namespaces
+# A machine's whole life with all of ferry's directories on FUSE. Like NFS, that keeps a deleted file while it is open, and
+# has no extended attributes, reflinks or O_TMPFILE. With the argument "mounted", $work is on such a file system already.
+. tests/lib/machine.sh
+storage=$work/storage
+mkdir "$storage"
+if [ "${1:-}" != mounted ]; then
+    [ -w /dev/fuse ] || skip_all "a machine on FUSE" "no right to open /dev/fuse"
+    mkdir "$work/real"
+    require "FUSE is mounted" env -u LD_PRELOAD bindfs --xattr-none "$work/real" "$storage"
+    at_exit "kill_machines; umount -l $storage"
+fi
+export FERRY_DATA_DIR="$storage/data" FERRY_IMAGE_DIR="$storage/images" RESTIC_PASSWORD=open-sesame
+{ head -c 510 /dev/zero && printf '\125\252' && head -c 1048064 /dev/urandom; } >"$work/tiny.raw"
+start() { ferry run tiny --detach --no-wait --net none --kernel "$GUEST" --append test=idle --memory 32M --disk-size 8M "$@"; }
+is_empty() { [ -z "$(ls "$1")" ]; }
+
+require "an image is imported" ferry image import "$work/tiny.raw" --name tiny
+require "a machine starts from it" start --name web
+check "a snapshot" ferry snapshot web first
+check "a clone" ferry clone web/first --name copy
+check "a restore" ferry restore web first --yes
+if [ "${1:-}" != mounted ]; then # the lab has no Python
+    tests/lib/restic_repository.py "$storage/backups" $RESTIC_PASSWORD
+    check "a backup" ferry backup web --to "$storage/backups"
+    check "is restored" ferry backup restore web --from "$storage/backups" --disk disk0 --output "$storage/out.raw"
+    check "with the disk's data" cmp -n 1048576 "$storage/out.raw" "$work/tiny.raw"
+fi
+check "the snapshot is removed" ferry snapshot rm web first --wait
+check "both stop, and one starts again" sh -c 'ferry kill web copy && ferry start copy && ferry kill copy'
+check "a disk moves" ferry disk move web/disk0 "$storage/moved"
+says "and is deleted only with consent" 1 "*--yes*" ferry rm web
+check "both are removed" ferry rm web copy --yes
+check "a temporary machine" start --name short --rm
+ferry kill short >/dev/null
+check "leaves nothing" await is_empty "$FERRY_DATA_DIR/machines"
+check "the image is removed" ferry image rm tiny
+finish
