@@ -61,7 +61,7 @@ def check_new_machines():
 def members():
     """Lies in each member of a description."""
     source = open("vmm/config/machine_config_json.c").read()
-    names = set(re.findall(r'^    \{"(\w+)", FIELD_', source, re.M)) | {"image", "unknown"}
+    names = set(re.findall(r'^    \{"(\w+)", CONFIG_', source, re.M)) | {"image", "unknown"}
     assert {"nets", "disks", "kernel"} | OF_GUEST <= names
     before, refusals = protected(), 0
     for name in sorted(names):

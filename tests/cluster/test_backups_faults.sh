@@ -108,7 +108,8 @@ quiet on 1 cluster undrain h1
 check "a restored machine migrates with its local disks" quiet on 1 vm migrate acme/copy --wait
 
 # ---- a forged backup ----
-python3 - "$nas" "$guest" <<'END'
+tests/lib/restic_repository.py "$work/hostile" "$(cat "$work/password")"
+python3 - "$work/hostile" "$guest" <<'END'
 import sys
 sys.path.insert(0, "tests/lib")
 import restic_repository as restic
@@ -118,8 +119,9 @@ record = {"version": 1, "description": description, "extra": {"settings": settin
 restic.forge(sys.argv[1], "forged", "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
              {"machine.json": restic.encode(record), "kernel": open(sys.argv[2], "rb").read(), "disk0.raw": bytes(512)})
 END
-says "a backup's claims are listed" 0 "*user,tcp=4443:443*left out: cpu_time*" on 1 vm backup restore forged --from "$nas" --declare-dead
-says "and not granted" 0 '[[][],null]' eval 'on 1 vm show forged --format json | jq -c ".description | [.nets[0].forward, .cpu_time]"'
+says "a backup's claims are listed" 0 "*user,tcp=4443:443*left out: cpu_time*" \
+    on 1 vm backup restore forged --from "$work/hostile" --password-file "$work/password" --declare-dead
+check "and not granted" eval 'on 1 vm show forged --format json | jq -e ".description | .nets[0].forward == [] and .cpu_time == null"'
 quiet on 1 vm delete forged --wait
 
 # ---- damage ----
