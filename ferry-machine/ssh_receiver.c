@@ -66,6 +66,11 @@ struct ssh_receiver_options {
     struct peer_request descriptions; // also those of a user who has logged in
 };
 
+static void ssh_receiver_free_options(struct ssh_receiver_options *o)
+{
+    peer_request_free(&o->descriptions);
+}
+
 // Stores a string from the request in a file.
 static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index,
                                   const json_t *request, const char *name, struct error *err)
@@ -197,7 +202,8 @@ static int ssh_receiver_serve_login(struct receiver *receiver, const json_t *req
 
 int receive_by_ssh(struct receiver *receiver, struct error *err)
 {
-    struct ssh_receiver_options options = {.fds = {-1, -1, -1}};
+    __attribute__((cleanup(ssh_receiver_free_options))) struct ssh_receiver_options options = {
+        .fds = {-1, -1, -1}};
     int waits[2];
     json_t *request = ssh_receiver_read_request(err);
     int status = request ? ssh_receiver_listen(receiver, &options, request, err) : STATUS_FAILED;

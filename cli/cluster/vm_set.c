@@ -136,6 +136,8 @@ int vm_set(struct set_options *o, const char *name, struct error *err)
 {
     bool running = false;
     int r = machine_config_check_no_shares(&o->added, "a cluster can't run the machine", err);
+    if (!r && o->added.vsock.socket && o->added.vsock.socket[0] != '/')
+        r = error_set(err, EINVAL, "--vsock: the hosts of a cluster need an absolute path");
     if (!r)
         r = cluster_machine_check_files(&o->added, err);
     if (!r && (o->restart || set_options_rule(o)))

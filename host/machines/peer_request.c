@@ -70,9 +70,9 @@ static int peer_request_grant(struct peer_request *request, const struct machine
         requested->disks[i].limits = offer->disks[i].limits;
     if (*known->name)
         grants_take_settings(known, requested);
+    else
+        config_members_format(offer->dropped, request->dropped, sizeof(request->dropped));
     requested->temporary = false;
-    config_members_format(offer->dropped & ~CONFIG_VSOCK, request->dropped,
-                          sizeof(request->dropped));
     if (offer->hardware.vsock_cid && machine_config_take(devices, known, CONFIG_VSOCK, err))
         return -ENOMEM;
     return machine_config_take(
@@ -94,8 +94,7 @@ int peer_request_admit(struct peer_request *request, const json_t *description,
         (next_start && guest_hardware_read(&later, next_start, ORIGIN_PEER, err)))
         return error_prefix(err, "the source's description");
     snprintf(requested->name, sizeof(requested->name), "%s", name);
-    if (!saved_machine_read_same(runtime_dir, requested, &known))
-        known = (struct machine_config){0};
+    saved_machine_read_same(runtime_dir, requested, &known); // without a name if there is none
     // MAC addresses may follow from the machine's name at the source.
     snprintf(requested->name, sizeof(requested->name), "%s", offer.name.unchecked);
     int r = peer_request_grant(request, &offer, &known, devices, err);
@@ -103,4 +102,10 @@ int peer_request_admit(struct peer_request *request, const json_t *description,
         return r;
     r = machine_config_copy(&request->next_start, requested, err);
     return r ? r : guest_hardware_apply(&later, CONFIG_GUEST_SETTINGS, &request->next_start, err);
+}
+
+void peer_request_free(struct peer_request *request)
+{
+    machine_config_free(&request->requested);
+    machine_config_free(&request->next_start);
 }

@@ -13,6 +13,8 @@ struct peer_request {
     char dropped[MACHINE_OFFER_DROPPED_SIZE]; // the settings that the machine loses, or ""
 };
 
+void peer_request_free(struct peer_request *request);
+
 // Reads the source's two descriptions, of which `next_start` may be NULL, and adds the cards that
 // the machine gets to `devices`. A machine that this host has saved as `name` gets its settings and
 // devices back. Returns 0, or -errno with a message: -EPERM if the guest needs more.

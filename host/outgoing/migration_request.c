@@ -52,10 +52,8 @@ int migration_request_describe(struct migration_request *q, struct error *err)
                       : request_describe_stopped(q, err);
     if (r)
         return r == -ENODATA ? 0 : r;
-    if (q->config.temporary || !saved_machine_read_same(q->runtime_dir, &q->config, &q->saved)) {
-        q->saved = (struct machine_config){0};
+    if (q->config.temporary || !saved_machine_read_same(q->runtime_dir, &q->config, &q->saved))
         return 0;
-    }
     // `ferry set --restart` takes effect in the machine's next process, which is the one on the
     // target.
     q->config.restart = q->saved.restart;

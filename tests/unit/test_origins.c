@@ -161,8 +161,7 @@ struct admitted {
 
 static void admitted_free(struct admitted *admitted)
 {
-    machine_config_free(&admitted->request.requested);
-    machine_config_free(&admitted->request.next_start);
+    peer_request_free(&admitted->request);
     machine_config_free(&admitted->devices);
 }
 
