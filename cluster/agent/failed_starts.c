@@ -33,8 +33,11 @@ bool failed_starts_are_enough(const struct agent_self *self, const struct record
     const struct owner_record *owner = &entry->owner;
     const bool is_bound = entry->machine.host[0] || (local->has_own_disks && owner->ran);
     const bool is_later = owner->fails_everywhere || failed_starts_end_round(self, owner);
-    return local->process == LOCAL_NONE && !owner->offline && !is_bound &&
-           machine->failed_starts >= (is_later ? STARTS_LATER : STARTS_AT_FIRST) &&
+    // The backoff grows with all failures here, also those of an earlier turn. So these count, too,
+    // or a machine that has come straight back would stay for many minutes.
+    const bool is_enough = is_later ? machine->failed_starts && machine->failures >= STARTS_LATER
+                                    : machine->failed_starts >= STARTS_AT_FIRST;
+    return local->process == LOCAL_NONE && !owner->offline && !is_bound && is_enough &&
            failed_starts_have_other_host(self, view);
 }
 

@@ -793,6 +793,10 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
         // No host of this cluster runs a machine that another cluster owns. Hosts with a copy
         // confirm their cleanup.
         free = free || (host_is_cluster(owner->host) && entry->tombstone.mod);
+        // What balancing has planned was for the machine's last host.
+        if (free && wanted && entry->machine.migrate_to[0] && entry->machine.migrate_reason[0] &&
+            !entry->tombstone.mod)
+            manager_withdraw_request(view, entry, changes);
         if (free && entry->tombstone.mod)
             remove_machine(view, entry, changes);
         else if (free && wanted)

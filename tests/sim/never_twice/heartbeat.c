@@ -108,6 +108,7 @@ static void heartbeat_beat(void *owner, uint64_t generation)
         if (heartbeat->promises[i] > renewal->promised_at)
             renewal->promised_at = heartbeat->promises[i];
     renewal_take_times(renewal, &heartbeat->times);
+    renewal->disk_full = host->sickness == SICKNESS_DISK_FULL;
     renewal_attempt(renewal, host_clock(host), host_time_ms(host), host_time_ms(host),
                     failsafe_seen(&heartbeat->failsafe, renewal), &request.change);
     heartbeat->sent = renewal->count;

@@ -191,7 +191,10 @@ static void act(struct host *host, int machine, enum agent_action action, int in
     struct process *process = index >= 0 ? &world->processes[index] : NULL;
     switch (action) {
     case AGENT_SPAWN:
-        process_begin(host, machine, memory->to_start, "");
+        if (host->sickness)
+            world->sick_starts++;
+        else
+            process_begin(host, machine, memory->to_start, "");
         agent_machine_started(memory, host_clock(host));
         // An agent may die at the worst moment: while a process is being started.
         if (world->faulty &&
@@ -204,7 +207,7 @@ static void act(struct host *host, int machine, enum agent_action action, int in
         agent_machine_started(memory, host_clock(host));
         break;
     case AGENT_SPAWN_INCOMING:
-        if (world->faulty && sim_random_chance(&world->faults, 100000))
+        if (host->sickness || (world->faulty && sim_random_chance(&world->faults, 100000)))
             strcpy(world->machines[machine].not_received[host->index], entry->owner.migration.id);
         else
             process_begin(host, machine, entry->owner.epoch + 1, entry->owner.migration.id);
@@ -511,7 +514,8 @@ void manager_begin(struct host *host)
     snprintf(manager->instance, sizeof(manager->instance), "%d-%u", host->index, generation);
     manager->takes_over_at =
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
-    manager_init(&manager->core, pid_ns, host->world);
+    manager_init(&manager->core, host->world->sick ? sick_hosts_place : pid_ns, host->world);
+    manager->core.fits = host->world->sick ? sick_hosts_fits : NULL;
     manager->core.boot_id = host->boot_id;
     manager->core.lock_id = host->lock_id;
     if (!host->world->brakes)

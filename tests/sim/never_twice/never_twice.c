@@ -2,6 +2,8 @@
 // test[old-reads]: quick background -- --old-reads --seeds 600
 // test[losses]: quick background -- --losses --seeds 600
 // test[between]: quick background -- --between --seeds 1000
+// test[sick]: quick background -- --sick --seeds 200
+// test[sick-long]: soak background -- --sick --from 1000000 --seeds 50000
 // test[long]: soak background -- --from 1000000 --seeds 50000
 
 // never_twice: runs seeds or mutants, and prints TAP, or shows one run as text.
@@ -64,6 +66,15 @@ static int play_mutants(struct world *world, uint64_t from, uint64_t step, uint6
     return tap_end(&tap);
 }
 
+static const char *option_of(const struct world *world)
+{
+    if (world->sick)
+        return " --sick";
+    if (world->loses)
+        return " --losses";
+    return world->old_reads ? " --old-reads" : "";
+}
+
 static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_t seeds)
 {
     struct tap tap = {0};
@@ -71,6 +82,7 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
              events = 0, failed = 0, over_limit = 0, confirmed = 0, copies = 0, retired = 0,
              excused = 0, moved = 0, limited = 0, restored = 0;
     uint64_t copies_deleted = 0, copies_kept = 0;
+    uint64_t balanced = 0, sick_starts = 0, left_sick = 0;
     uint64_t without_ferryd = 0, revoked = 0, new_times = 0, held_back = 0;
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
@@ -79,6 +91,9 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         revoked += world->revoked;
         new_times += world->new_times;
         starts += world->starts;
+        balanced += world->balanced;
+        sick_starts += world->sick_starts;
+        left_sick += world->left_sick;
         migrations += world->migrations;
         continued += world->continued;
         fences += world->fences;
@@ -99,16 +114,21 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
             failed++;
             printf(
                 "# seed %lu: %s\n# replay: build/tests/sim/never_twice/never_twice%s --seed %lu\n",
-                seed, world->failure,
-                world->loses       ? " --losses"
-                : world->old_reads ? " --old-reads"
-                                   : "",
-                seed);
+                seed, world->failure, option_of(world), seed);
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
     tap_ok(&tap, held_back <= 1 + seeds * step / 100,
            "in %lu runs, a copy of the only unfenced member was held back", held_back);
+    if (world->sick) {
+        tap_ok(&tap,
+               balanced > seeds && migrations > seeds / 2 && sick_starts > seeds &&
+                   left_sick > seeds / 3 && fences > seeds,
+               "%lu moves of balancing, %lu migrations, %lu fences, %lu starts on sick hosts, %lu "
+               "hosts sick to the end",
+               balanced, migrations, fences, sick_starts, left_sick);
+        return tap_end(&tap);
+    }
     if (world->loses) {
         tap_ok(&tap, retired > seeds / 2, "%lu hosts have noticed that the store lost changes",
                retired);
@@ -151,18 +171,15 @@ static int play_one(struct world *world, uint64_t seed)
 int main(int argc, char **argv)
 {
     static const struct option options[] = {
-        {"seeds", required_argument, NULL, 's'},
-        {"from", required_argument, NULL, 'f'},
-        {"step", required_argument, NULL, 't'},
-        {"seed", required_argument, NULL, 'o'},
-        {"mutants", no_argument, NULL, 'm'},
-        {"old-reads", no_argument, NULL, 'r'},
-        {"losses", no_argument, NULL, 'l'},
-        {"between", no_argument, NULL, 'b'},
-        {NULL, 0, NULL, 0},
+        {"seeds", required_argument, NULL, 's'}, {"from", required_argument, NULL, 'f'},
+        {"step", required_argument, NULL, 't'},  {"seed", required_argument, NULL, 'o'},
+        {"mutants", no_argument, NULL, 'm'},     {"old-reads", no_argument, NULL, 'r'},
+        {"losses", no_argument, NULL, 'l'},      {"sick", no_argument, NULL, 'i'},
+        {"between", no_argument, NULL, 'b'},     {NULL, 0, NULL, 0},
     };
     uint64_t seeds = 200, from = 1, step = 1, one = 0;
     bool single = false, all_mutants = false, old_reads = false, loses = false, between = false;
+    bool sick = false;
     int option;
     while ((option = getopt_long(argc, argv, "", options, NULL)) != -1) {
         switch (option) {
@@ -188,14 +205,16 @@ int main(int argc, char **argv)
         case 'b':
             between = true;
             break;
+        case 'i':
+            sick = true;
+            break;
         case 'l':
             loses = true;
             break;
         default:
-            fprintf(
-                stderr,
-                "usage: never_twice [--old-reads] [--losses] [--between] [--seeds N] [--from N] "
-                "[--step N] | --seed N | --mutants\n");
+            fprintf(stderr, "usage: never_twice [--old-reads] [--losses] [--sick] [--between] "
+                            "[--seeds N] [--from N] "
+                            "[--step N] | --seed N | --mutants\n");
             return 2;
         }
     }
@@ -205,6 +224,7 @@ int main(int argc, char **argv)
     memset(world, 0, sizeof(*world));
     world->old_reads = old_reads;
     world->loses = loses;
+    world->sick = sick;
     sim_events_init(&world->events);
     int status = single ? play_one(world, one) : 0;
     if (!single && !all_mutants)

@@ -388,14 +388,14 @@ static void choose_plans(struct world *world, uint64_t seed)
     sim_random_seed(&world->plans, seed, 21);
     if (world->loses)
         return;
-    if (seed_is_calm(seed)) {
+    if (seed_is_calm(seed) && !world->sick) {
         world->mishap = (enum mishap)sim_random_between(&world->plans, 1, MISHAP_COUNT - 1);
         world->faulty = false;
         world->faults_end = 0;
         if (world->mishap == MISHAP_THREE_LINKS)
             world->host_count = HOSTS;
     }
-    world->restores = seed_has_restore(seed) && !world->old_reads;
+    world->restores = seed_has_restore(seed) && !world->old_reads && !world->sick;
     world->lifts = seed % 3 == 0 || world->mishap;
     world->brakes = seed % 11 == 0 || world->mishap;
 }
@@ -435,6 +435,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         // No mutant concerns these, and they would only change the seeds that find one.
         machine->own_disks = !active_mutant && !machine->has_disk && !world->loses &&
                              seed % 4 == 2 && !seed_has_failsafe_copy(seed) && i == 0;
+        machine->own_disks &= !world->sick; // the real placement would need their description
         machine->own_disks |= world->mishap && !machine->has_disk && i % 2;
         machine->lock_holder = -1;
         machine->no_ha = seed % (world->loses ? 2 : 5) == 0 && i % 2 == 0 &&
@@ -458,6 +459,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     copies_begin(world, seed);
     deadlines_begin(world);
     restores_begin(world);
+    sick_hosts_begin(world, seed);
 }
 
 static bool step(struct world *world)
@@ -472,6 +474,7 @@ static void heal(struct world *world)
 {
     world_trace(world, "all is healed");
     world->faulty = false;
+    sick_hosts_heal(world);
     for (int i = 0; i < world->host_count; i++) {
         struct host *host = &world->hosts[i];
         host->cut_to_store = host->cut_from_store = host->lagging = false;
@@ -553,11 +556,12 @@ void world_run(struct world *world, uint64_t seed, bool trace)
 {
     world_free(world);
     struct sim_events events = world->events;
-    bool old_reads = world->old_reads, loses = world->loses;
+    bool old_reads = world->old_reads, loses = world->loses, sick = world->sick;
     memset(world, 0, offsetof(struct world, requests));
     world->events = events;
     world->old_reads = old_reads;
     world->loses = loses;
+    world->sick = sick;
     set_up(world, seed, trace);
     sim_time end = world->mishap ? harm_begin(world) : world->faults_end;
     while (world->events.now < end && step(world))

@@ -81,13 +81,21 @@ struct sim_manager {
     sim_time takes_over_at;
 };
 
+enum sickness {
+    SICKNESS_NONE,
+    SICKNESS_STARTS,    // no process starts there, as if a mount were missing
+    SICKNESS_DISK_FULL, // the same, and its renewals say so
+    SICKNESSES
+};
+
 struct host {
     struct world *world;
     int index;
     char name[8];
     bool up, cut_to_store, cut_from_store;
     bool retired; // it has noticed that the store lost changes, or hasn't joined after a restore
-    bool is_hit;  // by the mishap of a calm run
+    enum sickness sickness;
+    bool is_hit;                // by the mishap of a calm run
     bool renewals_lost;         // but other requests of this host reach the store
     bool lagging, answers_lag;  // answers_lag: only the answers are slow
     sim_time switch_lags_until; // the arbiter is slow until then
@@ -279,9 +287,12 @@ struct world {
     struct sim_failsafe *failsafe; // NULL: the mode is off
     bool old_reads;                // stays the same for all runs
     bool loses;                    // the same
-    struct sim_losses *losses;     // NULL: the store loses nothing
-    struct past *past;             // the states that reads may show; NULL: only the present one
-    bool lifts;                    // machines are bound to hosts, and their deadlines are lifted
+    bool sick;                     // the same: see sick_hosts.c
+    struct sim_random ills;        // for that
+    uint64_t balanced, sick_starts, left_sick;
+    struct sim_losses *losses; // NULL: the store loses nothing
+    struct past *past;         // the states that reads may show; NULL: only the present one
+    bool lifts;                // machines are bound to hosts, and their deadlines are lifted
     bool brakes;   // most runs have none, because brakes would hide most faults of fences
     bool restores; // the cluster is restored from `backup`
     struct record_view backup;
@@ -378,6 +389,17 @@ void host_set_link(void *owner, uint64_t is_cut);
 void host_loses_power(void *owner, uint64_t pause);
 // Makes its connection to the store slow, and then cuts it.
 void host_lags(struct host *host, sim_time pause);
+
+// sick_hosts.c
+void sick_hosts_begin(struct world *world, uint64_t seed);
+// Heals all hosts but one.
+void sick_hosts_heal(struct world *world);
+// For struct manager.
+bool sick_hosts_place(void *opaque, const struct record_view *view,
+                      const struct machine_entry *machine, char host[NAME_LIMIT + 1],
+                      char reason[RECORD_TEXT_SIZE]);
+bool sick_hosts_fits(void *opaque, const struct record_view *view,
+                     const struct machine_entry *machine, const char *host);
 
 // store.c
 void store_begin(struct world *world, uint64_t seed);
