@@ -163,6 +163,47 @@ START_TEST(a_host_that_reads_nothing_delays_nothing)
 }
 END_TEST
 
+// Reads what the relay has sent, and returns its marks. Counts the frames of each port.
+static unsigned take_window(unsigned counts[4])
+{
+    unsigned frames = 0;
+    for (const uint8_t *message; (message = receive(&other.stream));) {
+        if (message[0] == USER_LINK_MARK)
+            user_link_send(&other, USER_LINK_MARK_SEEN, 0, message + USER_LINK_HEADER,
+                           USER_WINDOW_MARK_SIZE);
+        if (message[0] != USER_LINK_FRAME)
+            continue;
+        counts[message[USER_LINK_HEADER + 37]]++;
+        frames++;
+    }
+    serve();
+    return frames;
+}
+
+START_TEST(a_slow_link_is_shared_and_carries_no_repetitions)
+{
+    enum { DATA = 1000, SEGMENTS = 1000 };
+    uint8_t segment[SIZE + DATA] = {0};
+    unsigned counts[4] = {0};
+    start("internet", USER_LINK_UP);
+    memcpy(segment, packet(false, 1, ACK), SIZE);
+    segment[46] = 5 << 4;
+    for (unsigned i = 0; i < 3 * SEGMENTS; i++) { // passt sends its window three times
+        const uint32_t sequence = htonl((i % SEGMENTS - SEGMENTS / 2) * DATA);
+        memcpy(segment + 38, &sequence, sizeof(sequence));
+        user_stream_put(&passt, segment, sizeof(segment));
+        serve();
+    }
+    send_from(&passt, 2, ACK);
+    while (!counts[2])
+        take_window(counts);
+    ck_assert_uint_lt(counts[1], SEGMENTS / 4);
+    while (take_window(counts) || user_link_queued(user_links_find(&relay->links, USER_LINK_UP)))
+        continue;
+    ck_assert_uint_eq(counts[1], SEGMENTS);
+}
+END_TEST
+
 START_TEST(passt_learns_the_addresses_of_a_silent_guest)
 {
     const struct user_guest sent = {{2, 3}, {192, 168, 1, 9}, {{0xfd, 1}, {0xfe, 0x80, 7}}};
@@ -237,6 +278,7 @@ int main(void)
     tcase_add_loop_test(tests, a_former_host_opens_no_way_through_this_one, 0, 2);
     tcase_add_test(tests, connections_of_a_lost_host_are_reset);
     tcase_add_test(tests, a_host_that_reads_nothing_delays_nothing);
+    tcase_add_test(tests, a_slow_link_is_shared_and_carries_no_repetitions);
     tcase_add_test(tests, passt_learns_the_addresses_of_a_silent_guest);
     tcase_add_loop_test(tests, a_link_needs_the_key_and_hides_the_frames, 0, 2);
     tcase_add_test(tests, idle_connections_outlast_a_flood);

@@ -51,6 +51,11 @@ static void read_ports(struct user_frame *f, const uint8_t *frame, size_t length
     f->synchronizes = flags & TCP_SYN;
     f->finishes = flags & TCP_FIN;
     f->resets = flags & TCP_RST;
+    if (protocol != IPPROTO_TCP)
+        return;
+    const size_t data = at + (size_t)(frame[at + 12] >> 4) * 4;
+    f->sequence = (uint32_t)get_u16(frame + at + 4) << 16 | get_u16(frame + at + 6);
+    f->data_length = length > data ? (uint32_t)(length - data) : 0;
 }
 
 static void read_ipv4(struct user_frame *f, const uint8_t *frame, size_t length, bool from_guest)

@@ -29,6 +29,7 @@ struct user_frame {
     uint16_t remote_port, guest_port;
     bool opens;                          // the first packet of a TCP connection
     bool synchronizes, finishes, resets; // TCP's flags SYN, FIN and RST
+    uint32_t sequence, data_length;      // of a TCP segment; the data may include padding
     size_t payload;                      // where UDP's payload begins
 };
 

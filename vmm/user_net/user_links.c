@@ -40,11 +40,14 @@ struct user_link *user_links_find(struct user_links *links, enum user_link_role 
     return NULL;
 }
 
-void user_link_send(struct user_link *link, enum user_link_type type, uint64_t origin,
-                    const void *contents, size_t length)
+size_t user_link_queued(const struct user_link *link)
 {
-    if (!link || (type == USER_LINK_FRAME && user_stream_queued(&link->stream) > USER_RELAY_QUEUE))
-        return;
+    return user_stream_queued(&link->stream) + user_backlog_bytes(link->backlog);
+}
+
+static void user_link_put(struct user_link *link, enum user_link_type type, uint64_t origin,
+                          const void *contents, size_t length)
+{
     uint8_t *to = user_stream_reserve(&link->stream, USER_LINK_HEADER + length);
     if (!to)
         return;
@@ -52,6 +55,68 @@ void user_link_send(struct user_link *link, enum user_link_type type, uint64_t o
     bytes_put_u64(to + 1, origin);
     if (length)
         memcpy(to + USER_LINK_HEADER, contents, length);
+}
+
+static void user_link_send_frame(struct user_link *link, uint64_t origin, const void *frame,
+                                 size_t length)
+{
+    uint8_t header[USER_LINK_HEADER] = {USER_LINK_FRAME};
+    if (user_stream_queued(&link->stream) > USER_RELAY_QUEUE)
+        return;
+    if (!user_backlog_bytes(link->backlog) && user_window_is_open(&link->window)) {
+        user_link_put(link, USER_LINK_FRAME, origin, frame, length);
+        link->window.sent += USER_LINK_HEADER + length;
+        return;
+    }
+    if (!link->backlog)
+        link->backlog = user_backlog_create();
+    bytes_put_u64(header + 1, origin);
+    if (link->backlog)
+        user_backlog_push(link->backlog, header, sizeof(header), frame, length,
+                          link->role >= USER_LINK_FROM_SOURCE,
+                          user_link_queued(link) > USER_RELAY_QUEUE);
+}
+
+// Moves frames from the backlog to the stream, as far as the window allows, or `all` of them.
+static void user_link_release(struct user_link *link, bool all)
+{
+    uint8_t mark[USER_WINDOW_MARK_SIZE];
+    while (user_backlog_bytes(link->backlog) && (all || user_window_is_open(&link->window)))
+        link->window.sent += user_backlog_pop(link->backlog, &link->stream);
+    if (user_window_make_mark(&link->window, mark))
+        user_link_put(link, USER_LINK_MARK, 0, mark, sizeof(mark));
+}
+
+void user_link_send(struct user_link *link, enum user_link_type type, uint64_t origin,
+                    const void *contents, size_t length)
+{
+    if (!link)
+        return;
+    if (type == USER_LINK_FRAME) {
+        user_link_send_frame(link, origin, contents, length);
+        return;
+    }
+    // These say that no more frames follow. Other messages may overtake frames.
+    if (type == USER_LINK_DEPARTED || type == USER_LINK_SWITCH)
+        user_link_release(link, true);
+    user_link_put(link, type, origin, contents, length);
+}
+
+static void user_link_take_mark(struct user_link *link, const struct user_message *m)
+{
+    if (m->length != USER_WINDOW_MARK_SIZE)
+        return;
+    if (m->type == USER_LINK_MARK_SEEN)
+        user_window_take_mark(&link->window, m->contents, user_backlog_bytes(link->backlog) > 0);
+    else if (!link->is_shut_down)
+        user_link_put(link, USER_LINK_MARK_SEEN, 0, m->contents, m->length);
+}
+
+static void user_link_close(struct user_link *link)
+{
+    user_stream_close(&link->stream);
+    user_backlog_free(link->backlog);
+    link->backlog = NULL;
 }
 
 static void user_link_set_role(struct user_relay *r, struct user_link *link,
@@ -188,7 +253,7 @@ static void user_links_remove(struct user_relay *r, struct user_link *link)
         if (links->routes[i].link == link)
             user_links_set_route(
                 r, (struct user_route){links->routes[i].origin, link, USER_ROUTE_NONE});
-    user_stream_close(&link->stream);
+    user_link_close(link);
     link->role = USER_LINK_FREE;
     while (links->count && links->all[links->count - 1].role == USER_LINK_FREE)
         links->count--;
@@ -498,7 +563,9 @@ static void user_links_read(struct user_relay *r, struct user_link *link)
             continue;
         const struct user_message m = {bytes[0], bytes_get_u64(bytes + 1), bytes + USER_LINK_HEADER,
                                        length - USER_LINK_HEADER};
-        if (link->role >= USER_LINK_FROM_SOURCE)
+        if (m.type == USER_LINK_MARK || m.type == USER_LINK_MARK_SEEN)
+            user_link_take_mark(link, &m);
+        else if (link->role >= USER_LINK_FROM_SOURCE)
             user_links_from_below(r, link, &m);
         else
             user_links_from_above(r, link, &m);
@@ -520,6 +587,7 @@ void user_links_flush(struct user_relay *r)
     for (struct user_link *link = links->all; link < links->all + links->count; link++) {
         if (link->role == USER_LINK_FREE)
             continue;
+        user_link_release(link, link->role == USER_LINK_RETIRED);
         user_stream_flush(&link->stream);
         if (link->stream.is_broken || (link->deadline && r->now >= link->deadline)) {
             user_links_remove(r, link);
@@ -539,7 +607,7 @@ void user_links_flush(struct user_relay *r)
 void user_links_close(struct user_links *links)
 {
     for (unsigned i = 0; i < links->count; i++)
-        user_stream_close(&links->all[i].stream);
+        user_link_close(&links->all[i]);
     cleanup_close(&links->waiter);
     cleanup_close(&links->listener);
 }

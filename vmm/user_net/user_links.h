@@ -11,8 +11,10 @@
 
 #include <poll.h>
 
+#include "vmm/user_net/user_backlog.h"
 #include "vmm/user_net/user_flows.h"
 #include "vmm/user_net/user_request.h"
+#include "vmm/user_net/user_window.h"
 
 enum user_link_type {
     USER_LINK_FRAME = 1, // both ways: an Ethernet frame
@@ -26,6 +28,9 @@ enum user_link_type {
     USER_LINK_READY,
     USER_LINK_INVITE, // 16 bytes address, u16 port, the key: the origin may open a direct link
     USER_LINK_SWITCH, // the last message for the origin on this path: the direct link takes over
+    // Both ways, and only to the next relay (user_window.h).
+    USER_LINK_MARK,
+    USER_LINK_MARK_SEEN, // returns the contents of MARK
 };
 
 enum user_link_role {
@@ -52,10 +57,12 @@ enum {
 struct user_link {
     enum user_link_role role;
     struct user_stream stream;
-    uint64_t peer;     // the ID of a former host's relay, or 0
-    uint32_t deadline; // when the link is closed unless its role has changed; 0: never
-    bool is_ready;     // TO_TARGET has got READY
-    bool is_shut_down; // RETIRED has sent everything
+    struct user_window window;
+    struct user_backlog *backlog; // frames that wait for the window; NULL until one does
+    uint64_t peer;                // the ID of a former host's relay, or 0
+    uint32_t deadline;            // when the link is closed unless its role has changed; 0: never
+    bool is_ready;                // TO_TARGET has got READY
+    bool is_shut_down;            // RETIRED has sent everything
 };
 
 struct user_route {
@@ -85,6 +92,8 @@ unsigned user_links_count_former_hosts(struct user_links *links);
 // Queues a message. Ignores a NULL link, and drops frames if the link is congested.
 void user_link_send(struct user_link *link, enum user_link_type type, uint64_t origin,
                     const void *contents, size_t length);
+// The bytes that wait in this process for the link.
+size_t user_link_queued(const struct user_link *link);
 // Reports a new or changed flow to the target of a migration, if there is one.
 void user_links_share_flow(struct user_relay *relay, const struct user_flow *flow);
 

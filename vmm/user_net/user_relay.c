@@ -408,7 +408,7 @@ static bool user_relay_is_needed(struct user_relay *r)
 static bool user_relay_wants_passt(struct user_relay *r)
 {
     const struct user_link *up = user_links_find(&r->links, USER_LINK_UP);
-    return up ? user_stream_queued(&up->stream) < USER_RELAY_QUEUE - ANSWERS_QUEUE
+    return up ? user_link_queued(up) < USER_RELAY_QUEUE - ANSWERS_QUEUE
               : user_stream_queued(&r->machine) <= user_relay_queue_limit(r);
 }
 
