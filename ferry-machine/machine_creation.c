@@ -77,6 +77,12 @@ static int listen_at(const struct process *p, const char *file, struct error *er
 int machine_creation_control_socket(struct process *p, struct error *err)
 {
     char path[PATH_MAX];
+    // This one comes first, because the heartbeat keeps the first connection that it can make.
+    if (p->request->lease) {
+        p->lease_fd = listen_at(p, LEASE_SOCKET, err);
+        if (p->lease_fd < 0)
+            return p->lease_fd;
+    }
     p->control_fd = local_socket_bind(runtime_machine_path(&p->runtime, "control.sock", path), err);
     return p->control_fd < 0 ? p->control_fd : 0;
 }

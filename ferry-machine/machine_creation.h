@@ -11,6 +11,7 @@
 #include "migrate/migrate_control.h"
 #include "vmm/control/console_hub.h"
 #include "vmm/control/control.h"
+#include "vmm/control/lease_listener.h"
 #include "vmm/cpu/cpu_control.h"
 #include "vmm/machine.h"
 #include "vmm/runtime_dir.h"
@@ -37,6 +38,7 @@ struct process {
     struct incoming_files incoming_files; // a copy from the request, once the new disks are created
     int supervisor;                       // -1 for none (host/machines/supervisor.h)
     int control_fd;                       // the machine's socket, until `control` listens at it
+    int lease_fd;                         // the same for `lease_listener`; -1 without a lease
     int machine_lock;                     // for a cluster's machine (vmm/machine_lock.h), or -1
     // The control socket of a cluster's machine, or -1. The host's agent reaches the machine
     // through this descriptor if the socket's path is gone (cluster/agent/process_search.h).
@@ -49,9 +51,11 @@ struct process {
     struct console_hub *hub;
     struct machine *machine;
     struct control *control;
+    struct lease_listener *lease_listener;
     struct migrate_control *migrate;
     struct cpu_prepared cpu;
     bool is_undecided; // the machine has arrived, and its cluster decides whether it runs here
+    bool may_have_run; // the guest of an arrived machine
     struct error incoming_err; // why a machine from another host never ran here
     struct foreground *foreground;
     bool button_pressed;

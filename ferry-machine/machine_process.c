@@ -171,6 +171,9 @@ static int on_incoming_starting(void *opaque, struct error *err)
 {
     struct process *p = opaque;
     p->is_undecided = p->request->lease != NULL;
+    // In advance, so that it also holds for a process that is killed.
+    if (p->is_undecided && !p->request->offline)
+        machine_end_write_not_started(&p->runtime, p->request->lease->epoch);
     supervisor_notify(p->supervisor, p->is_undecided ? SUPERVISOR_UNDECIDED : SUPERVISOR_STARTING);
     int r =
         p->saving.is_next || (p->is_undecided && incoming_files_replaces_disks(&p->incoming_files))
@@ -178,6 +181,15 @@ static int on_incoming_starting(void *opaque, struct error *err)
             : 0;
     // The guest must not write to a disk that counts as incomplete, and may be deleted.
     return r || !p->saving.is_arriving ? r : machine_saving_record(&p->saving, SAVED_MIGRATED, err);
+}
+
+static int on_incoming_runs(void *opaque, struct error *err)
+{
+    struct process *p = opaque;
+    if (p->ending)
+        return error_set(err, ECANCELED, "the process is ending");
+    p->may_have_run = true;
+    return p->is_undecided ? runtime_machine_withdraw_exit(&p->runtime, err) : 0;
 }
 
 static void on_incoming_started(void *opaque)
@@ -397,6 +409,16 @@ static int start_or_wait(struct process *p, struct error *err)
     return 0;
 }
 
+static int process_take_lease(struct process *p, struct error *err)
+{
+    int r = machine_manage(p->machine, p->request->lease, p->trace, err);
+    if (r)
+        return r;
+    r = lease_listener_start(&p->lease_listener, p->lease_fd, p->machine, err);
+    p->lease_fd = -1;
+    return r;
+}
+
 static int create_control(struct process *p, struct error *err)
 {
     if (listen(p->control_fd, LOCAL_SOCKET_BACKLOG) != 0)
@@ -450,7 +472,7 @@ static int process_prepare(struct process *p, struct error *err)
     r = machine_creation_machine(p, err);
     if (r)
         return r;
-    r = p->request->lease ? machine_manage(p->machine, p->request->lease, p->trace, err) : 0;
+    r = p->request->lease ? process_take_lease(p, err) : 0;
     if (r)
         return r;
     r = machine_set_cpu_time(p->machine, &p->config->cpu_time, &p->cpu, err);
@@ -467,6 +489,7 @@ static int start_incoming(struct process *p, struct error *err)
 {
     const struct migration_target_listener listener = {
         .starting = on_incoming_starting,
+        .runs = on_incoming_runs,
         .started = on_incoming_started,
         .failed = on_incoming_failed,
         .ask = on_incoming_ask,
@@ -527,6 +550,9 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
     control_destroy(p->control);
     if (p->control_fd >= 0)
         close(p->control_fd);
+    lease_listener_stop(p->lease_listener);
+    if (p->lease_fd >= 0)
+        close(p->lease_fd);
     if (p->changes_fd >= 0)
         close(p->changes_fd);
     struct guest_hub *guest_hub = machine_guest_release(p->machine);
@@ -609,6 +635,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         .saving = {.config = config, .request = request, .migration_fd = -1},
         .supervisor = -1,
         .control_fd = -1,
+        .lease_fd = -1,
         .machine_lock = -1,
         .way_in = -1,
         .changes_fd = -1,
@@ -629,6 +656,10 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         malloc_trim(0); // free memory that only the start needed, such as images and strings
         uv_run(&p.loop, UV_RUN_DEFAULT);
     }
+    if (!r && p.is_undecided && !p.may_have_run && !request->offline && !p.incoming_err.code)
+        error_set(&p.incoming_err, ECANCELED,
+                  "the machine has stopped before its guest ran here: %s",
+                  machine_stop_reason_name(machine_stop_reason(p.machine)));
     if (!r && p.incoming_err.code) {
         *err = p.incoming_err;
         r = -err->code; // keep no files of a machine that never ran here

@@ -57,6 +57,7 @@ const char *migrate_frame_name(uint32_t type)
         [MIGRATE_DISK_MISSING] = "DISK_MISSING",
         [MIGRATE_SNAPSHOTS] = "SNAPSHOTS",
         [MIGRATE_NETWORK_KEY] = "NETWORK_KEY",
+        [MIGRATE_NET_FRAMES] = "NET_FRAMES",
         [MIGRATE_CHANGES] = "CHANGES",
         [MIGRATE_PACKED] = "PACKED",
         [MIGRATE_PING] = "PING",

@@ -40,6 +40,7 @@
 //   COMMIT                      ->                              from its first byte it counts as
 //   sent
 //                               <-      STARTED or NOT_STARTED
+//   NET_FRAMES...               ->                              that have waited at taps
 //   RESULT                      ->
 //
 // Before COMMIT either side may send ABORT or REFUSE with a reason, or close its connections. After
@@ -82,6 +83,7 @@ enum {
     MIGRATE_DISK_POSITION_SIZE = 12,    // of disk and offset
     MIGRATE_DISK_DATA_LIMIT = 64 << 10, // bytes of a disk in one DISK_DATA or DISK_ZERO frame
     MIGRATE_DISK_ZERO_SIZE = 20,
+    MIGRATE_NET_FRAMES_LIMIT = 256 << 10,
     MIGRATE_PACKED_LIMIT = 2 << 20, // bytes of a PACKED frame, and of the frames inside it
 };
 
@@ -127,7 +129,8 @@ enum migrate_frame {
     MIGRATE_PACKED = 30,       // u32 size, zstd data: whole frames of a data connection
     MIGRATE_PING = 31,
     MIGRATE_PONG = 32,
-    MIGRATE_RESULT = 33, // result.h
+    MIGRATE_RESULT = 33,     // result.h
+    MIGRATE_NET_FRAMES = 40, // u32 card; each: u32 length, virtio header, Ethernet frame
 };
 
 enum migrate_disk_state {

@@ -224,7 +224,11 @@ static void *source_main(void *opaque)
     s->result = rc;
     uint64_t now = clock_monotonic_ns();
     // The guest comes first: it is waiting, the cleanup is not.
+    if (rc == 0)
+        source_networks_pass_frames(s, false);
     loop_call(s->main, settle_on_main, s);
+    if (rc == 0)
+        source_networks_pass_frames(s, true);
     machine_throttle(s->machine, 0);
     if (rc < 0 && s->phase != PHASE_IN_DOUBT && s->control.fd >= 0)
         notify_target(s);

@@ -63,6 +63,7 @@ struct migration_source {
     struct channel data[MIGRATE_STREAMS_LIMIT];
     struct channel network;                                   // until a relay has it
     unsigned user_cards[MACHINE_NETS_LIMIT], user_card_count; // numbers of those with passt
+    unsigned tap_cards[MACHINE_NETS_LIMIT], tap_card_count;   // and of those with a tap
     atomic_uint broken_cards; // one bit for each of these whose connections break
     struct send_rate snapshot_rate;
     atomic_bool has_sent_snapshots;
@@ -153,7 +154,10 @@ int source_send_changes(struct migration_source *s, struct error *err);
 
 // source_networks.c: finds the cards of `user` networks. Main thread.
 void source_networks_list(struct migration_source *s);
-// Links their relays with those of the target.
+// Sends the frames that wait at the taps to the target, where the guest runs now. With `lingers`,
+// goes on until the network has learned that.
+void source_networks_pass_frames(struct migration_source *s, bool lingers);
+// Links the relays of `user` networks with those of the target.
 void source_networks_link(struct migration_source *s);
 // Tells the relays how the migration has ended. Main thread.
 void source_networks_settle(struct migration_source *s);

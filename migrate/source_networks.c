@@ -1,5 +1,6 @@
 // Connects the relays of a machine's `user` networks on both hosts, so that the guest's connections
-// survive (docs/internals/forwarding.md). No failure here fails the migration.
+// survive (docs/internals/forwarding.md), and passes on the frames that wait at taps. No failure
+// here fails the migration.
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -8,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/log.h"
 #include "base/wait_ready.h"
+#include "devices/net/net_backend.h"
 #include "migrate/source_internal.h"
 #include "vmm/machine_forwarding.h"
 #include "vmm/machine_lease.h"
@@ -92,9 +94,12 @@ static int source_networks_await(struct migration_source *s, unsigned card, uint
 void source_networks_list(struct migration_source *s)
 {
     const struct machine_config *config = machine_config(s->machine);
-    for (unsigned i = 0; i < config->net_count; i++)
+    for (unsigned i = 0; i < config->net_count; i++) {
         if (config->nets[i].kind == NET_USER)
             s->user_cards[s->user_card_count++] = config->nets[i].number;
+        else if (net_has_tap(&config->nets[i]))
+            s->tap_cards[s->tap_card_count++] = config->nets[i].number;
+    }
 }
 
 static void source_networks_give_up(struct migration_source *s, unsigned index, const char *reason)
@@ -127,5 +132,67 @@ void source_networks_settle(struct migration_source *s)
             .kind = departs ? USER_REQUEST_DEPART : USER_REQUEST_CANCEL, .card = s->user_cards[i]};
         if (machine_forwarding_request(s->machine, &request, -1) != 0 && departs)
             source_networks_give_up(s, i, "the card's helper process has ended");
+    }
+}
+
+// ---- frames at taps ----
+
+#define FRAMES_PAUSE (1 * NSEC_PER_MSEC)
+#define FRAMES_QUIET (10 * NSEC_PER_MSEC)  // without a frame: the senders know the new host
+#define FRAMES_LIMIT (200 * NSEC_PER_MSEC) // by then TCP has repeated them anyway
+
+struct frames_call {
+    struct machine *machine;
+    unsigned card;
+    struct byte_writer message;
+};
+
+static void source_networks_take_on_main(void *opaque)
+{
+    enum { LAST_FRAME = sizeof(uint32_t) + NET_HEADER_SIZE + NET_FRAME_LIMIT };
+    struct frames_call *call = opaque;
+    machine_forwarding_take_frames(call->machine, call->card, &call->message,
+                                   MIGRATE_NET_FRAMES_LIMIT - LAST_FRAME);
+}
+
+// Returns 1 if it has sent frames, 0 if none waits, or -errno.
+static int source_networks_send_frames(struct migration_source *s, unsigned card)
+{
+    struct frames_call call = {.machine = s->machine, .card = card};
+    byte_writer_init(&call.message);
+    byte_writer_u32(&call.message, card);
+    loop_call(s->main, source_networks_take_on_main, &call);
+    const bool any = call.message.length > sizeof(uint32_t);
+    const int rc = any ? channel_send_frame(&s->control, MIGRATE_NET_FRAMES, &call.message) : 0;
+    if (rc < 0) // nothing may follow a part of a message
+        channel_shutdown(&s->control);
+    byte_writer_free(&call.message);
+    return rc < 0 ? rc : any;
+}
+
+// A target of an older version ignores the frames, or closes the connection.
+void source_networks_pass_frames(struct migration_source *s, bool lingers)
+{
+    const uint64_t start = clock_monotonic_ns();
+    uint64_t now = start, last_frame = start;
+    if (!s->tap_card_count)
+        return;
+    channel_set_limit(&s->control, NSEC_PER_SEC);
+    while (now - last_frame < FRAMES_QUIET && now - start < FRAMES_LIMIT) {
+        bool any = false;
+        for (unsigned i = 0; i < s->tap_card_count; i++) {
+            const int rc = source_networks_send_frames(s, s->tap_cards[i]);
+            if (rc < 0) {
+                s->tap_card_count = 0; // the connection is broken
+                return;
+            }
+            any |= rc;
+        }
+        if (!lingers)
+            return;
+        if (!any)
+            clock_sleep_ns(FRAMES_PAUSE);
+        now = clock_monotonic_ns();
+        last_frame = any ? now : last_frame;
     }
 }

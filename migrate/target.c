@@ -474,6 +474,8 @@ static void start_on_main(void *opaque)
     else {
         if (t->listener.starting && !t->arbiter.present)
             call->result = t->listener.starting(t->listener.opaque, call->err);
+        if (call->result == 0 && t->listener.runs)
+            call->result = t->listener.runs(t->listener.opaque, call->err);
         if (call->result == 0)
             call->result = machine_start_loaded(t->machine, call->running, call->err);
     }
@@ -671,8 +673,10 @@ static void read_final_message(struct migration_target *t)
     uint32_t type;
     byte_writer_init(&frame);
     channel_set_deadline(&t->control, FINAL_MESSAGE_LIMIT);
-    if (channel_receive_frame(&t->control, MIGRATE_TEXT_LIMIT + 4, &type, &frame) < 0)
+    if (channel_receive_frame(&t->control, MIGRATE_NET_FRAMES_LIMIT, &type, &frame) < 0)
         channel_close(&t->control); // from now on poll() ignores it
+    else if (type == MIGRATE_NET_FRAMES)
+        target_networks_take_frames(t, &frame);
     else if (type == MIGRATE_ABORT)
         t->source_notified = true;
     else if (type == MIGRATE_RESULT)

@@ -43,6 +43,9 @@ struct migration_target_listener {
     // first instruction, or the arbiter can decide that it runs here. Returns -errno with a message
     // if it must not. On the main thread. May be NULL.
     int (*starting)(void *opaque, struct error *err);
+    // The machine is about to run its first instruction, with or without an arbiter. Returns -errno
+    // with a message if it must not. On the main thread. May be NULL.
+    int (*runs)(void *opaque, struct error *err);
     // The machine runs, or is paused if it was paused on the source. On the main thread.
     void (*started)(void *opaque);
     // The attempt has failed. The machine never ran and must be destroyed. On the main thread.

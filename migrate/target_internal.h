@@ -101,3 +101,5 @@ unsigned target_new_disks(const struct migration_target *t);
 // closes `channel`.
 void target_networks_link(struct migration_target *t, struct channel *channel,
                           const struct migrate_hello *hello);
+// Gives the contents of NET_FRAMES to the guest.
+void target_networks_take_frames(struct migration_target *t, const struct byte_writer *message);

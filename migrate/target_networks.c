@@ -50,3 +50,24 @@ void target_networks_link(struct migration_target *t, struct channel *channel,
                   &call);
     channel_close(channel);
 }
+
+struct inject_call {
+    struct machine *machine;
+    struct byte_reader message;
+};
+
+static void target_networks_inject_on_main(void *opaque)
+{
+    struct inject_call *call = opaque;
+    const uint32_t card = byte_reader_u32(&call->message);
+    if (!call->message.failed)
+        machine_forwarding_inject_frames(call->machine, card, &call->message);
+}
+
+void target_networks_take_frames(struct migration_target *t, const struct byte_writer *message)
+{
+    struct inject_call call = {.machine = t->machine};
+    byte_reader_init(&call.message, message->data, message->length);
+    if (t->outcome == OUTCOME_STARTED)
+        loop_call(t->main, target_networks_inject_on_main, &call);
+}

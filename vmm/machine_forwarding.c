@@ -9,12 +9,18 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 
+static struct device *machine_forwarding_find_card(struct machine *m, unsigned number)
+{
+    char id[MACHINE_ID_SIZE];
+    snprintf(id, sizeof(id), "net%u", number);
+    return machine_devices_find(m, id);
+}
+
 int machine_forwarding_request(struct machine *m, const struct user_request *request, int fd)
 {
     const struct net_config *net = machine_config_find_net(&m->config, request->card);
-    char id[MACHINE_ID_SIZE];
-    snprintf(id, sizeof(id), "net%u", request->card);
-    struct device *card = net && net->kind == NET_USER ? machine_devices_find(m, id) : NULL;
+    struct device *card =
+        net && net->kind == NET_USER ? machine_forwarding_find_card(m, request->card) : NULL;
     if (!card)
         return -ENODEV;
     struct net_backend *backend = virtio_net_backend(card);
@@ -22,4 +28,19 @@ int machine_forwarding_request(struct machine *m, const struct user_request *req
         return net_stream_tell_helper(backend, request, sizeof(*request), fd);
     auto_close int buffered = net_stream_detach(backend);
     return net_stream_tell_helper(backend, request, sizeof(*request), buffered);
+}
+
+void machine_forwarding_take_frames(struct machine *m, unsigned card, struct byte_writer *frames,
+                                    size_t limit)
+{
+    struct device *device = machine_forwarding_find_card(m, card);
+    if (device)
+        virtio_net_take_waiting(device, frames, limit);
+}
+
+void machine_forwarding_inject_frames(struct machine *m, unsigned card, struct byte_reader *frames)
+{
+    struct device *device = machine_forwarding_find_card(m, card);
+    if (device)
+        virtio_net_inject(device, frames);
 }

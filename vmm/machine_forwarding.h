@@ -1,6 +1,8 @@
-// A migration's way to the helpers of a machine's `user` networks.
+// A migration's way to a machine's networks: to the helpers of `user` networks, and to the frames
+// that wait at taps.
 #pragma once
 
+#include "base/bytes.h"
 #include "vmm/user_net/user_request.h"
 
 struct machine;
@@ -9,3 +11,9 @@ struct machine;
 // For USER_REQUEST_DEPART the machine must be halted, and the card gives up its connection. Main
 // thread. Returns 0, -ENODEV if that is no card of a `user` network, or another -errno.
 int machine_forwarding_request(struct machine *machine, const struct user_request *request, int fd);
+// virtio_net_take_waiting() and virtio_net_inject() for the card with this number, if there is one.
+// Main thread.
+void machine_forwarding_take_frames(struct machine *machine, unsigned card,
+                                    struct byte_writer *frames, size_t limit);
+void machine_forwarding_inject_frames(struct machine *machine, unsigned card,
+                                      struct byte_reader *frames);

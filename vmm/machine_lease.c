@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/timerfd.h>
@@ -18,9 +19,12 @@ struct machine_lease {
     struct machine_lease_params params;
     int timer_fd; // uses CLOCK_BOOTTIME, which libuv's timers do not support
     uv_poll_t timer;
-    bool was_running;     // before the lease was lost
-    uint64_t deadline_ns; // the latest one, also when the lease is lost
-    uint64_t revision;    // of the last call that has lifted or limited the lease in this epoch
+    // Guards changes of the epoch and of the deadline with its timers against renewals on another
+    // thread. It comes before the vCPUs' lock, and is never held during I/O.
+    pthread_mutex_t lock;
+    bool was_running;             // before the lease was lost
+    _Atomic uint64_t deadline_ns; // the latest one, also when the lease is lost
+    uint64_t revision; // of the last call that has lifted or limited the lease in this epoch
     struct execution_trace *trace;
 };
 
@@ -110,6 +114,7 @@ static void machine_lease_on_closed(uv_handle_t *handle)
 {
     struct machine_lease *l = handle->data;
     close(l->timer_fd);
+    pthread_mutex_destroy(&l->lock);
     free(l);
 }
 
@@ -145,6 +150,7 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
         free(l);
         return error_set_errno(err, -r, "preparing a timer for the lease");
     }
+    pthread_mutex_init(&l->lock, NULL);
     l->timer.data = l;
     uv_poll_start(&l->timer, UV_READABLE, machine_lease_on_timer);
     machine_lease_arm(l, params->deadline_ns);
@@ -217,30 +223,43 @@ static int machine_lease_check_name(const struct machine *m, const struct machin
     return 0;
 }
 
-int machine_lease_renew(struct machine *m, const struct machine_lease_name *name,
-                        uint64_t deadline_ns, struct error *err)
+static int machine_lease_extend_locked(struct machine *m, uint64_t epoch, uint64_t deadline_ns,
+                                       struct error *err)
+{
+    struct machine_lease *l = m->managed;
+    if (epoch != l->params.epoch)
+        return error_set(err, ESTALE, "the machine has the epoch %" PRIu64 ", not %" PRIu64,
+                         l->params.epoch, epoch);
+    const bool holds = lease_holds(&m->lease);
+    if (holds && deadline_ns <= lease_deadline(&m->lease))
+        return 0;
+    if (holds)
+        vcpus_set_deadline(&m->vcpus, deadline_ns);
+    if (lease_renew(&m->lease, deadline_ns, clock_boottime_ns()) < 0)
+        return error_set(err, ETIMEDOUT,
+                         "the lease had run out already; only a larger epoch reinstates it");
+    machine_lease_arm(l, deadline_ns);
+    return 0;
+}
+
+int machine_lease_extend(struct machine *m, const struct machine_lease_name *name,
+                         uint64_t deadline_ns, struct error *err)
 {
     int r = machine_lease_check_name(m, name, err);
     if (r < 0)
         return r;
-    struct machine_lease *l = m->managed;
-    if (name->epoch != l->params.epoch)
-        return error_set(err, ESTALE, "the machine has the epoch %" PRIu64 ", not %" PRIu64,
-                         l->params.epoch, name->epoch);
+    pthread_mutex_lock(&m->managed->lock);
+    r = machine_lease_extend_locked(m, name->epoch, deadline_ns, err);
+    pthread_mutex_unlock(&m->managed->lock);
+    return r;
+}
+
+int machine_lease_renew(struct machine *m, const struct machine_lease_name *name,
+                        uint64_t deadline_ns, struct error *err)
+{
+    int r = machine_lease_extend(m, name, deadline_ns, err);
     machine_lease_check(m);
-    uint64_t before = lease_deadline(&m->lease);
-    if (before != LEASE_LOST && deadline_ns <= before)
-        return 0;
-    if (before != LEASE_LOST)
-        vcpus_set_deadline(&m->vcpus, deadline_ns);
-    r = lease_renew(&m->lease, deadline_ns, clock_boottime_ns());
-    if (r < 0) {
-        machine_lease_check(m);
-        return error_set(err, ETIMEDOUT,
-                         "the lease had run out already; only a larger epoch reinstates it");
-    }
-    machine_lease_arm(l, deadline_ns);
-    return 0;
+    return r;
 }
 
 bool machine_lease_can_lift(const struct machine *m, uint64_t *revision)
@@ -277,8 +296,10 @@ int machine_lease_change(struct machine *m, const struct machine_lease_name *nam
     r = machine_lease_renew(m, name, deadline_ns, err);
     if (r < 0)
         return r;
+    pthread_mutex_lock(&m->managed->lock);
     if (!lifts)
         machine_lease_restore_deadline(m, deadline_ns);
+    pthread_mutex_unlock(&m->managed->lock);
     m->managed->revision = revision;
     return 0;
 }
@@ -316,6 +337,7 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
         return r;
     // The disks have this epoch now. A later attempt must find that it is this process's own, even
     // if this one comes too late.
+    pthread_mutex_lock(&l->lock);
     l->params.epoch = name->epoch;
     l->revision = 0;
     machine_lease_restore_deadline(m, deadline_ns);
@@ -324,12 +346,14 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     uint64_t now = clock_boottime_ns();
     r = lease_deadline(&m->lease) == LEASE_LOST ? lease_reinstate(&m->lease, deadline_ns, now)
                                                 : lease_renew(&m->lease, deadline_ns, now);
+    if (r == 0)
+        machine_lease_arm(l, deadline_ns);
+    pthread_mutex_unlock(&l->lock);
     if (r < 0) {
         machine_disks_unlock(m);
         machine_lease_check(m);
         return error_set(err, ETIMEDOUT, "the new deadline has passed as well");
     }
-    machine_lease_arm(l, deadline_ns);
     m->state = MACHINE_PAUSED;
     m->in_doubt = false;
     begin_tenure(m);

@@ -73,6 +73,10 @@ int machine_lease_check_epoch(const struct machine *machine, bool given, uint64_
 // call names another lease; -ETIMEDOUT if this lease is lost.
 int machine_lease_renew(struct machine *machine, const struct machine_lease_name *name,
                         uint64_t deadline_ns, struct error *err);
+// The same for any thread. If the lease turns out to be lost, the main thread's timer stops the
+// machine.
+int machine_lease_extend(struct machine *machine, const struct machine_lease_name *name,
+                         uint64_t deadline_ns, struct error *err);
 // Whether a managed machine was started with a deadline, so that machine_lease_change() works.
 // *revision is that of the last such call in this epoch, or 0.
 bool machine_lease_can_lift(const struct machine *machine, uint64_t *revision);

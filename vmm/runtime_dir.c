@@ -206,12 +206,12 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 // All files that ferry creates in a machine's directory. ferry removes no other files, and keeps
 // the directory if there are any.
 static const char *const machine_files[] = {
-    "control.sock", "console.sock",    "ssh-answer", "exit.json", "exit.json.new",
-    "console.log",  "console.earlier", "log",        "restart",   "lock",
+    "control.sock", "console.sock",    "lease.sock", "ssh-answer", "exit.json", "exit.json.new",
+    "console.log",  "console.earlier", "log",        "restart",    "lock",
 };
 // The last two are locks. A start leaves them.
 enum {
-    OF_THE_RUN = 3,
+    OF_THE_RUN = 4,
     MACHINE_FILES = sizeof(machine_files) / sizeof(machine_files[0]),
     BEFORE_LOCKS = MACHINE_FILES - 2
 };
@@ -440,6 +440,16 @@ int runtime_machine_write_exit(const struct runtime_machine *machine, const json
     if (!r && renameat(machine->fd, "exit.json.new", machine->fd, "exit.json") != 0)
         r = -errno;
     return r ? error_set_errno(err, -r, "writing '%s/exit.json'", machine->path) : 0;
+}
+
+int runtime_machine_withdraw_exit(const struct runtime_machine *machine, struct error *err)
+{
+    // The file's space is reserved again.
+    if ((renameat(machine->fd, "exit.json", machine->fd, "exit.json.new") != 0 &&
+         errno != ENOENT) ||
+        fsync(machine->fd) != 0)
+        return error_set_errno(err, errno, "removing '%s/exit.json'", machine->path);
+    return 0;
 }
 
 void runtime_machine_release(const struct runtime_dir *dir, struct runtime_machine *machine,

@@ -76,6 +76,8 @@ char *runtime_machine_path(const struct runtime_machine *machine, const char *fi
 // "crash_report" and "stats", and uses the space that runtime_machine_claim() has reserved.
 int runtime_machine_write_exit(const struct runtime_machine *machine, const json_t *status,
                                struct error *err);
+// Removes an exit.json that was written in advance, durably. Returns 0 or -errno with a message.
+int runtime_machine_withdraw_exit(const struct runtime_machine *machine, struct error *err);
 // Removes the sockets and frees the name. The other files remain for `ferry logs` and `ferry ps
 // -a`. With `forget`, removes all files. If `dir` was closed, because the machine is in its
 // sandbox, an empty directory remains, and the next command that finds it removes it.

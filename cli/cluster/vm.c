@@ -333,7 +333,8 @@ static int vm_check_migration(void *opaque, const json_t *operation, struct erro
 }
 
 // Adds where the machine is to the error of a migration that was aborted, or is still queued.
-static void vm_explain_migration(const struct vm_options *o, const char *name, struct error *err)
+static void vm_explain_migration(const struct vm_options *o, const char *name, const char *to,
+                                 struct error *err)
 {
     enum { EXPLAIN_MS = 5000 };
     const struct error cause = *err;
@@ -343,6 +344,8 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, s
         return;
     const char *host = output_text_of(machine, "host"), *waits = output_text_of(machine, "waits");
     const char *place = host[0] ? host : output_text_of(machine, "last_host");
+    if (cause.code == EIO && strcmp(place, to) == 0)
+        return; // it has arrived without its memory
     if (cause.code == EIO)
         error_set(err, ECANCELED, "%s; '%s' %s on '%s' as before", cause.message, name,
                   host[0] ? "runs" : "is", place);
@@ -364,7 +367,7 @@ static int vm_await_migration(const struct vm_options *o, const char *name, cons
     if (!r && o->common.format != OUTPUT_JSON)
         vm_report_migration(&watch, true);
     if (r == -EIO || r == -ETIMEDOUT)
-        vm_explain_migration(o, name, err);
+        vm_explain_migration(o, name, output_text_of(result, "to"), err);
     if (r == -ETIMEDOUT)
         error_prefix(err, "'%s' is still migrating to '%s'", name,
                      o->host ? o->host : output_text_of(result, "to"));

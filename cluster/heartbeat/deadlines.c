@@ -2,7 +2,10 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
+
+#include "vmm/control/lease_listener.h"
 
 static void deadline_link_close(struct deadline_link *link)
 {
@@ -52,6 +55,19 @@ static void deadline_link_drop_answers(struct deadline_link *link)
         deadline_link_close(link);
 }
 
+// `path` is the machine's control socket. The socket beside it is served even while the machine
+// waits for its storage. Machines of version 0.2.0 lack that one, and so do those that have lost
+// their directory.
+static int deadline_link_connect(const char *path)
+{
+    char beside[LOCAL_SOCKET_PATH_LIMIT + sizeof(LEASE_SOCKET)];
+    const char *slash = strrchr(path, '/');
+    snprintf(beside, sizeof(beside), "%.*s" LEASE_SOCKET, slash ? (int)(slash + 1 - path) : 0,
+             path);
+    const int fd = local_socket_connect_now(beside);
+    return fd >= 0 ? fd : local_socket_connect_now(path);
+}
+
 // If a machine doesn't read, so that the line can't be sent as a whole, the connection is closed.
 // The next deadline then goes over a new connection.
 static void deadline_link_send(struct deadline_link *link, const char *boot_id, uint64_t deadline)
@@ -60,7 +76,7 @@ static void deadline_link_send(struct deadline_link *link, const char *boot_id, 
     if (link->fd >= 0)
         deadline_link_drop_answers(link);
     if (link->fd < 0)
-        link->fd = local_socket_connect_now(link->target.path);
+        link->fd = deadline_link_connect(link->target.path);
     if (link->fd < 0)
         return; // the machine isn't listening yet, or has exited; the agent handles both
     int length = snprintf(line, sizeof(line),

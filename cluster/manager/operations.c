@@ -85,6 +85,13 @@ static struct operation_status operations_check_migration(const struct record_vi
     }
     if (owner->stage == OWNER_NONE && strcmp(owner->holder.host, to) == 0)
         return done(); // it was an offline migration
+    // After a switch, the memory is that of the source's epoch. A new process has its own.
+    if (strcmp(owner->host, to) == 0 && !owner->offline && owner->kept_epoch &&
+        owner->kept_epoch == owner->epoch)
+        return operations_say(OPERATION_FAILED,
+                              "the guest has lost its memory, and boots again on '%s': see `ferry "
+                              "vm logs --vmm`",
+                              to);
     if (strcmp(owner->host, to) == 0)
         return runs(view, entry)
                    ? done()
@@ -95,8 +102,9 @@ static struct operation_status operations_check_migration(const struct record_vi
                               entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
         return operations_say(OPERATION_RUNNING, "the machine waits for its migration to '%s'", to);
-    return operations_say(OPERATION_CANCELLED,
-                          "the request was withdrawn, or the machine has stopped");
+    return operations_say(
+        OPERATION_CANCELLED,
+        "the request was withdrawn, the machine has stopped, or the target couldn't start it");
 }
 
 // A machine that another cluster has taken is deleted here, and its tombstone says why.

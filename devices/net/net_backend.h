@@ -38,6 +38,9 @@ struct net_backend_ops {
                        unsigned count);
     // Makes the frame that receive() has just returned the next one again; NULL if it can't.
     void (*put_back)(struct net_backend *backend);
+    // Queues a copy of a frame with its header, which receive() returns on queue 0 before all new
+    // frames. Drops it if too many wait. NULL if the backend can't.
+    void (*inject)(struct net_backend *backend, const uint8_t *frame, size_t length);
     // Sends one frame with its header: bytes, or -errno.
     ssize_t (*send)(struct net_backend *backend, unsigned queue, const struct iovec *iov,
                     unsigned count);

@@ -7,14 +7,52 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
+
+#include "base/bytes.h"
+
+enum { INJECTED_LIMIT = 8 << 20 };
 
 struct net_tap {
     struct net_backend backend; // first
     int fds[NET_QUEUE_PAIRS_LIMIT];
     bool enabled[NET_QUEUE_PAIRS_LIMIT];
+    struct byte_writer injected; // frames, each after its length (u32); empty if none waits
+    size_t injected_start;       // of the next one
 };
+
+static void tap_inject(struct net_backend *backend, const uint8_t *frame, size_t length)
+{
+    struct net_tap *tap = (struct net_tap *)backend;
+    uint8_t *to = tap->injected.length < INJECTED_LIMIT
+                      ? byte_writer_reserve(&tap->injected, sizeof(uint32_t) + length)
+                      : NULL;
+    if (!to)
+        return;
+    bytes_put_u32(to, (uint32_t)length);
+    memcpy(to + sizeof(uint32_t), frame, length);
+}
+
+static ssize_t tap_receive_injected(struct net_tap *tap, const struct iovec *iov, unsigned count)
+{
+    const uint8_t *record = tap->injected.data + tap->injected_start;
+    const size_t length = bytes_get_u32(record);
+    size_t done = 0;
+    for (unsigned i = 0; i < count && done < length; i++) {
+        const size_t piece = MIN(iov[i].iov_len, length - done);
+        memcpy(iov[i].iov_base, record + sizeof(uint32_t) + done, piece);
+        done += piece;
+    }
+    tap->injected_start += sizeof(uint32_t) + length;
+    if (tap->injected_start == tap->injected.length) {
+        byte_writer_free(&tap->injected);
+        byte_writer_init(&tap->injected);
+        tap->injected_start = 0;
+    }
+    return (ssize_t)done;
+}
 
 static int tap_receive_fd(struct net_backend *backend, unsigned queue)
 {
@@ -26,6 +64,8 @@ static ssize_t tap_receive(struct net_backend *backend, unsigned queue, const st
 {
     struct net_tap *tap = (struct net_tap *)backend;
     ssize_t n;
+    if (tap->injected.length && queue == 0)
+        return tap_receive_injected(tap, iov, count);
     do
         n = readv(tap->fds[queue], iov, (int)count);
     while (n < 0 && errno == EINTR);
@@ -84,12 +124,14 @@ static void tap_destroy(struct net_backend *backend)
     struct net_tap *tap = (struct net_tap *)backend;
     for (unsigned i = 0; i < backend->queue_pairs; i++)
         close(tap->fds[i]);
+    byte_writer_free(&tap->injected);
     free(tap);
 }
 
 static const struct net_backend_ops tap_ops = {
     .receive_fd = tap_receive_fd,
     .receive = tap_receive,
+    .inject = tap_inject,
     .send = tap_send,
     .set_receive_offloads = tap_set_receive_offloads,
     .enable_queue = tap_enable_queue,
@@ -221,6 +263,7 @@ int net_tap_create(struct net_backend **backend, const int *fds, unsigned queues
     if (!tap)
         return error_set(err, ENOMEM, "tap '%s': out of memory", interface);
     tap->backend.ops = &tap_ops;
+    byte_writer_init(&tap->injected);
     tap->backend.queue_pairs = queues;
     // The kernel accepts every kind of frame that virtio defines, and segments frames for other
     // ends.

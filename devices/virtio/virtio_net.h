@@ -2,6 +2,7 @@
 // backend. It has as many queue pairs as the backend.
 #pragma once
 
+#include "base/bytes.h"
 #include "devices/net/net_addressing.h"
 #include "devices/net/net_backend.h"
 #include "devices/rate_limiter.h"
@@ -36,6 +37,15 @@ void virtio_net_announce_for_guest(struct device *device);
 bool virtio_net_begin_renewal(struct device *device);
 // Brings the link up again, unless virtio_net_set_link() was called meanwhile.
 void virtio_net_end_renewal(struct device *device);
+
+// These two carry the frames that wait at a tap to the target of a migration. They do nothing for
+// other backends. A frame has its virtio header, and follows its length (u32). On the main thread.
+//
+// Appends the waiting frames for the card itself, until `frames` has `limit` bytes or more. The
+// device is quiesced.
+void virtio_net_take_waiting(struct device *device, struct byte_writer *frames, size_t limit);
+// Passes frames to the guest, before those that wait here. Ignores malformed ones.
+void virtio_net_inject(struct device *device, struct byte_reader *frames);
 
 // Frames that did not reach the guest or the network. Any thread.
 struct virtio_net_drops {

@@ -358,3 +358,63 @@ void net_receiver_stop(struct net_receiver *r)
     r->bytes = 0;
     virtqueue_publish(&queue_of(r)->ring);
 }
+
+// Frames that wait at a migration's source
+
+struct net_handover {
+    struct virtio_net *net;
+    struct byte_writer *taken;
+    size_t limit;
+    struct byte_reader *injected;
+};
+
+// Broadcasts and multicasts reach the target's tap by themselves.
+static void net_receive_take_waiting(void *opaque)
+{
+    enum { READS_LIMIT = 4096 }; // a flood must not hold the thread
+    const struct net_handover *call = opaque;
+    struct net_backend *backend = call->net->backend;
+    uint8_t *frame = call->net->receivers[0].spill;
+    const struct iovec iov = {frame, sizeof(call->net->receivers[0].spill)};
+    for (unsigned pair = 0; pair < call->net->active_pairs; pair++) {
+        for (unsigned n = 0; n < READS_LIMIT && call->taken->length < call->limit; n++) {
+            const ssize_t length = backend->ops->receive(backend, pair, &iov, 1);
+            if (length < NET_HEADER_SIZE + ETH_HLEN)
+                break;
+            if (frame[NET_HEADER_SIZE] & 1)
+                continue;
+            byte_writer_u32(call->taken, (uint32_t)length);
+            byte_writer_bytes(call->taken, frame, (size_t)length);
+        }
+    }
+}
+
+void virtio_net_take_waiting(struct device *device, struct byte_writer *frames, size_t limit)
+{
+    struct net_handover call = {(struct virtio_net *)device, .taken = frames, .limit = limit};
+    if (call.net->backend->ops->inject)
+        virtio_device_call(&call.net->virtio, net_receive_take_waiting, &call);
+}
+
+static void net_receive_inject(void *opaque)
+{
+    const struct net_handover *call = opaque;
+    struct net_receiver *r = &call->net->receivers[0];
+    while (byte_reader_left(call->injected)) {
+        const uint32_t length = byte_reader_u32(call->injected);
+        const uint8_t *frame = byte_reader_view(call->injected, length);
+        if (call->injected->failed || length < NET_HEADER_SIZE + ETH_HLEN ||
+            length > sizeof(r->spill))
+            break;
+        call->net->backend->ops->inject(call->net->backend, frame, length);
+    }
+    if (r->watch) // otherwise the queue is served when the device resumes
+        virtio_queue_ring(queue_of(r));
+}
+
+void virtio_net_inject(struct device *device, struct byte_reader *frames)
+{
+    struct net_handover call = {(struct virtio_net *)device, .injected = frames};
+    if (call.net->backend->ops->inject)
+        virtio_device_call(&call.net->virtio, net_receive_inject, &call);
+}

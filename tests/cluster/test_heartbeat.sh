@@ -62,6 +62,19 @@ check "that host is unmanaged, too" await host_is 3 unmanaged
 ferryd_continue 3
 check "until ferryd continues" await hosts_alive 3
 
+# ---- a machine's main thread waits, as for storage that stalls ----
+# A tracer that is stopped holds this one thread at its next system call.
+machine=$(pgrep -f "ferry-machine $(cat "$work/uuid1") " | head -n 1)
+strace -qq -o /dev/null -p "$machine" &
+tracer=$!
+require "the main thread is traced" await grep -q "^TracerPid:.$tracer" "/proc/$machine/status"
+kill -STOP "$tracer"
+query 1 .state >/dev/null 2>&1 &
+require "and held" await grep -q "^State:.t" "/proc/$machine/status"
+sleep 7
+kill -KILL "$tracer"
+check "the machine has got its deadlines meanwhile" test "$(states)" = "$before"
+
 # ---- the heartbeat fails, or is upgraded ----
 heartbeat=$(heartbeat_pid 1)
 kill -STOP "$heartbeat"

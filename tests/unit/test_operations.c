@@ -21,6 +21,7 @@ struct situation {
     const char *host, *state, *migrate_to;
     enum migration_stage migration;
     const char *migration_id;
+    uint64_t kept_epoch; // the epoch is 2
 };
 
 static void make_view(struct record_view *view, const struct situation *s)
@@ -30,6 +31,8 @@ static void make_view(struct record_view *view, const struct situation *s)
     union record_value owner = {
         .owner = {.stage = s->stage,
                   .incarnation = 1,
+                  .epoch = 2,
+                  .kept_epoch = s->kept_epoch,
                   .migration = {.stage = s->migration, .reason = "refused"}}};
     union record_value state = {.state = {.reason = "why"}};
     snprintf(machine.machine.migrate_to, NAME_LIMIT, "%s", s->migrate_to ? s->migrate_to : "");
@@ -71,6 +74,8 @@ static const struct {
     {"vm.migrate", {RUNS, ON_A, .migrate_to = "b"}, OPERATION_RUNNING, "waits"},
     {"vm.migrate", {RUNS, ON_A, .migration = MIGRATION_INCOMING}, OPERATION_RUNNING, "incoming"},
     {"vm.migrate", {RUNS, ON_B, .migration = MIGRATION_DONE}, OPERATION_DONE, NULL},
+    {"vm.migrate", {RUNS, ON_B, .kept_epoch = 1}, OPERATION_DONE, NULL},
+    {"vm.migrate", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_FAILED, "boots again"},
     {"vm.migrate",
      {RUNS, ON_A, .migration = MIGRATION_ABORTED, .migration_id = "new"},
      OPERATION_FAILED,

@@ -151,8 +151,8 @@ static int read_count(const json_t *params, const char *key, uint64_t *value, st
     return 0;
 }
 
-static int control_read_lease(const json_t *params, struct machine_lease_name *name,
-                              uint64_t *deadline_ns, struct error *err)
+int control_read_lease(const json_t *params, struct machine_lease_name *name, uint64_t *deadline_ns,
+                       struct error *err)
 {
     const char *uuid = json_string_value(json_object_get(params, "uuid"));
     name->boot_id = json_string_value(json_object_get(params, "boot_id"));

@@ -39,6 +39,12 @@ void control_drain(struct control *control, void (*done)(void *opaque), void *op
 // `params` must contain its epoch ("epoch"). Returns 0 or -EPERM.
 int control_check_epoch(const struct machine *machine, const json_t *params, struct error *err);
 
+// Reads the parameters of a call about the lease. `deadline_ns` may be NULL. *name points into
+// `params`. Returns 0 or -EINVAL with a message. Any thread.
+struct machine_lease_name;
+int control_read_lease(const json_t *params, struct machine_lease_name *name, uint64_t *deadline_ns,
+                       struct error *err);
+
 // Whether a client has pressed the power button or killed the machine.
 bool control_was_asked_to_end(const struct control *control);
 // Returns a new object that describes why and how a machine ended, for the event "stopped" and

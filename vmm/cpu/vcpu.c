@@ -309,7 +309,9 @@ static bool make_lease_timer(struct vcpu *v)
     }
     pthread_mutex_lock(&all->lock); // a renewal either comes before this or finds the timer
     v->has_lease_timer = true;
-    arm_lease_timer(v, lease_deadline(all->lease));
+    // That renewal may not have reached the lease yet.
+    arm_lease_timer(v,
+                    all->timers_deadline_ns ? all->timers_deadline_ns : lease_deadline(all->lease));
     pthread_mutex_unlock(&all->lock);
     return true;
 }
@@ -437,6 +439,7 @@ void vcpus_open_gate(struct vcpus *vcpus)
 void vcpus_set_deadline(struct vcpus *vcpus, uint64_t deadline_ns)
 {
     pthread_mutex_lock(&vcpus->lock);
+    vcpus->timers_deadline_ns = deadline_ns;
     for (unsigned i = 0; i < vcpus->count; i++)
         if (vcpus->list[i].has_lease_timer)
             arm_lease_timer(&vcpus->list[i], deadline_ns);

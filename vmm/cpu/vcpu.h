@@ -105,7 +105,8 @@ struct vcpus {
     // Signalled when `closed`, `ending` or `parked` changes, or the lease is reinstated.
     pthread_cond_t changed;
     unsigned parked, unfinished;
-    struct cpu_time *cpu_time; // of the machine; receives steal time
+    uint64_t timers_deadline_ns; // of the last vcpus_set_deadline(), or 0
+    struct cpu_time *cpu_time;   // of the machine; receives steal time
     // Decides when the vCPUs may run. If it is NULL, only the host's scheduler decides. Set once.
     _Atomic(struct slicer *) slicer;
 };

@@ -61,12 +61,22 @@ sed 's/^/# /' "$work/wrong"
 
 # A paused machine says nothing, and is to be found all the same.
 at a ferry pause web >/dev/null
+# Nobody repeats a datagram, so the one that waits at the source's tap must go along.
+hub ip neighbour replace 10.9.0.2 lladdr "$(echo "$mac" | sed 's/../&:/g; s/:$//')" dev br0
+ip netns exec "$net-hub" python3 -c 'import socket
+client = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+client.sendto(b"has waited", ("10.9.0.2", 7))
+print("sent", flush=True)
+print(client.recv(100).decode())' >"$work/waiting" &
+echo $! >>"$work/receivers"
+await grep -q sent "$work/waiting"
 hub bridge fdb del "$(echo "$mac" | sed 's/../&:/g; s/:$//')" dev ma master 2>/dev/null
 receive_at b
 check "a paused machine migrates" at a ferry migrate web "$place"
 check "the switch knows it" await fdb b
 at b ferry resume web >/dev/null
 check "it answers" await echo_answers after
+check "also what had arrived at the source" await grep -q "has waited" "$work/waiting"
 
 # A machine that goes on at once isn't announced where it no longer is.
 receive_at a

@@ -155,6 +155,16 @@ int machine_forwarding_request(struct machine *machine, const struct user_reques
     return -ENODEV;
 }
 
+void machine_forwarding_take_frames(struct machine *machine, unsigned card,
+                                    struct byte_writer *frames, size_t limit)
+{
+}
+
+void machine_forwarding_inject_frames(struct machine *machine, unsigned card,
+                                      struct byte_reader *frames)
+{
+}
+
 void machine_announce(struct machine *machine)
 {
 }

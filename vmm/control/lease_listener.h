@@ -1,0 +1,21 @@
+// Receives the renewals of a managed machine's lease at lease.sock, on a thread of its own. The
+// main thread serves the control socket, but also waits for storage, and a machine must not lose
+// its lease because its disks are slow.
+//
+// The socket takes the lines of the method "lease.renew", from one client at a time. Nothing is
+// answered.
+#pragma once
+
+#include "base/error.h"
+
+#define LEASE_SOCKET "lease.sock"
+
+struct lease_listener;
+struct machine;
+
+// Takes ownership of the listening socket `listen_fd`, also on failure. `machine` is managed, and
+// must outlive the listener. Returns 0, or -errno with a message.
+int lease_listener_start(struct lease_listener **listener, int listen_fd, struct machine *machine,
+                         struct error *err);
+// NULL is allowed.
+void lease_listener_stop(struct lease_listener *listener);
