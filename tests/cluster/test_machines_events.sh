@@ -66,7 +66,7 @@ renewed() { [ "$(grep -c lease.renew "$work/calls")" -ge 10 ]; }
 check "a machine gets its deadlines" await renewed
 kill "$tracer"
 wait "$tracer" 2>/dev/null
-check "without new connections" sh -c "! grep -q control.sock '$work/calls'"
+check "without new connections" sh -c "! grep -q -e control.sock -e lease.sock '$work/calls'"
 check "on a terminal, another host's mentions the cluster" \
     sh -c "script -qec \"'$ferry' ps --runtime-dir '$work/run2'\" /dev/null | grep -q 'run 1 more: .ferry vm ls'"
 
