@@ -77,10 +77,19 @@ static const struct option_spec bench_options[] = {
     CALL_OPTION("parameter-scan", "NAME MIN MAX", bench_refuse_form,
                 "the same for the numbers from MIN to MAX", .letter = 'P'),
     BENCH_OPTION("parameter-step-size", "N", "the step of --parameter-scan (1)", .letter = 'D'),
+    BENCH_OPTION("command-name", "NAME", "the name of a command in the tables; can be repeated",
+                 .letter = 'n'),
+    BENCH_OPTION(
+        "baseline", "NAME[=VALUE]",
+        "compare each row with the one that differs only in having this value of this parameter "
+        "(the first value of the last parameter; one with names before one with numbers)"),
+    BENCH_OPTION(
+        "keep", "PATH",
+        "copy this file or directory of the guest into each run's folder; can be repeated"),
     BENCH_OPTION("metric", "NAME=FILTER",
                  "read a number from the command's output, with a filter of jq or a /regular "
-                 "(expression)/. NAME:lower or NAME:higher says what is better (lower for names of "
-                 "times); can be repeated"),
+                 "(expression)/. NAME:lower or NAME:higher says what is better; without that, it "
+                 "gets no verdict; can be repeated"),
     BENCH_OPTION(
         "series", "NAME=FILTER",
         "read pairs of seconds and a value in the same way, and plot them; can be repeated"),
@@ -107,8 +116,10 @@ static const struct option_spec bench_options[] = {
 
 static const struct option_spec compare_options[] = {
     BENCH_OPTION("fail-if-worse", "PERCENT",
-                 "exit with 1 if a metric is significantly worse, and by more than this"),
-    BENCH_OPTION("metric", "NAME", "compare only this metric; can be repeated (all)"),
+                 "exit with 0 only if the runs rule out that a metric is worse by more than this"),
+    BENCH_OPTION("metric", "NAME",
+                 "compare only this metric, which may be user_time or system_time. NAME:lower or "
+                 "NAME:higher says what is better; can be repeated (all)"),
     BENCH_OPTION("alpha", "PERCENT",
                  "the accepted chance of reporting any difference that doesn't exist (5%)"),
     BENCH_OPTION("export-html", "FILE", "write the comparison with plots to this file"),
@@ -265,9 +276,12 @@ static int bench_main(const struct subcommand *command, int argc, char **argv)
     int status = options_parse(command, argc, argv, &o, &o.common.arguments);
     if (status != OPTIONS_GO)
         return status;
-    if (!compares && (o.common.arguments[1] || !json_object_get(request, "command")))
+    const bool has_scripts = o.common.arguments[1],
+               has_command = json_object_get(request, "command");
+    if (!compares && has_scripts == has_command)
         return options_usage_error(
-            command, "write the command after two dashes: ferry bench IMAGE -- COMMAND");
+            command, "write one command after two dashes, or each of several in quotes: ferry "
+                     "bench IMAGE -- COMMAND, or ferry bench IMAGE 'COMMAND' 'COMMAND'");
     bench_execute(command, &o, &err);
     command_fail(command, &err);
     return BENCH_STATUS_UNABLE;
@@ -280,9 +294,9 @@ static const struct subcommand bench_compare = {
     .details =
         "The test is the Mann-Whitney U test, with Holm's correction for several metrics and "
         "combinations.\n\n"
-        "Exit status: 1: worse than --fail-if-worse allows. 2: wrong usage. 125: the results can't "
-        "be compared, "
-        "or --fail-if-worse can't decide because runs have failed, are missing or are too few.",
+        "Exit status with --fail-if-worse: 0: no metric is worse by more than the limit. 1: one "
+        "is. 125: the runs can't tell, "
+        "which `git bisect run` skips. 2: wrong usage.",
     .examples = "ferry bench compare before/ after/ --fail-if-worse 3%\n",
     .options = compare_options,
     .run = bench_main,
@@ -292,13 +306,13 @@ static const struct option_hint bench_hints[] = {
     {"--cleanup", "each run has a clone of its own, which is removed afterwards"},
     {"--min-runs", "use --runs"},
     {"--max-runs", "use --runs"},
-    {"--shell", "the command runs without a shell: write -- sh -c 'SCRIPT'"},
+    {"--shell", "a command in quotes runs with sh, and one after -- without a shell"},
     {0},
 };
 
 const struct subcommand command_bench = {
     .name = "bench",
-    .arguments = "IMAGE [-- COMMAND...] | compare DIR DIR",
+    .arguments = "IMAGE [-- COMMAND...] | IMAGE 'SCRIPT'... | compare DIR DIR",
     .summary = "measures a command in fresh clones of a machine",
     .details = "Options of `ferry run` work here too, such as --cpus --memory --kernel --initrd "
                "--append --hugepages --in --env and --timeout.\n"
@@ -309,6 +323,7 @@ const struct subcommand command_bench = {
                "Exit status: 1: a run has failed. 2: wrong usage. 125: the benchmark couldn't be "
                "carried out.",
     .examples = "ferry bench debian -L cpus 1,2,4 --out results/ -- openssl speed sha256\n"
+                "ferry bench debian --in data 'gzip -c data' 'xz -c data'\n"
                 "ferry bench debian --in load.sh --at 10s 'migrate host2' -- ./load.sh\n"
                 "ferry bench compare before/ after/ --fail-if-worse 3%\n",
     .options = bench_options,

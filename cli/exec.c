@@ -30,7 +30,7 @@ enum {
 struct exec_options {
     struct common_options common;
     struct command_options command;
-    struct run_files inputs;
+    struct run_files inputs, outputs;
     bool kill;
     uint64_t started_fd; // is closed when the command starts, for `ferry bench --at`; 0: none
 };
@@ -237,7 +237,8 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
     struct guest_access access = {0};
     struct guest_exit end = {0};
     struct command_report report = {0};
-    const struct run_command files = {.options = o->command, .inputs = o->inputs};
+    const struct run_command files = {
+        .options = o->command, .inputs = o->inputs, .outputs = o->outputs};
     struct error err = {0};
     const char *name = arguments[0];
     int r = run_command_check(&files, &err)
@@ -260,12 +261,14 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
     if (o->started_fd)
         close((int)o->started_fd);
     if (!r)
-        r = run_command_copy_inputs(access.client, &files, &err)
+        r = run_command_prepare_files(access.client, &files, &err)
                 ?: command_report_run(&report, access.client, &o->command, arguments + 1, &end,
                                       &err);
-    const int status = r || stop_signals_status()
-                           ? command_session_fail(command, access.client, &err)
-                           : end.status;
+    int status = end.status;
+    if (r || stop_signals_status())
+        status = command_session_fail(command, access.client, &err);
+    else if (!run_command_copy_outputs(command, access.client, &files) && !status)
+        status = STATUS_FERRY_FAILED;
     if (kills && !guest_client_kill_machine(access.client, KILL_MS))
         fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
     guest_access_close(&access);
@@ -279,7 +282,8 @@ static int exec_run_command(const struct subcommand *command, const struct exec_
     json_auto_t *summary = guest_access_query(&o->common, arguments[0]);
     const json_t *program = json_object_get(summary, "guest_program");
     const bool needs_program = *wanted->environment || wanted->directory || wanted->user ||
-                               wanted->terminal || wanted->report || o->inputs.count || o->kill;
+                               wanted->terminal || wanted->report || o->inputs.count ||
+                               o->outputs.count || o->kill;
     if (!needs_program && !json_is_true(program) &&
         (!program || json_is_true(json_object_get(summary, "agent"))))
         return exec_by_agent(command, o, arguments);
@@ -318,6 +322,9 @@ static const struct option_spec options[] = {
     MEMBER_CALL_OPTION(
         "in", "PATH[:GUESTPATH]", run_command_add_file, struct exec_options, inputs,
         "first copy a file or directory into the guest, as `ferry run` does; can be repeated"),
+    MEMBER_CALL_OPTION(
+        "out", "PATH[:GUESTPATH]", run_command_add_file, struct exec_options, outputs,
+        "copy a file or directory out of the guest when the command has exited; can be repeated"),
     OPTION_REPORT(struct exec_options, command.report, .scope = OPTION_HERE),
     FLAG_OPTION("kill", struct exec_options, kill,
                 "kill the machine when the command has ended, also on the target of a migration",

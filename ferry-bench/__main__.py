@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+import gate
 import page
 import plan
 import results
@@ -50,7 +51,9 @@ def publish(request, document, exports):
 
 def bench(request):
     directory = Path(plan.last(request, "out") or time.strftime("bench-%Y-%m-%d-%H%M%S"))
-    planned = plan.make(request, directory)
+    parameters = plan.read_parameters(request)
+    baseline = plan.read_baseline(request, parameters)
+    planned = plan.make(request, parameters, directory)
     compares = len(planned["combinations"]) > 1 and stats.least_p(request["runs"], request["runs"]) <= stats.ALPHA
     check_needs(request, compares, True, directory)
     experiment = Experiment(request, planned, directory)
@@ -60,7 +63,7 @@ def bench(request):
         experiment.end(may_continue=True)
         raise
     experiment.end(may_continue=False)
-    document = experiment.collect()
+    document = experiment.collect(baseline)
     for name, make in (("results.json", json.dumps), ("summary.csv", tables.summary_csv), ("runs.csv", tables.runs_csv),
                        ("report.html", lambda document: page.of_results(document, directory))):
         write_whole(directory / name, make(document))
@@ -85,15 +88,14 @@ def compare(request):
     check_needs(request, True, "export-html" in request)
     before, after = (results.read_results(Path(path)) for path in request["arguments"])
     comparison = results.compare(before, after, request.get("metric", []), alpha)
+    if "fail-if-worse" in request:
+        comparison["gate"] = gate.decide(comparison, tolerance)
     publish(request, comparison, {"html": lambda document: page.of_comparison(document, before, after, request["arguments"])})
-    if "fail-if-worse" not in request:
+    if "gate" not in comparison:
         return 0
-    worse = results.regressions(comparison, tolerance)
-    for row in worse:
-        complain(request, f"{row['metric']} of {row['label']} is worse by more than {tolerance * 100:g}%")
-    if not worse and not comparison["is_conclusive"]:
-        raise Failure("--fail-if-worse can't decide, because runs have failed, are missing or are too few")
-    return int(bool(worse))
+    for reason in comparison["gate"]["reasons"]:
+        complain(request, reason)
+    return gate.STATUSES[comparison["gate"]["answer"]]
 
 
 def complain(request, text):

@@ -63,8 +63,12 @@ class Experiment:
             self.begin()
         elif self.state["plan"] != plan:
             raise UsageError(f"'{directory}' has a benchmark with other arguments or input files: choose another --out, or add --overwrite")
-        elif self.state["finished_runs"] >= request["runs"]:
+        elif self.state["finished_runs"] >= request["runs"] and not self.is_new_report():
             raise UsageError(f"'{directory}' has the finished benchmark: choose another --out, more --runs, or add --overwrite")
+
+    def is_new_report(self):
+        """The same runs can be compared with another baseline."""
+        return "baseline" in self.request and self.state["finished_runs"] == self.request["runs"]
 
     def read_state(self):
         path = self.directory / "state.json"
@@ -143,7 +147,7 @@ class Experiment:
         if commands:
             show_progress(f"To remove the benchmark's templates: {'; '.join(commands)}", stays=True)
 
-    def collect(self):
+    def collect(self, baseline):
         """Returns the contents of results.json."""
         combinations, report = [], {}
         for index, combination in enumerate(self.plan["combinations"]):
@@ -152,6 +156,7 @@ class Experiment:
             report = report or own
             combinations.append({**combination, **self.state["templates"][self.templates[index]], "machine": own.get("machine"),
                                  "runs": [json.loads((folder / "run.json").read_text()) for folder in folders]})
+        title = shlex.join(self.request.get("command", [])) or " vs ".join(self.request["arguments"][1:])
         return results.analyse({**self.plan, "kind": "results", "format": results.FORMAT, "combinations": combinations,
-                                "command": self.request["command"], "command_line": shlex.join(["ferry", *self.request["line"]]),
+                                "baseline": baseline, "title": title, "command_line": shlex.join(["ferry", *self.request["line"]]),
                                 "version": report.get("version", ""), "started": report.get("started", ""), "host": report.get("host", {})})

@@ -7,8 +7,10 @@ import subprocess
 
 from errors import Failure, UsageError
 
-TIME = {"name": "time", "better": "lower", "unit": "s"}
-COST_WORDS = re.compile(r"(^|[_.-])(\w*time|[cs]?lat|latency|delay|duration|elapsed|rtt|seconds|secs?|[mun]?s|p\d+|errors|rss)($|[_.-])", re.I)
+# What the guest measures of each command. `key` is the member of the run's report.
+TIME = {"name": "time", "better": "lower", "unit": "s", "key": "elapsed_s"}
+CPU_TIMES = [{"name": f"{kind}_time", "better": "lower", "unit": "s", "key": f"{kind}_s"} for kind in ("user", "system")]
+NAME = r"(\w[\w.-]*)(?::(lower|higher))?"
 OUTPUT_LIMIT = 256 << 20
 JQ_SECONDS = 120
 JQ_COMPILE_ERROR = 3
@@ -32,8 +34,8 @@ def jq(text, output):
 
 
 def parse(option, text):
-    """Checks the value of the option "metric" or "series"."""
-    found = re.fullmatch(r"(\w[\w.-]*)(?::(lower|higher))?=(.+)", text, re.S)
+    """Checks the value of the option "metric" or "series". Only the user says what is better: a name doesn't show that."""
+    found = re.fullmatch(NAME + "=(.+)", text, re.S)
     if not found:
         raise UsageError(f"--{option}: '{text}' is not NAME=FILTER, such as iops=.jobs[0].read.iops or 'tps=/tps = ([0-9.]+)/'")
     name, better, source = found.groups()
@@ -48,8 +50,7 @@ def parse(option, text):
         raise Failure(f"--{option} needs jq (Debian: apt-get install jq)")
     if not pattern and (trial := jq(source, "")).returncode == JQ_COMPILE_ERROR:
         raise UsageError(f"--{option} {name}: {trial.stderr.splitlines()[0]}")
-    is_cost = COST_WORDS.search(name) and not re.search(r"(per|ops|req|[kmg]i?b)[_.-]s", name, re.I)
-    return {"name": name, "better": better or ("lower" if is_cost else "higher"), "unit": "", "filter": source}
+    return {"name": name, "better": better, "unit": "", "filter": source}
 
 
 def read_output(path):

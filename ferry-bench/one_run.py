@@ -5,6 +5,7 @@ import json
 import os
 import threading
 import time
+from pathlib import PurePath
 
 import metrics
 from errors import Failure
@@ -34,8 +35,11 @@ class Action(threading.Timer):
 
 def execute(machines, name, combination, actions, folder):
     """Returns the exit status. With --kill, the clone also ends on the target of a migration."""
+    if combination["kept"]:
+        (folder / "files").mkdir()
     started, theirs = os.pipe()
     words = ["exec", "--kill", f"--report={folder / 'report.json'}", *combination["environment"], *combination["timeout"],
+             *(f"--out={folder / 'files' / PurePath(path).name}:{path}" for path in combination["kept"]),
              f"--started-fd={theirs}", name, "--", *combination["command"]]
     with open(folder / "stdout", "wb") as stdout, open(folder / "stderr", "wb") as stderr:
         process = machines.start(words, stdout, stderr, [theirs])
@@ -73,8 +77,8 @@ def evaluate(plan, status, actions, folder):
             raise Failure(f"the command has ended before --at '{action.label}' was done: let the command run longer")
         if action.error:
             raise Failure(action.error)
-    return {"values": {metric["name"]: metrics.read_value(metric, folder) if "filter" in metric else report["guest"]["elapsed_s"]
-                       for metric in plan["metrics"]},
+    return {"values": {metric["name"]: metrics.read_value(metric, folder) if "filter" in metric else report["guest"][metric["key"]]
+                       for metric in plan["metrics"] + metrics.CPU_TIMES},
             "series": {series["name"]: thin_out(metrics.read_series(series, folder)) for series in plan["series"]},
             "events": [{"label": action.label, "begin_s": max(0, action.begin - started), "end_s": action.end - started,
                         "output": action.output} for action in actions],

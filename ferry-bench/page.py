@@ -2,19 +2,20 @@
 
 import base64
 import json
-import shlex
 import statistics
 from html import escape
 from pathlib import Path
 
 import tables
 from measuring import plots
+from plan import numbers_of
 from results import good_runs, read_report
 from tables import label_of, number, percent
 
 WIDTH = 960
 FAINT_LINES_LIMIT = 9
 STEPS_LIMIT = 300
+VERDICT_COLOURS = {"better": "2f855a", "worse": "c53030"}
 # Counters of a run's report: key, title, factor.
 COSTS = [("vcpu_ns", "vCPUs, s", 1e-9), ("ferry_ns", "ferry's threads, s", 1e-9), ("steal_ns", "steal time, s", 1e-9),
          ("kvm_exits", "KVM exits", 1), ("page_faults", "page faults", 1), ("disk_bytes", "disk, MB", 1e-6),
@@ -49,33 +50,67 @@ def details(title, body, is_open=False):
 
 
 def card(document, metric):
-    """The largest proven change of a metric, or else its median."""
+    """The largest proven regression of a metric, or else its largest improvement, or else its median."""
     rows = [row for row in tables.rows_of(document, metric) if row["summary"]]
-    proven = [row for row in rows if row["verdict"] in ("better", "worse")]
+    proven = [row for row in rows if row["verdict"] == "worse"] or [row for row in rows if row["verdict"] == "better"]
     headline, kind, note = "no result", "", "All runs have failed."
     if proven:
         row = max(proven, key=lambda row: abs(row["difference"]["change"] or 0))
         headline, kind = percent(row["difference"]["change"], "+"), row["verdict"]
-        note = (f"{row['label']} is {kind} than {'before' if document['kind'] == 'comparison' else rows[0]['label']}: "
+        note = (f"{row['label']} is {kind} than {'before' if document['kind'] == 'comparison' else row['baseline_label']}: "
                 f"{number(row['baseline']['median'])} → {number(row['summary']['median'])} {metric['unit']}")
     elif rows:
         medians = sorted(row["summary"]["median"] for row in rows)
         headline = f"{' to '.join(dict.fromkeys(map(number, (medians[0], medians[-1]))))} {metric['unit']}"
-        note = rows[-1]["verdict"] if "difference" in rows[-1] else f"median of {len(rows[-1]['values'])} runs"
+        note = rows[-1]["verdict"] if "difference" in rows[-1] and metric["better"] else f"median of {len(rows[-1]['values'])} runs"
     return f"<div>{tag('small', metric['name'])}{tag('strong', headline, kind)}{tag('span', note)}</div>"
 
 
-def metric_section(document, metric):
+def distribution_figure(document, metric):
     strips = []
-    for i, row in enumerate(tables.rows_of(document, metric)):
-        if document["kind"] == "comparison":
-            strips += [(f"{row['label']}, before", plots.GREY, row["baseline_values"]), ("after", plots.colour_of(i), row["values"])]
-        else:
-            strips.append((row["label"], plots.colour_of(i), row["values"]))
+    for rows in tables.groups_of(document, metric).values():
+        for i, row in enumerate(rows):
+            if document["kind"] == "comparison":
+                strips += [(f"{row['label']}, before", plots.GREY, row["baseline_values"]), ("after", plots.colour_of(i), row["values"])]
+            else:
+                strips.append((row["label"], plots.colour_of(i), row["values"]))
     strips = [strip for strip in strips if strip[2]]
     caption = "Each dot is a run. The line is the median, and the band is its confidence interval. The axis may not begin at zero."
-    return (tag("h2", metric["name"]) + table(*tables.cells_of(document, metric))
-            + (figure([plots.distribution(tables.title_of(metric), strips)], 75 + 38 * len(strips), caption) if strips else ""))
+    return figure([plots.distribution(tables.title_of(metric), strips)], 75 + 38 * len(strips), caption) if strips else ""
+
+
+def changes_figure(document, metric):
+    bars = [(row["label"], VERDICT_COLOURS.get(row["verdict"], plots.GREY),
+             *(row["difference"][key] * 100 for key in ("change", "change_low", "change_high")))
+            for rows in tables.groups_of(document, metric).values() for row in rows
+            if row.get("difference", {}).get("change_low") is not None]
+    if not bars:
+        return ""
+    baseline = "before" if document["kind"] == "comparison" else "{name}={value}".format_map(document["baseline"])
+    caption = f"Each change, with its {1 - document['alpha']:.0%} confidence interval. Red is worse, and green is better."
+    return figure([plots.intervals(f"change of {metric['name']} from {baseline}, in %", bars)], 85 + 30 * len(bars), caption)
+
+
+def curves_figure(document, metric):
+    """A panel for each parameter whose values are numbers. The other parameters make its lines."""
+    rows = [row for row in tables.rows_of(document, metric) if row["summary"]]
+    panels = []
+    for name in rows[0]["parameters"] if rows and document["kind"] == "results" else ():
+        numbers = numbers_of([row["parameters"][name] for row in rows])
+        if not numbers or len(set(numbers)) < 2:
+            continue
+        lines = {}
+        for value, row in zip(numbers, rows):
+            lines.setdefault(tables.label_without(row, name), []).append((value, row["summary"]))
+        if len(lines) <= len(plots.COLOURS):
+            panels.append(plots.curves(tables.title_of(metric), name,
+                                       [(label, plots.colour_of(i), points) for i, (label, points) in enumerate(lines.items())]))
+    return figure(panels, 300, "The medians, with their confidence intervals.") if panels else ""
+
+
+def metric_section(document, metric):
+    return (tag("h2", metric["name"]) + table(*tables.cells_of(document, metric)) + changes_figure(document, metric)
+            + curves_figure(document, metric) + distribution_figure(document, metric))
 
 
 def without_arrivals(samples):
@@ -140,10 +175,11 @@ def conditions(results):
 
 def whole_page(document, title, subtitle, sections):
     method = ("Each run starts in a new clone of a booted machine, and the combinations of a benchmark take turns. Intervals are "
-              "distribution-free. Noise is the interquartile range as a share of the median. p is from the two-sided Mann-Whitney U test "
+              "distribution-free. A change is the median of the changes between all pairs of runs. "
+              "Noise is the interquartile range as a share of the median. p is from the two-sided Mann-Whitney U test "
               f"with Holm's correction, at a level of {document['alpha'] * 100:g}% for all comparisons on this page together. "
               "“No difference found” doesn't prove that there is none.")
-    warnings = "".join(tag("li", warning) for warning in document["warnings"])
+    warnings = "".join(tag("li", warning) for warning in [*document.get("gate", {}).get("reasons", []), *document["warnings"]])
     return "\n".join([
         '<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content="width=device-width,initial-scale=1">',
         "<meta http-equiv=Content-Security-Policy content=\"default-src 'none'; img-src data:; style-src 'unsafe-inline'\">",
@@ -170,9 +206,9 @@ def of_results(results, directory):
     subtitle = [", ".join(dict.fromkeys(each["image"] for each in combinations)),
                 f"{len(combinations)} × " * (len(combinations) > 1) + f"{len(combinations[0]['runs'])} runs",
                 results["host"].get("processor"), results["started"][:10]]
-    return whole_page(results, shlex.join(results["command"]), " · ".join(filter(None, subtitle)), sections)
+    return whole_page(results, results["title"], " · ".join(filter(None, subtitle)), sections)
 
 
 def of_comparison(comparison, before, after, names):
-    return whole_page(comparison, shlex.join(after["command"]), " → ".join(names),
+    return whole_page(comparison, after.get("title", ""), " → ".join(names),
                       [tag("h2", "Conditions before"), conditions(before), tag("h2", "Conditions after"), conditions(after)])

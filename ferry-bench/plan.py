@@ -7,7 +7,7 @@ import json
 import math
 import re
 import shlex
-from pathlib import Path
+from pathlib import Path, PurePath
 
 import metrics
 from errors import UsageError
@@ -38,16 +38,49 @@ def check_unique(what, names):
             raise UsageError(f"{what} '{name}' exists twice")
 
 
+def read_scripts(request):
+    """{name: script} of the commands that follow the image as in hyperfine: each is one argument, for a shell."""
+    scripts, names = request["arguments"][1:], request.get("command-name", [])
+    if len(names) > len(scripts):
+        raise UsageError("each --command-name needs a command of its own: ferry bench IMAGE -n NAME 'COMMAND' -n NAME 'COMMAND'")
+    names = names + scripts[len(names):]
+    check_unique("the command", names)
+    return dict(zip(names, scripts))
+
+
+def read_baseline(request, parameters):
+    """{"name": …, "value": …}: rows are compared with the row that differs only in having this value. None without parameters.
+    The default is the first value of the last parameter. Numbers are plotted as curves, so parameters with names come first."""
+    varied = [name for name, values in parameters.items() if len(values) > 1]
+    if "baseline" not in request:
+        named = [name for name in varied if numbers_of(parameters[name]) is None]
+        return next(({"name": name, "value": parameters[name][0]} for name in reversed(named or varied)), None)
+    name, has_value, value = last(request, "baseline").partition("=")
+    if name not in varied:
+        raise UsageError(f"--baseline: '{name}' is no parameter with several values. Those are: {', '.join(varied) or 'none'}")
+    if has_value and value not in parameters[name]:
+        raise UsageError(f"--baseline: {name} has no value '{value}'. Its values are: {', '.join(parameters[name])}")
+    return {"name": name, "value": value if has_value else parameters[name][0]}
+
+
+def numbers_of(texts):
+    """The values of a parameter as numbers, or None if one of them is no number."""
+    if all(re.fullmatch(r"-?[0-9]{1,18}(\.[0-9]+)?", text) for text in texts):
+        return [float(text) for text in texts]
+    return None
+
+
 def read_parameters(request):
-    """{name: values}"""
+    """{name: values}. Several commands are the parameter "command"."""
     if "parameter-step-size" in request and "parameter-scan" not in request:
         raise UsageError("--parameter-step-size needs --parameter-scan")
     lists = [(name, [value.replace("\\,", ",") for value in re.split(r"(?<!\\),", values)])
              for name, values in request.get("parameter-list", [])]
     lists += [(name, scan(name, low, high, last(request, "parameter-step-size", "1")))
               for name, low, high in request.get("parameter-scan", [])]
-    check_unique("the parameter", [name for name, _ in lists])
-    if math.prod(len(values) for _, values in lists) > COMBINATIONS_LIMIT:
+    scripts = read_scripts(request)
+    check_unique("the parameter", [name for name, _ in lists] + ["command"] * (len(scripts) > 1))
+    if math.prod(len(values) for _, values in lists) * max(1, len(scripts)) > COMBINATIONS_LIMIT:
         raise UsageError(f"the parameters have more than {COMBINATIONS_LIMIT} combinations")
     for name, values in lists:
         check_unique(f"in the parameter {name}, the value", values)
@@ -56,11 +89,11 @@ def read_parameters(request):
         if name not in request["run-options"] and not mentions(request, name):
             raise UsageError(f"the parameter '{name}' has no effect: name an option of `ferry run` that applies to clones, "
                              f"or write {{{name}}} in the command")
-    return dict(lists)
+    return dict(lists + [("command", list(scripts))] * (len(scripts) > 1))
 
 
 def mentions(request, parameter):
-    keys = ("arguments", "options", "command", "setup", "prepare", "at")
+    keys = ("arguments", "options", "command", "setup", "prepare", "at", "keep")
     return f"{{{parameter}}}" in json.dumps([request.get(key) for key in keys], ensure_ascii=False)
 
 
@@ -93,7 +126,15 @@ def combine(request, values):
     # As in -L kernel old,new --kernel '{kernel}/vmlinuz', the user may place an option's own parameter.
     placed = {name for name, value in request.get("options", []) if f"{{{name}}}" in value}
     options += [(name, value) for name, value in values.items() if name in request["run-options"] and name not in placed]
-    program = fill(request["command"][0])
+    scripts = read_scripts(request)
+    script = scripts[values["command"]] if len(scripts) > 1 else next(iter(scripts.values()), None)
+    command = [fill(word) for word in request.get("command", ["sh", "-c", script])]
+    program = command[0] if script is None else command[2].partition(" ")[0]
+    kept = [fill(path) for path in request.get("keep", [])]
+    for path in kept:
+        if ":" in path or PurePath(path).name in ("", ".."):
+            raise UsageError(f"--keep: '{path}' must name a file or directory of the guest, and have no colon")
+    check_unique("--keep: the name", [PurePath(path).name for path in kept])
     if program.startswith("./") and ":" not in program and "workdir" not in dict(options) and Path(program).is_file():
         options.insert(0, ("in", program))  # as `ferry run` does
     # A kernel without the pvpanic driver would hang after a panic. A reset fails the run.
@@ -109,7 +150,7 @@ def combine(request, values):
             "inputs": [value for name, value in options if name == "in" and value],
             "files": [value.rsplit(":", 1)[0] if name == "in" else value for name, value in options
                       if name in (*FILE_OPTIONS, "in") and value],
-            **{key: [fill(text) for text in request.get(key, [])] for key in ("setup", "prepare", "command")},
+            **{key: [fill(text) for text in request.get(key, [])] for key in ("setup", "prepare")}, "command": command, "kept": kept,
             "actions": [read_action(seconds, fill(text)) for seconds, text in request.get("at", []) if fill(text).strip()]}
 
 
@@ -129,13 +170,12 @@ def digest(path, results):
     return total.hexdigest()
 
 
-def make(request, directory):
+def make(request, parameters, directory):
     """An interrupted benchmark continues only with an equal plan."""
-    parameters = read_parameters(request)
     combinations = [combine(request, dict(zip(parameters, values))) for values in itertools.product(*parameters.values())]
     measured = [*(metrics.parse("metric", text) for text in request.get("metric", [])), metrics.TIME]
     series = [metrics.parse("series", text) for text in request.get("series", [])]
-    check_unique("the metric", [metric["name"] for metric in measured])
+    check_unique("the metric", [metric["name"] for metric in measured + metrics.CPU_TIMES])
     check_unique("the series", [each["name"] for each in series])
     files = sorted({file for combination in combinations for file in combination["files"]})
     return {"combinations": combinations, "metrics": measured, "series": series, "warmup": request["warmup"],

@@ -2,10 +2,13 @@
 
 import dataclasses
 import json
+import re
+import shlex
+import statistics
 
 from errors import Failure, UsageError
 from measuring import stats
-from metrics import is_number
+from metrics import CPU_TIMES, NAME, TIME, is_number
 from tables import label_of, percent
 
 FORMAT = 1
@@ -51,7 +54,10 @@ def make_row(metric, combination, baseline):
     """`baseline` is the combination to compare with, or None."""
     row = {"metric": metric["name"], "better": metric["better"], "label": label_of(combination),
            "parameters": combination["parameters"], "values": values_of(combination, metric),
+           "baseline_label": label_of(baseline) if baseline else None,
            "baseline_values": values_of(baseline, metric) if baseline else []}
+    if metric["name"] == TIME["name"] and row["values"] and all(CPU_TIMES[0]["name"] in run["values"] for run in good_runs(combination)):
+        row.update({each["name"]: statistics.median(values_of(combination, each)) for each in CPU_TIMES})
     return {**row, "failed": len(combination["runs"]) - len(row["values"]),
             "summary": stats.summary(row["values"]) if row["values"] else None,
             "baseline": stats.summary(row["baseline_values"]) if row["baseline_values"] else None,
@@ -64,13 +70,17 @@ def judge(rows, alpha):
     warnings = []
     for row, difference in zip(rows, stats.compare([(row["baseline_values"], row["values"]) for row in rows], alpha)):
         row["difference"] = dataclasses.asdict(difference)
-        if difference.is_significant:
+        if not row["better"]:
+            row["verdict"] = ""
+        elif difference.is_significant:
             row["verdict"] = "better" if difference.is_higher == (row["better"] == "higher") else "worse"
         else:
             row["verdict"] = "no difference found" if difference.has_enough_runs else "too few runs"
         if difference.is_within_noise:
             warnings.append(f"{row['metric']} of {row['label']}: the noise ({percent(difference.noise)}) is larger than "
                             f"the difference ({percent(difference.change, '+')})")
+    for name in dict.fromkeys(row["metric"] for row in rows if not row["better"]):
+        warnings.append(f"{name} has no verdict, because its direction is unknown: write {name}:higher or {name}:lower in --metric")
     if any(row["verdict"] == "too few runs" for row in rows):
         warnings.append("no difference found, but so few runs can't prove any: use more --runs")
     return warnings
@@ -88,10 +98,16 @@ def warnings_about(results, prefix=""):
         yield f"{prefix}the vCPUs have waited for a host CPU for up to {percent(max(stolen))} of their time: see `ferry doctor`"
 
 
+def baseline_of(results, combination):
+    """The combination that differs from this one only in having the baseline's value. None for a baseline."""
+    if not results["baseline"]:
+        return None
+    wanted = {**combination["parameters"], results["baseline"]["name"]: results["baseline"]["value"]}
+    return next((each for each in results["combinations"] if each["parameters"] == wanted and each is not combination), None)
+
+
 def analyse(results):
-    """Compares each combination with the first one."""
-    first = results["combinations"][0]
-    rows = [make_row(metric, combination, None if combination is first else first)
+    rows = [make_row(metric, combination, baseline_of(results, combination))
             for metric in results["metrics"] for combination in results["combinations"]]
     return {**results, "alpha": stats.ALPHA, "rows": rows, "warnings": [*warnings_about(results), *judge(rows, stats.ALPHA)]}
 
@@ -102,12 +118,61 @@ def pair_up(before, after, key):
     return pairs, [each for each in before + after if all(each[key] != old[key] for old, _ in pairs)]
 
 
-def compare(before, after, names, alpha):
-    """`names` are the metrics to compare; none: all."""
-    wanted = [[metric for metric in side["metrics"] if not names or metric["name"] in names] for side in (before, after)]
-    for name in set(names) - {metric["name"] for side in wanted for metric in side}:
+def choose_metrics(before, after, choices):
+    """Returns the pairs of metrics to compare, and the metrics that only one side has. `choices` are NAME[:lower|:higher]."""
+    stated = {}
+    for choice in choices:
+        if not (found := re.fullmatch(NAME, choice)):
+            raise UsageError(f"--metric: '{choice}' is not NAME, NAME:lower or NAME:higher")
+        stated[found[1]] = found[2]
+    sides = [[metric for metric in side["metrics"] + CPU_TIMES if metric["name"] in stated] if stated else side["metrics"]
+             for side in (before, after)]
+    for name in stated.keys() - {metric["name"] for side in sides for metric in side}:
         raise UsageError(f"--metric: the results have no metric '{name}'")
-    metrics, single_metrics = pair_up(*wanted, "name")
+    pairs, singles = pair_up(*sides, "name")
+    chosen = []
+    for old, new in pairs:
+        directions = {old["better"], new["better"]} - {None}
+        if len(directions) > 1 and not stated.get(new["name"]):
+            raise UsageError(f"the benchmarks disagree on what is better for {new['name']}: add --metric {new['name']}:higher or :lower")
+        chosen.append((old, {**new, "better": stated.get(new["name"]) or next(iter(directions), None)}))
+    return chosen, singles
+
+
+def conditions_of(results, combination):
+    """{what: value} of all that a benchmark knows about how a combination has run."""
+    options = {}
+    for word in (word for key in ("machine_options", "environment", "timeout") for word in combination.get(key, [])):
+        name, _, value = word.partition("=")
+        options.setdefault(name, []).append(value or "on")
+    return {"ferry's version": results.get("version"), "the warmup": results.get("warmup"),
+            "--ignore-failure": results.get("ignore_failure"),
+            **{f"the host's {key.replace('_', ' ')}": value for key, value in results["host"].items()},
+            **{f"the {key.replace('_', ' ')}": combination.get(key)
+               for key in ("parameters", "image", "command", "setup", "prepare", "inputs", "guest_kernel")},
+            **options, "--at": [f"{action['at_s']:g}s {action['label']}" for action in combination.get("actions", [])],
+            "--keep": combination.get("kept"),
+            **{f"the SHA-256 of {name}": digest[:12] for name, digest in {**results["digests"], **combination["digests"]}.items()
+               if name in combination["digests"] or name in combination.get("files", [])}}
+
+
+def describe_condition(value):
+    if isinstance(value, dict):
+        value = [f"{key}={each}" for key, each in value.items()]
+    return (shlex.join(map(str, value)) if isinstance(value, list) else str(value)) if value else "none"
+
+
+def differences_between(before, after, pairs, metrics):
+    """A sentence for each condition in which the two benchmarks differ."""
+    sides = [(conditions_of(before, old), conditions_of(after, new)) for old, new in pairs]
+    sides += [[{f"the filter of {metric['name']}": metric.get("filter")} for metric in pair] for pair in metrics]
+    return list(dict.fromkeys(f"the benchmarks differ in {what}: {describe_condition(old.get(what))} → {describe_condition(new.get(what))}"
+                              for old, new in sides for what in {**old, **new} if (old.get(what) or None) != (new.get(what) or None)))
+
+
+def compare(before, after, choices, alpha):
+    """`choices` are the values of --metric; none: all metrics."""
+    metrics, single_metrics = choose_metrics(before, after, choices)
     pairs, singles = pair_up(before["combinations"], after["combinations"], "parameters")
     if len(singles) == 2 and not pairs:
         pairs, singles = [singles], []
@@ -115,16 +180,8 @@ def compare(before, after, names, alpha):
         raise Failure(f"the two benchmarks have no {'metric' if pairs else 'combination of parameters'} in common")
     rows = [make_row(metric, new, old) for _, metric in metrics for old, new in pairs]
     missing = [*(metric["name"] for metric in single_metrics), *map(label_of, singles)]
-    warnings = [*(f"only one of the benchmarks has {name}" for name in missing),
-                *(f"the hosts differ in their {key}" for key in ("name", "processor", "kernel")
-                  if before["host"].get(key) != after["host"].get(key)),
-                *["the commands differ"] * (before["command"] != after["command"]),
+    warnings = [*(f"only one of the benchmarks has {name}" for name in missing), *differences_between(before, after, pairs, metrics),
                 *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
-    is_conclusive = not missing and all(row["verdict"] in ("better", "worse", "no difference found") and not row["failed"] for row in rows)
+    is_complete = not missing and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
     return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": [metric for _, metric in metrics], "rows": rows,
-            "warnings": warnings, "is_conclusive": is_conclusive}
-
-
-def regressions(comparison, tolerance):
-    return [row for row in comparison["rows"] if row["verdict"] == "worse"
-            and (row["difference"]["change"] is None or abs(row["difference"]["change"]) > tolerance)]
+            "warnings": warnings, "is_complete": is_complete}

@@ -3,6 +3,9 @@
 import csv
 import io
 
+COLUMNS = ("group", "label", "before", "95% interval ", "after", "median", "95% interval", "noise", "runs",
+           "change", "its interval", "p", "verdict", "user", "system")
+
 
 def number(value):
     """Four significant digits, which show differences of a tenth of a percent."""
@@ -23,7 +26,7 @@ def percent(fraction, sign=""):
 
 
 def title_of(metric):
-    return f"{metric['name']}{' in ' * bool(metric['unit'])}{metric['unit']}, {metric['better']} is better"
+    return f"{metric['name']}{' in ' * bool(metric['unit'])}{metric['unit']}" + f", {metric['better']} is better" * bool(metric["better"])
 
 
 def interval(summary):
@@ -35,23 +38,65 @@ def rows_of(document, metric):
     return [row for row in document["rows"] if row["metric"] == metric["name"]]
 
 
+def label_without(row, parameter):
+    return label_of({"parameters": {name: value for name, value in row["parameters"].items() if name != parameter}, "image": ""})
+
+
+def groups_of(document, metric):
+    """{label: rows}. The rows of a group differ only in the baseline's parameter, and the baseline comes first."""
+    groups = {}
+    for row in rows_of(document, metric):
+        label = label_without(row, document["baseline"]["name"]) if document.get("baseline") else ""
+        groups.setdefault(label, []).append(row)
+    return {label: sorted(rows, key=lambda row: row["baseline_label"] is not None) for label, rows in groups.items()}
+
+
+def cells_of_row(document, row):
+    """{heading: text}. A heading that is used twice has a space at its end."""
+    summary, difference = row["summary"], row.get("difference")
+
+    def estimate(heading, interval_heading, summary):
+        return {heading: number(summary["median"]) if summary else "", interval_heading: interval(summary) if summary else ""}
+
+    if document["kind"] == "comparison":
+        cells = {**estimate("before", "95% interval ", row["baseline"]), **estimate("after", "95% interval", summary)}
+    else:
+        cells = estimate("median", "95% interval", summary)
+    cells.update({kind: number(row[f"{kind}_time"]) for kind in ("user", "system") if f"{kind}_time" in row})
+    cells.update(noise=percent(summary["noise"]) if len(row["values"]) > 1 else "",
+                 runs=str(len(row["values"])) + f", {row['failed']} failed" * bool(row["failed"]))
+    if difference:
+        cells["change"] = percent(difference["change"], "+")
+    if difference and difference["change_low"] is not None:
+        cells["its interval"] = f"{percent(difference['change_low'], '+')} to {percent(difference['change_high'], '+')}"
+    if difference and difference["has_enough_runs"]:
+        cells["p"] = f"{difference['p']:.2g}"
+    if document["kind"] == "comparison" or document["baseline"]:
+        cells["verdict"] = row["verdict"]
+    return cells
+
+
 def cells_of(document, metric):
-    """The table of one metric, beginning with its heading."""
-    rows, is_comparison = rows_of(document, metric), document["kind"] == "comparison"
+    """The table of one metric, beginning with its heading. Columns without contents are left out."""
+    lines = []
+    for group, rows in groups_of(document, metric).items():
+        for row in rows:
+            name = document["baseline"]["name"] if group else None
+            label = f"{name}={row['parameters'][name]}" if group else row["label"]
+            lines.append({"group": printable(group) if row is rows[0] else "", "label": printable(label), **cells_of_row(document, row)})
+    shown = [column for column in COLUMNS if any(line.get(column) for line in lines)]
+    return [["" if column in ("group", "label") else column.strip() for column in shown],
+            *([line.get(column, "") for column in shown] for line in lines)]
 
-    def estimate(summary):
-        return [number(summary["median"]), interval(summary)] if summary else ["", ""]
 
-    table = [["", *(["before", "95% interval", "after"] if is_comparison else ["median"]), "95% interval", "noise", "runs",
-              "change", "p", "verdict"]]
-    for row in rows:
-        summary, difference = row["summary"], row.get("difference")
-        table.append([printable(row["label"]), *estimate(row["baseline"]) * is_comparison, *estimate(summary),
-                      percent(summary["noise"]) if len(row["values"]) > 1 else "",
-                      str(len(row["values"])) + f", {row['failed']} failed" * bool(row["failed"]),
-                      percent(difference["change"], "+") if difference else "",
-                      f"{difference['p']:.2g}" if difference and difference["has_enough_runs"] else "", row["verdict"]])
-    return table if is_comparison or len(rows) > 1 else [cells[:-3] for cells in table]
+def baseline_note(document):
+    """In a matrix, says which rows are compared."""
+    baseline = document.get("baseline")
+    others = [name for name in document["combinations"][0]["parameters"] if name != baseline["name"]] if baseline else []
+    if not others:
+        return []
+    return [f"Each row is compared with {baseline['name']}={baseline['value']} in its own group. "
+            f"For other comparisons, repeat the command with --baseline {others[0]}, and the same --out."]
 
 
 def text(document):
@@ -60,7 +105,7 @@ def text(document):
         table = cells_of(document, metric)
         formats = [f"{'<' if column[0] in ('', 'verdict') else '>'}{max(map(len, column))}" for column in zip(*table)]
         lines += [title_of(metric), *("  " + "  ".join(map(format, cells, formats)).rstrip() for cells in table), ""]
-    return "\n".join(map(printable, [*lines, *(f"warning: {warning}" for warning in document["warnings"])])).rstrip()
+    return "\n".join(map(printable, [*lines, *baseline_note(document), *(f"warning: {warning}" for warning in document["warnings"])])).rstrip()
 
 
 def markdown(document):
@@ -84,7 +129,8 @@ def csv_of(records):
 
 def summary_csv(results):
     return csv_of((row["parameters"], {"metric": row["metric"], **(row["summary"] or {}), "failed": row["failed"],
-                                       **{key: row.get("difference", {}).get(key) for key in ("change", "p")}, "verdict": row["verdict"]})
+                                       **{key: row.get("difference", {}).get(key) for key in ("change", "change_low", "change_high", "p")},
+                                       "baseline": row["baseline_label"], "verdict": row["verdict"]})
                   for row in results["rows"])
 
 

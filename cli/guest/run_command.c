@@ -154,12 +154,19 @@ static int run_copy_in(struct guest_client *client, const struct run_command *co
     return r || guest_copy_in(client, &copy, err) ? error_prefix(err, "--in %s", text) : 0;
 }
 
-int run_command_copy_inputs(struct guest_client *client, const struct run_command *command,
-                            struct error *err)
+int run_command_prepare_files(struct guest_client *client, const struct run_command *command,
+                              struct error *err)
 {
     int r = 0;
     for (unsigned i = 0; i < command->inputs.count && !r; i++)
         r = run_copy_in(client, command, command->inputs.texts[i], err);
+    for (unsigned i = 0; i < command->outputs.count && !r; i++) {
+        struct run_file file;
+        run_file_parse(&file, command, command->outputs.texts[i]);
+        if (file.is_directory || strchr(file.guest, '/'))
+            r = guest_make_directory(client, command->options.user,
+                                     file.is_directory ? file.guest : dirname(file.guest), err);
+    }
     return r;
 }
 
@@ -173,20 +180,11 @@ static int run_prepare_files(struct guest_client *client, const struct run_comma
     if (!directory && strncmp(program, "./", 2) == 0 && !strchr(program, ':') &&
         stat(program, &st) == 0 && S_ISREG(st.st_mode))
         r = run_copy_in(client, command, program, err);
-    if (!r)
-        r = run_command_copy_inputs(client, command, err);
-    for (unsigned i = 0; i < command->outputs.count && !r; i++) {
-        struct run_file file;
-        run_file_parse(&file, command, command->outputs.texts[i]);
-        if (file.is_directory || strchr(file.guest, '/'))
-            r = guest_make_directory(client, command->options.user,
-                                     file.is_directory ? file.guest : dirname(file.guest), err);
-    }
-    return r;
+    return r ? r : run_command_prepare_files(client, command, err);
 }
 
-// Copies as much as possible, and prints the errors. Returns whether there were none.
-static bool run_copy_outputs(struct guest_client *client, const struct run_command *command)
+bool run_command_copy_outputs(const struct subcommand *caller, struct guest_client *client,
+                              const struct run_command *command)
 {
     bool is_complete = true;
     for (unsigned i = 0; i < command->outputs.count; i++) {
@@ -198,7 +196,7 @@ static bool run_copy_outputs(struct guest_client *client, const struct run_comma
         if (guest_copy_out(client, &copy, &err) == 0)
             continue;
         error_prefix(&err, "--out %s", command->outputs.texts[i]);
-        command_fail(&command_run, &err);
+        command_fail(caller, &err);
         is_complete = false;
     }
     return is_complete;
@@ -271,8 +269,8 @@ static int run_save_results(struct guest_client *client, const struct run_comman
         return status;
     stop_signals_delay_timeout(AFTER_TIMEOUT_S);
     run_continue_after_stop(client);
-    bool is_saved =
-        !has_run || stop_signals_status() > STATUS_SIGNAL || run_copy_outputs(client, command);
+    bool is_saved = !has_run || stop_signals_status() > STATUS_SIGNAL ||
+                    run_command_copy_outputs(&command_run, client, command);
     run_continue_after_stop(client);
     if (run_keeps_data(config))
         is_saved &= run_flush_disks(client);

@@ -41,9 +41,14 @@ int run_command_check(const struct run_command *command, struct error *err);
 // A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
 // reboot instead, which ends the command. Returns 0 or -errno with a message.
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
-// Copies the files of --in into the guest. Returns 0 or -errno with a message.
-int run_command_copy_inputs(struct guest_client *client, const struct run_command *command,
-                            struct error *err);
+// Copies the files of --out from the guest, as many as possible, and prints the errors as those of
+// `caller`. Returns whether there were none.
+bool run_command_copy_outputs(const struct subcommand *caller, struct guest_client *client,
+                              const struct run_command *command);
+// Copies the files of --in into the guest, and creates the directories of --out there. Returns 0 or
+// -errno with a message.
+int run_command_prepare_files(struct guest_client *client, const struct run_command *command,
+                              struct error *err);
 // Runs the command in a machine that has just started, and ends the machine, wherever it is by
 // then. Call stop_signals_begin() before the start. Prints errors, and returns the exit status.
 int run_command_finish(const struct run_command *command, struct boot_cache *cache,

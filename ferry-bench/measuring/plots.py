@@ -41,14 +41,45 @@ def bars(title, unit, values):
             "plot $bars using 1:2:(0.5):3 with boxes fill solid linecolor rgb variable, '' using 1:2:4 with labels offset 0,0.7"]
 
 
+def strips(axis, labels, least, most):
+    """The frame of a panel that has a horizontal strip for each label."""
+    labels = [label if len(label) <= 48 else f"{label[:23]}…{label[-24:]}" for label in labels]
+    return [f"set xlabel {quoted(axis)}; set grid x linestyle 9; set border 1", tics("y", labels),
+            f"set lmargin {max(map(len, labels)) * 0.9 + 3}; set rmargin 4",
+            f"set yrange [{len(labels) - 0.4}:-0.6]; set xrange [{least}:{most}]"]
+
+
+def intervals(axis, rows):
+    """For each (label, colour, estimate, low, high): a dot on a bar. A line marks zero."""
+    least, most = min(0, *(row[3] for row in rows)), max(0, *(row[4] for row in rows))
+    margin = (most - least or 1) * 0.06
+    return [*strips(axis, [row[0] for row in rows], least - margin, most + margin),
+            "set arrow from 0,graph 0 to 0,graph 1 nohead linecolor '#4a5568'",
+            *data("bars", [(estimate, y, low, high, int(colour, 16)) for y, (_, colour, estimate, low, high) in enumerate(rows)]),
+            "plot $bars using 1:2:3:4:5 with xerrorbars pointtype 7 pointsize 0.7 linewidth 2 linecolor rgb variable"]
+
+
+def curves(title, axis, lines):
+    """`lines` are (label, colour, [(x, summary)]): the medians over a number, with their intervals."""
+    places = sorted({x for _, _, points in lines for x, _ in points})
+    margin = (places[-1] - places[0]) * 0.04
+    script = [f"set label {quoted(title)} at graph 0,1 offset 0,1; set xlabel {quoted(axis)}; set grid y linestyle 9",
+              "set lmargin 9; set rmargin 30; set tmargin 2.2; set key outside right top samplen 1.5 reverse Left",
+              f"set xrange [{places[0] - margin}:{places[-1] + margin}]; set yrange [*<0:0<*]"]
+    if len(places) <= 12:
+        script.append(f"set xtics ({', '.join(map(str, places))})")
+    plots = []
+    for i, (label, colour, points) in enumerate(lines):
+        script += data(f"line{i}", [(x, s["median"], s["ci_low"], s["ci_high"]) for x, s in sorted(points, key=lambda point: point[0])])
+        plots.append(f"$line{i} with yerrorlines title {quoted(label[:28])} pointtype 7 pointsize 0.6 linewidth 2 linecolor '#{colour}'")
+    return [*script, "plot " + ", ".join(plots)]
+
+
 def distribution(axis, rows):
     """For each (label, colour, values): the values as dots, their median as a line, and its interval as a band."""
     everything = [value for _, _, values in rows for value in values]
     margin = (max(everything) - min(everything) or abs(everything[0]) or 1) * 0.06
-    labels = [label if len(label) <= 48 else f"{label[:23]}…{label[-24:]}" for label, _, _ in rows]
-    script = [f"set xlabel {quoted(axis)}; set grid x linestyle 9; set border 1", tics("y", labels),
-              f"set lmargin {max(map(len, labels)) * 0.9 + 3}; set rmargin 4",
-              f"set yrange [{len(rows) - 0.4}:-0.6]; set xrange [{min(everything) - margin}:{max(everything) + margin}]"]
+    script = strips(axis, [label for label, _, _ in rows], min(everything) - margin, max(everything) + margin)
     dots = []
     for y, (_, colour, values) in enumerate(rows):
         s = summary(values)

@@ -1,10 +1,13 @@
 """Statistics that assume no distribution, because run times are skewed and have outliers (docs/internals/measuring.md)."""
 
+import functools
+import itertools
 import math
 import statistics
 from dataclasses import dataclass
 
 ALPHA = 0.05
+EXACT_PAIRS_LIMIT = 2500  # beyond that, the normal distribution is close enough
 
 
 def number(value):
@@ -37,7 +40,9 @@ def summary(values):
 
 @dataclass
 class Difference:
-    change: float  # of the median, as a fraction; None if the median was 0 before
+    change: float  # as a fraction; None if the median was 0 before
+    change_low: float  # its confidence interval, not corrected for the number of comparisons; None with too few runs
+    change_high: float
     is_higher: bool
     p: float  # corrected for the number of comparisons
     is_significant: bool
@@ -68,6 +73,46 @@ def least_p(count_before, count_after):
     return 2 / math.comb(count_before + count_after, count_before)
 
 
+def pairwise_changes(before, after):
+    """The change from each value before to each value after, as sorted fractions. Their median is the Hodges-Lehmann estimate.
+    Positive values change by a factor. Others change by a difference, which needs a median other than 0 to become a fraction."""
+    if min(*before, *after) > 0:
+        return sorted(new / old - 1 for old in before for new in after)
+    base = statistics.median(before)
+    changes = [relative(new - old, base) for old in before for new in after]
+    return [] if None in changes else sorted(changes)
+
+
+@functools.cache
+def critical_u(count_before, count_after, alpha):
+    """The largest U of Mann and Whitney that is significant in a two-sided test, or -1."""
+    pairs = count_before * count_after
+    if pairs > EXACT_PAIRS_LIMIT:
+        deviation = math.sqrt(pairs * (count_before + count_after + 1) / 12)
+        return max(-1, math.floor(pairs / 2 + statistics.NormalDist().inv_cdf(alpha / 2) * deviation - 0.5))
+    # ways[u] counts the orders of the values that give this U. These are the coefficients of a Gaussian binomial.
+    ways = [1] + [0] * pairs
+    fewer, more = sorted((count_before, count_after))
+    for i in range(1, fewer + 1):
+        for u in range(pairs, more + i - 1, -1):
+            ways[u] -= ways[u - more - i]
+        for u in range(i, pairs + 1):
+            ways[u] += ways[u - i]
+    allowed = sum(ways) * alpha / 2
+    return sum(tail <= allowed for tail in itertools.accumulate(ways)) - 1
+
+
+def change_interval(before, after, alpha):
+    """(low, high): the changes that the U test doesn't reject at this level. (None, None) if it can't reject any."""
+    changes, rank = pairwise_changes(before, after), critical_u(len(before), len(after), alpha)
+    return (changes[rank], changes[-1 - rank]) if changes and rank >= 0 else (None, None)
+
+
+def least_runs(alpha):
+    """On each side, for any result to be significant."""
+    return next(runs for runs in itertools.count(2) if least_p(runs, runs) <= alpha)
+
+
 def compare(pairs, alpha=ALPHA):
     """A Difference for each (values before, values after). `alpha` is the level of all pairs together."""
     tests = [mann_whitney(*pair) if least_p(*map(len, pair)) <= alpha else (1.0, False) for pair in pairs]
@@ -75,9 +120,11 @@ def compare(pairs, alpha=ALPHA):
     for pair, (_, is_higher), p in zip(pairs, tests, holm([p for p, _ in tests])):
         before, after = map(summary, pair)
         shift = after["median"] - before["median"]
+        changes, (low, high) = pairwise_changes(*pair), change_interval(*pair, alpha)
         spread = max(side["q3"] - side["q1"] for side in (before, after))
         differences.append(Difference(
-            change=relative(shift, before["median"]), is_higher=is_higher, p=p, is_significant=p <= alpha,
+            change=statistics.median(changes) if changes else relative(shift, before["median"]), change_low=low, change_high=high,
+            is_higher=is_higher, p=p, is_significant=p <= alpha,
             has_enough_runs=p <= alpha or least_p(*map(len, pair)) * len(pairs) <= alpha,
             noise=relative(spread, before["median"]), is_within_noise=spread > abs(shift)))
     return differences

@@ -23,10 +23,10 @@ check "failures leave nothing" is_clean
 
 echo 'echo "$1" >>log; echo "{\"n\": $1, \"points\": [[0, 1], [0.1, 5]]}"; echo "took 7.5 ms" >&2' >job
 first() {
-    bench --out one --setup 'echo setup >>log' --in job -L cpus 1,2 --metric n=.n --metric 'took_ms=/took (\S+)/' \
+    bench --out one --setup 'echo setup >>log' --in job -L cpus 1,2 --metric n:higher=.n --metric 'took_ms=/took (\S+)/' \
         --series curve=.points "$@" -- sh job '{cpus}'
 }
-says "a benchmark shows progress and tables" 0 "*run 4 of 4, *left*n, higher is better*cpus=2*+100.0%*too few runs*took_ms, lower*" first -r 2
+says "a benchmark shows progress and tables" 0 "*run 4 of 4, *left*n, higher is better*cpus=2*+100.0%*too few runs*took_ms*time in s, lower*user*system*took_ms has no verdict*" first -r 2
 says "the set-up has run once, and the combinations in turns" 0 "setup 1 2 2 1" xargs -a "$guest_home/log"
 check "each clone had its parameter, and all its memory" has one/results.json \
     '[.combinations[] | .machine.cpus, .machine.tuning.prealloc, .runs[1].values.n] == [1, true, 1, 2, true, 2]'
@@ -36,7 +36,16 @@ check "nothing is left" is_clean
 says "finished results aren't replaced" 2 "*has the finished benchmark*" first -r 2
 echo >>job
 says "nor continued with a changed file" 2 "*other arguments or input files*" first -r 3
-says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3%
+says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3% --metric n --metric user_time
+
+echo 'echo $(($1 * $2)) | tee result' >job
+matrix() { bench --out matrix -r 1 --in job -L cpus 1,2 --keep result --metric n:higher=. -n old 'sh job 9 {cpus}' -n new 'sh job 6 {cpus}' "$@"; }
+says "several commands are compared within each group" 0 "*cpus=2  command=old  *18 *baseline*command=new  *12 *-33.3%*" matrix
+says "a file of each run is kept" 0 "9 6 18 12" sh -c 'cat matrix/runs/[1-4].1/files/result | xargs'
+says "the same runs can have another baseline" 0 "*command=new  cpus=2 *baseline*cpus=1 *-50.0%*" matrix --baseline cpus=2
+says "which must exist" 2 "*cpus has no value '3'*1, 2" matrix --baseline cpus=3
+says "compare names what differs" 0 "*differ in the command: *differ in the SHA-256 of job: *" \
+    sh -c 'jq ".combinations[0].command = [\"other\"] | .digests.job = \"0\"" matrix/results.json >changed.json; ferry bench compare matrix changed.json'
 
 says "--timeout limits --prepare" 1 "*--prepare has failed with status 124*" bench --out other -r 1 --timeout 200ms \
     -L cpus 1,2 --env 'N={cpus}' --setup 'echo $N >>setups' --prepare 'sleep 1000' -- true

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-# test: check background
+# test: check background -- 100
+# test[long]: soak background -- 400
 """`ferry bench compare` with seeded samples: it finds planted differences, and false ones no more often than its level says."""
 
 import json
@@ -12,6 +13,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "ferry-bench"))
 
+import gate
+import page
+import plan
 import results
 from measuring import stats
 from scipy.stats import binom
@@ -20,7 +24,7 @@ chance = random.Random(1)
 NOISES = {"normal": lambda: chance.gauss(100, 3), "skewed": lambda: 98 + chance.expovariate(0.4),
           "outliers": lambda: chance.gauss(100, 2) * (3 if chance.random() < 0.05 else 1),
           "ties": lambda: round(chance.gauss(100, 0.7))}
-TRIALS = 400
+TRIALS = int(sys.argv[1]) if len(sys.argv) > 1 else 100
 failed = False
 
 
@@ -31,7 +35,7 @@ def check(what, passed):
 
 
 def benchmark(noise=NOISES["normal"], factor=1, runs=10, combinations=1, better="lower"):
-    return {"kind": "results", "format": 1, "host": {}, "command": ["<script>"], "command_line": "", "started": "", "version": "",
+    return {"kind": "results", "format": 1, "host": {}, "title": "<script>", "command_line": "", "started": "", "version": "",
             "digests": {}, "metrics": [{"name": "m", "better": better, "unit": ""}],
             "combinations": [{"parameters": {"n": f"'`%s\n{i}"}, "guest_kernel": "", "digests": {},
                               "runs": [{"values": {"m": noise() * factor}, "totals": {}} for _ in range(runs)]}
@@ -43,16 +47,23 @@ def count_findings(verdicts, factor=1, alpha=0.05, **shape):
     return sum(any(row["verdict"] in verdicts for row in each["rows"]) for each in comparisons)
 
 
+def count_answers(answer, factor, **shape):
+    """With a limit of 3 %."""
+    comparisons = (results.compare(benchmark(**shape), benchmark(factor=factor, **shape), [], 0.05) for _ in range(TRIALS))
+    return sum(gate.decide(each, 0.03)["answer"] == answer for each in comparisons)
+
+
 def check_level(what, count, alpha=0.05):
     """A correct method exceeds the bound with one seed in a thousand."""
     check(f"{what}: {count} of {TRIALS}", count <= binom.ppf(0.999, TRIALS, alpha))
 
 
-def check_command(what, before, after, status, text, tolerance="3%"):
+def check_command(what, before, after, status, text, tolerance="3%", options=()):
     with tempfile.TemporaryDirectory() as work:
         for name, document in (("a", before), ("b", after)):
             Path(work, name).write_text(json.dumps(document))
-        result = subprocess.run([ROOT / "build/ferry", "bench", "compare", "a", "b", "--fail-if-worse", tolerance, "--export-html", "page"],
+        result = subprocess.run([ROOT / "build/ferry", "bench", "compare", "a", "b", "--fail-if-worse", tolerance, "--export-html", "page",
+                                 *options],
                                 cwd=work, capture_output=True, text=True, check=False)
         check(what, result.returncode == status and text in result.stdout + result.stderr
               and (status > 1 or "<script>" not in Path(work, "page").read_text()))
@@ -68,10 +79,44 @@ for runs in (6, 10, 30):
     summaries = (stats.summary([NOISES["normal"]() for _ in range(runs)]) for _ in range(TRIALS))
     check_level(f"intervals of {runs} runs miss the median", sum(not s["ci_low"] <= 100 <= s["ci_high"] for s in summaries))
 check("the interval of 30 values has the ranks of the textbooks", stats.median_interval(range(1, 31))[:2] == (10, 21))
+check("the critical values of U are those of the textbooks",
+      [stats.critical_u(*counts, 0.05) for counts in ((3, 3), (4, 4), (10, 10), (5, 20), (20, 20))] == [-1, 0, 23, 20, 127])
+check("and the approximation for many runs is close to them", 0 <= stats.critical_u(50, 50, 0.05) * 51 / 50 - stats.critical_u(50, 51, 0.05) + 3 < 6)
+
+# ---- the gate ----
+SHAPES = {**NOISES, "quiet": lambda: chance.gauss(100, 1), "noisy": lambda: chance.lognormvariate(4.6, 0.25),
+          "two modes": lambda: chance.gauss(chance.choice((90, 110)), 1)}
+for name, noise in SHAPES.items():
+    check_level(f"the gate passes 3.1 %, {name}", count_answers(gate.PASSED, 1.031, noise=noise))
+    check_level(f"the gate fails 2.9 %, {name}", count_answers(gate.WORSE, 1.029, noise=noise))
+check_level("the gate passes 3.1 % less of a rate", count_answers(gate.PASSED, 0.969, better="higher"))
+check_level("the gate fails one of 4 combinations at 2.9 %", count_answers(gate.WORSE, 1.029, combinations=4))
+for factor, answer in ((1, gate.PASSED), (1.1, gate.WORSE)):
+    count = count_answers(answer, factor, noise=SHAPES["quiet"])
+    check(f"with 1 % of noise, a factor of {factor} is '{answer}': {count} of {TRIALS}", count >= 0.9 * TRIALS)
+
+# ---- a matrix, whose new build is slower only with 4 vCPUs ----
+matrix = benchmark(combinations=4)
+for combination, (build, cpus, median) in zip(matrix["combinations"], (("old", 1, 400), ("old", 4, 100), ("new", 1, 400), ("new", 4, 200))):
+    combination.update(parameters={"build": build, "cpus": str(cpus)},
+                       runs=[{"values": {"m": median + i}, "totals": {}} for i in range(10)])
+baseline = plan.read_baseline({}, {"build": ["old", "new"], "cpus": ["1", "4"]})
+analysed = results.analyse({**matrix, "baseline": baseline})
+check("only rows that differ in one parameter are compared",
+      [row["verdict"] for row in analysed["rows"]] == ["baseline", "baseline", "no difference found", "worse"])
+check("the report plots changes, curves and runs", page.metric_section(analysed, analysed["metrics"][0]).count("<figure>") == 3)
 
 same, broken = benchmark(), benchmark()
 broken["combinations"][0]["runs"][0] = {"error": "crashed"}
-check_command("equal results", same, same, 0, "no difference found")
+check_command("equal results", same, same, 0, "no difference found", "10%")
+spread = iter([70, 76, 84, 92, 98, 102, 110, 122, 138, 160] * 2)
+check_command("noise that hides a regression doesn't pass", benchmark(spread.__next__), benchmark(spread.__next__, 1.25), 125,
+              "runs on each side would tell")
+undirected = benchmark(better=None), benchmark(factor=2, better=None)
+check_command("a metric without a direction can't be gated", *undirected, 2, "--metric m:higher or m:lower")
+check_command("until it gets one", *undirected, 1, "worse by more than 3%", options=["--metric", "m:lower"])
+check_command("errors where there were none are worse", benchmark(lambda: 0), benchmark(lambda: 2), 1, "worse by more than 3%")
+check_command("and none are not", benchmark(lambda: 0), benchmark(lambda: 0), 0, "nothing is worse")
 check_command("a regression fails", same, benchmark(factor=1.2), 1, "worse by more than 3%")
 check_command("unless it is tolerated", same, benchmark(factor=1.2), 0, "worse", "30%")
 check_command("more can be better", benchmark(better="higher"), benchmark(factor=1.2, better="higher"), 0, "  better")

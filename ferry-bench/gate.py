@@ -1,0 +1,74 @@
+"""--fail-if-worse: the runs rule out a regression beyond the limit, prove one, or can't tell (docs/internals/measuring.md)."""
+
+import math
+
+from errors import Failure, UsageError
+from measuring import stats
+from tables import percent
+
+PASSED, WORSE, UNDECIDED = "not worse", "worse", "can't tell"
+STATUSES = {PASSED: 0, WORSE: 1, UNDECIDED: Failure.status}
+RUNS_LIMIT = 1000  # of --runs
+RUNS_MARGIN = 2  # with only just enough runs, every second benchmark would still be undecided
+
+
+def loss_interval(row, alpha):
+    """By how much the row is worse at least and at most, as fractions. None if the runs say nothing about that."""
+    before, after = row["baseline_values"], row["values"]
+    if not before or not after or stats.critical_u(len(before), len(after), alpha) < 0:
+        return None
+    low, high = stats.change_interval(before, after, alpha)
+    if low is None:  # the median was 0, so each real change exceeds all percentages
+        if not row["difference"]["is_significant"]:
+            return None
+        low = high = math.inf if row["difference"]["is_higher"] else -math.inf
+    return (low, high) if row["better"] == "lower" else (-high, -low)
+
+
+def runs_to_tell(row, limit, alpha, worse_alpha):
+    """An interval shrinks with the square root of the runs. It must no longer include the limit."""
+    runs = min(len(row["values"]), len(row["baseline_values"]))
+    interval, change = loss_interval(row, alpha), row.get("difference", {}).get("change")
+    if not interval or change is None:
+        return max(stats.least_runs(worse_alpha), RUNS_MARGIN * runs)
+    loss = change if row["better"] == "lower" else -change
+    if loss > limit:
+        interval = loss_interval(row, worse_alpha) or interval
+    if loss == limit:
+        return math.inf
+    half_width = (interval[1] - interval[0]) / 2
+    return max(stats.least_runs(worse_alpha), runs + 1, math.ceil(RUNS_MARGIN * runs * (half_width / (loss - limit)) ** 2))
+
+
+def explain_undecided(row, limit, alpha, worse_alpha):
+    runs = runs_to_tell(row, limit, alpha, worse_alpha)
+    interval = loss_interval(row, alpha)
+    found = f"may be worse by up to {percent(interval[1])}" if interval else "has too few runs for an interval"
+    advice = (f"about {runs} runs on each side would tell" if runs <= RUNS_LIMIT else
+              f"not even {RUNS_LIMIT} runs would tell, because the change is too near the limit for this noise")
+    return f"{row['metric']} of {row['label']} {found}: {advice}"
+
+
+def decide(comparison, limit):
+    """Returns {"answer": …, "reasons": […]}. To pass, each row must pass, which needs no correction for their number. One row is
+    enough to fail, so that level is divided among them."""
+    for metric in comparison["metrics"]:
+        if not metric["better"]:
+            raise UsageError(f"--fail-if-worse: it is unknown whether more or less of {metric['name']} is better: add --metric "
+                             f"{metric['name']}:higher or {metric['name']}:lower, or choose other metrics, such as --metric time")
+    rows, alpha = comparison["rows"], comparison["alpha"]
+    worse_alpha = alpha / len(rows)
+    worse, undecided = [], []
+    for row in rows:
+        proven, possible = loss_interval(row, worse_alpha), loss_interval(row, alpha)
+        if proven and proven[0] > limit:
+            worse.append(f"{row['metric']} of {row['label']} is worse by more than {limit * 100:g}%")
+        elif not possible or possible[1] > limit:
+            undecided.append(explain_undecided(row, limit, alpha, worse_alpha))
+    if worse:
+        return {"answer": WORSE, "reasons": worse}
+    if not comparison["is_complete"]:
+        undecided.append("runs have failed, or only one of the benchmarks has them")
+    if undecided:
+        return {"answer": UNDECIDED, "reasons": [f"can't tell whether the limit of {limit * 100:g}% holds: {each}" for each in undecided]}
+    return {"answer": PASSED, "reasons": [f"nothing is worse by more than {limit * 100:g}%"]}
