@@ -145,8 +145,9 @@ enum convergence_decision convergence_decide(struct convergence *c,
                                              const struct convergence_sample *sample)
 {
     const uint64_t share = written_share(sample);
-    const uint64_t aim =
-        MIN(add_saturated(c->downtime_aim_ns, sample->latency_ns), c->downtime_limit_ns);
+    // Each round takes a round trip, in which the guest writes on. So a long link needs some slack.
+    const uint64_t latency = add_saturated(sample->latency_ns, sample->latency_ns / 4);
+    const uint64_t aim = MIN(add_saturated(c->downtime_aim_ns, latency), c->downtime_limit_ns);
     const bool is_late = c->timeout_ns && sample->elapsed_ns >= c->timeout_ns;
     c->expected_downtime_ns =
         downtime_for(sample, sample->remaining, sample->sure_bandwidth ?: sample->bandwidth);

@@ -4,7 +4,7 @@
 // expected downtime = remaining bytes / measured bandwidth + the cost of a switch without any page,
 // which includes the link's round trips.
 //
-// 1. It aims at a few milliseconds more than the round trips.
+// 1. It aims at a few milliseconds, and a little more than the round trips.
 // 2. If the rounds stop shrinking, it watches them for a moment, and then switches at a low point:
 //    when the expected downtime is close to the lowest that it has seen. If no such round comes,
 //    the allowed downtime doubles, up to the limit.

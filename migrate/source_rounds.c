@@ -293,7 +293,7 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
         return error_set(err, ETIMEDOUT,
                          "the timeout expired before the machine was copied (allow more with "
                          "--timeout, or switch then with --on-timeout force)");
-    if (least > c->downtime_limit_ns)
+    if (least > c->downtime_limit_ns && c->expected_downtime_ns / 2 < least)
         return error_set(err, ETIMEDOUT,
                          "no switch is shorter than %" PRIu64 " ms (allow more with --downtime)",
                          least / NSEC_PER_MSEC + 1);
