@@ -457,11 +457,21 @@ int channel_receive_frame(struct channel *channel, size_t limit, uint32_t *type,
     return channel_receive(channel, bytes, length);
 }
 
-uint64_t channel_round_trip_ns(const struct channel *c)
+// All zero for a connection that isn't TCP.
+static struct tcp_info channel_tcp_info(const struct channel *c)
 {
     struct tcp_info info = {0};
     socklen_t length = sizeof(info);
-    if (getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &length) < 0)
-        return 0;
-    return (uint64_t)info.tcpi_min_rtt * NSEC_PER_USEC;
+    getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &length);
+    return info;
+}
+
+uint64_t channel_round_trip_ns(const struct channel *c)
+{
+    return (uint64_t)channel_tcp_info(c).tcpi_min_rtt * NSEC_PER_USEC;
+}
+
+bool channel_has_backlog(const struct channel *c)
+{
+    return channel_tcp_info(c).tcpi_notsent_bytes > 0;
 }

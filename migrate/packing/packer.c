@@ -77,6 +77,8 @@ int packer_flush(struct packer *p)
     const size_t packed = zstd_library.ZSTD_compressCCtx(p->context, p->packed, PACKED_CAPACITY,
                                                          p->plain, length, p->policy.level);
     struct packing_work work = {.plain_bytes = length, .packing_ns = clock_monotonic_ns() - start};
+    if (!channel_has_backlog(p->channel))
+        work.idle_ns = work.packing_ns;
     uint8_t header[FRAME_HEADER_SIZE + 4];
     if (zstd_library.ZSTD_isError(packed) ||
         sizeof(header) + packed > length - length / LEAST_SAVING)

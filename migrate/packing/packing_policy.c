@@ -4,56 +4,72 @@
 
 #include "base/clock.h"
 
-#define WINDOW (40 * NSEC_PER_MSEC) // of work for one decision
-// Trying compression costs little. Trying without it fills the buffers of a link that may be slow.
-#define RETRY_PACKED (500 * NSEC_PER_MSEC)
+// A decision follows this much work, or sooner if the link has been idle for that long.
+#define WINDOW      (40 * NSEC_PER_MSEC)
+#define IDLE_WINDOW (8 * NSEC_PER_MSEC)
+// Until the other choice is tried. The first time doubles whenever compression has failed again.
+#define RETRY_PACKED (250 * NSEC_PER_MSEC)
 #define RETRY_PLAIN  (4 * NSEC_PER_SEC)
 
 enum {
-    FAST_LEVEL = 1,
-    THOROUGH_LEVEL = 3,
     // Costs in ns for each KiB.
     ASSUMED_PACKED_COST = 2500, // 400 MB/s
-    SLOW_LINK_COST = 25000,     // 40 MB/s: below that, there is time for the thorough level
-    IDLE_FACTOR = 8, // a thread that waits this many times longer than it works loses nothing
+    MOST_FAILURES = 4,
+    FREE_FACTOR = 8, // a thread that waits this many times longer than it works loses nothing
 };
+
+// From fast to thorough. Each is about one and a half times as slow as the one before.
+static const int levels[] = {-10, -2, 1, 3};
+enum { FIRST_LEVEL = 2, LEVELS = sizeof(levels) / sizeof(levels[0]) };
 
 static uint64_t cost_of(uint64_t ns, uint64_t bytes)
 {
     return (uint64_t)((unsigned __int128)ns * 1024 / bytes);
 }
 
-static int packing_policy_level(const struct packing_policy *p)
-{
-    return p->plain_cost >= SLOW_LINK_COST ? THOROUGH_LEVEL : FAST_LEVEL;
-}
-
 static void packing_policy_judge_plain(struct packing_policy *p, const struct packing_work *w)
 {
     p->plain_cost = cost_of(w->sending_ns, w->plain_bytes);
     p->unchecked_ns += w->sending_ns;
-    bool is_known = p->packed_cost && p->unchecked_ns < RETRY_PACKED;
+    bool is_known = p->packed_cost && p->unchecked_ns < RETRY_PACKED << p->failures;
     uint64_t packed_cost = is_known ? p->packed_cost : ASSUMED_PACKED_COST;
     if (p->plain_cost <= packed_cost + packed_cost / 4)
         return;
-    p->level = packing_policy_level(p);
+    p->level = levels[FIRST_LEVEL + p->effort];
     p->unchecked_ns = 0;
+}
+
+static void packing_policy_give_up(struct packing_policy *p, uint64_t cost)
+{
+    p->packed_cost = cost;
+    p->level = 0;
+    p->unchecked_ns = 0;
+    p->failures += p->failures < MOST_FAILURES;
 }
 
 static void packing_policy_judge_packed(struct packing_policy *p, const struct packing_work *w)
 {
     const uint64_t ns = w->packing_ns + w->sending_ns, cost = cost_of(ns, w->plain_bytes);
-    // Then a CPU may be the limit, here or on the target.
-    const bool is_busy = w->sending_ns / 2 < w->packing_ns;
-    p->unchecked_ns = is_busy ? p->unchecked_ns + ns : 0;
-    if (w->sending_ns / IDLE_FACTOR > w->packing_ns) {
+    const bool link_waits = w->idle_ns > w->packing_ns / 2 && w->sending_ns < w->packing_ns / 4;
+    const bool can_hurry = link_waits && FIRST_LEVEL + p->effort > 0;
+    const bool is_free = w->sending_ns / FREE_FACTOR > w->packing_ns;
+    if (is_free)
         p->plain_cost = cost_of(ns, w->wire_bytes);
-        p->level = packing_policy_level(p);
-    } else if (cost > p->plain_cost || p->unchecked_ns >= RETRY_PLAIN) {
-        p->packed_cost = cost;
-        p->level = 0;
-        p->unchecked_ns = 0;
-    }
+    // A CPU may be the limit, here or on the target.
+    p->unchecked_ns = w->sending_ns / 2 < w->packing_ns ? p->unchecked_ns + ns : 0;
+    // While the link works off its buffers, the time for compression costs nothing.
+    const bool is_hidden = !link_waits && w->sending_ns < w->packing_ns / 4;
+    const bool is_slower = !is_free && !is_hidden && cost > p->plain_cost * (can_hurry ? 2 : 1);
+
+    if (can_hurry)
+        p->effort--;
+    else if (!is_slower && w->sending_ns > w->packing_ns && FIRST_LEVEL + p->effort < LEVELS - 1)
+        p->effort++;
+    p->level = levels[FIRST_LEVEL + p->effort];
+    if (is_slower || p->unchecked_ns >= RETRY_PLAIN)
+        packing_policy_give_up(p, cost);
+    else if (cost < p->plain_cost)
+        p->failures = 0;
 }
 
 void packing_policy_add(struct packing_policy *p, const struct packing_work *work)
@@ -63,7 +79,8 @@ void packing_policy_add(struct packing_policy *p, const struct packing_work *wor
     w->wire_bytes += work->wire_bytes;
     w->packing_ns += work->packing_ns;
     w->sending_ns += work->sending_ns;
-    if (w->packing_ns + w->sending_ns < WINDOW)
+    w->idle_ns += work->idle_ns;
+    if (w->packing_ns + w->sending_ns < WINDOW && w->idle_ns < IDLE_WINDOW)
         return;
     if (w->wire_bytes && p->level)
         packing_policy_judge_packed(p, w);

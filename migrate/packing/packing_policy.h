@@ -1,9 +1,10 @@
 // Decides whether a data connection compresses what it sends. A pure policy over measured times.
 //
 // A connection begins without compression, so a fast link pays nothing. It compresses when a byte
-// takes longer to send than it would take to compress. It stops when compression turns out to be
-// slower, for example because the target or this host's CPU is the limit. Both decisions are
-// checked again from time to time, because links and loads change.
+// takes longer to send than it would take to compress. The level follows whichever of the link and
+// the compressor waits for the other. It stops when compression turns out to be slower, for example
+// because the target or this host's CPU is the limit. Both decisions are checked again from time to
+// time, because links and loads change.
 #pragma once
 
 #include <stdint.h>
@@ -12,6 +13,7 @@ struct packing_work {
     uint64_t plain_bytes; // before compression
     uint64_t wire_bytes;  // after it
     uint64_t packing_ns;  // spent on compression
+    uint64_t idle_ns;     // the part of that time in which the link may have had nothing to send
     uint64_t sending_ns;  // spent on sending, and on waiting for the link
 };
 
@@ -19,6 +21,8 @@ struct packing_work {
 struct packing_policy {
     int level; // of zstd, for the next data; 0: no compression
     // The policy's internal state. Costs are in ns for each KiB before compression.
+    int effort;                 // by how many steps the level is above or below the first one
+    unsigned failures;          // how often in a row compression was given up
     struct packing_work window; // since the last decision
     uint64_t plain_cost;        // without compression
     uint64_t packed_cost;       // with it, when that was last given up; 0: unknown

@@ -55,7 +55,7 @@ check "the way back sends only the difference" [ $((back * 10)) -lt "$there" ]
 
 # ---- the disks at a switch ----
 # No running guest can have so short a downtime. So it writes during some rounds, and is paused at the switch.
-step "it migrates once more" lab1 on lab1 ferry migrate web lab2 --downtime 1us --detach
+step "it migrates once more" lab1 on lab1 ferry migrate web lab2 --downtime 1us --throttle 0 --timeout 10h --on-timeout force --detach
 step "for some rounds" lab1 await status lab1 '.round > 2 or .error'
 old=$(disk_of lab1)
 step "it is paused" lab1 on lab1 ferry pause web

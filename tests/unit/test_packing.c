@@ -39,6 +39,7 @@ static uint64_t send_in(struct packing_policy *policy, const struct world *world
         if (policy->level && world->receiver)
             slowest = MAX(slowest, BATCH * 1000 / world->receiver);
         work.sending_ns = slowest - work.packing_ns;
+        work.idle_ns = work.sending_ns ? 0 : work.packing_ns;
         packing_policy_add(policy, &work);
         bytes += BATCH;
         ns += slowest;
@@ -68,6 +69,16 @@ START_TEST(test_it_decides_again)
     send_in(&policy, &worlds[_i % WORLDS].world);
     ck_assert_uint_ge(send_in(&policy, &worlds[_i % WORLDS].world),
                       worlds[_i % WORLDS].best * 9 / 10);
+}
+END_TEST
+
+START_TEST(test_the_level_follows_the_limit)
+{
+    struct packing_policy policy = {0};
+    send_in(&policy, &(struct world){1, 300, 25, 0});
+    ck_assert_int_gt(policy.level, 1);
+    send_in(&policy, &(struct world){118, 200, 25, 0});
+    ck_assert_int_lt(policy.level, 0);
 }
 END_TEST
 
@@ -180,6 +191,7 @@ int main(void)
     Suite *suite = suite_create("packing");
     TCase *tc = tcase_create("packing");
     tcase_add_loop_test(tc, test_it_decides_again, 0, WORLDS * WORLDS);
+    tcase_add_test(tc, test_the_level_follows_the_limit);
     tcase_add_test(tc, test_a_fast_link_loses_nothing);
     tcase_add_loop_test(tc, test_frames_arrive, 0, 2);
     tcase_add_loop_test(tc, test_lies_are_refused, 0, sizeof(lies) / sizeof(lies[0]));
