@@ -378,7 +378,8 @@ class World:
         before = copies["disk0"].read_bytes()
         in_place = [file for file in copies.values() if file.stat().st_nlink > 1]
         staged = f"own{target}/{copies['disk0'].name}.incoming-*"
-        self.ferry("vm", "migrate", machine, "--to", f"h{target}", "--bandwidth", "64K")
+        # No switch is that short, so the migration goes on until it is cancelled.
+        self.ferry("vm", "migrate", machine, "--to", f"h{target}", "--bandwidth", "64K", "--downtime", "1ms")
         wait_until("the copy begins", lambda: any(self.work.glob(staged)))
         if dice.chance(0.5):
             self.log.append("(the target's processes are killed)")
