@@ -4,6 +4,7 @@
 #include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 #include <unistd.h>
 
@@ -74,8 +75,10 @@ struct load_round {
     uint64_t used, end_ns;
 };
 
-// Returns the counters that matter, or NULL if the machine doesn't answer.
-static json_t *load_meter_ask_machine(const struct runtime_dir *dir, const char *uuid)
+// Returns the counters that matter, or NULL if the machine doesn't answer. Sets *is_elsewhere for a
+// process without a guest, such as the receiver of a migration.
+static json_t *load_meter_ask_machine(const struct runtime_dir *dir, const char *uuid,
+                                      bool *is_elsewhere)
 {
     char path[PATH_MAX];
     struct control_client *client = NULL;
@@ -87,6 +90,9 @@ static json_t *load_meter_ask_machine(const struct runtime_dir *dir, const char 
     if (!r)
         r = control_client_call(client, "stats", NULL, NULL, 0, ANSWER_MS, &stats, &err);
     control_client_close(client);
+    const char *state = json_field_text(stats, "state");
+    *is_elsewhere =
+        r ? r != -ETIMEDOUT : strcmp(state, "running") != 0 && strcmp(state, "paused") != 0;
     if (r || !machine_counters_are_valid(stats))
         return NULL;
     return json_pack("{s:I, s:O, s:O*, s:O*}", "time_ns", (json_int_t)clock_monotonic_ns(), "vcpus",
@@ -137,13 +143,16 @@ static int load_meter_visit(const char *name, bool alive, void *opaque)
     if (!alive || uuid_parse(name, &(struct uuid){0})) // the cluster's machines have UUIDs as names
         return 0;
     json_t *before = json_object_get(round->meter->machines, name);
-    json_t *now = clock_monotonic_ns() < round->end_ns
-                      ? load_meter_ask_machine(round->meter->dir, name)
-                      : NULL;
+    bool is_elsewhere = false;
+    json_auto_t *now = clock_monotonic_ns() < round->end_ns
+                           ? load_meter_ask_machine(round->meter->dir, name, &is_elsewhere)
+                           : NULL;
+    if (is_elsewhere)
+        return 0;
     // A machine that doesn't answer in time, as on a host that is very busy, keeps its load.
     const struct load_machine *last = load_find_machine(&round->meter->load, name);
     if (now || before)
-        json_object_set_new(round->machines, name, now ? now : json_incref(before));
+        json_object_set(round->machines, name, now ? now : before);
     if (now ? !before : !last)
         return 0;
     if (array_reserve(sample->machines, sample->machine_count, round->capacity))

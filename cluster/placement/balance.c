@@ -81,14 +81,12 @@ static struct balance_host *balance_host_of(const struct planner *b, const struc
     return &b->hosts[placement_host_index(b->p, h)];
 }
 
-// Finds a machine in the reports. One that has just migrated is only in that of its former host.
+// Finds a machine in the reports. One that migrates is measured on its source.
 static const struct load_machine *balance_find_load(const struct planner *b,
                                                     const struct known_machine *m)
 {
-    const struct load_host *own = balance_host_of(b, m->at)->load;
-    const struct load_machine *found = own ? load_find_machine(own, m->id) : NULL;
-    const struct load_host *former = m->left ? balance_host_of(b, m->left)->load : NULL;
-    return found || !former ? found : load_find_machine(former, m->id);
+    const struct load_host *load = balance_host_of(b, m->left ? m->left : m->at)->load;
+    return load ? load_find_machine(load, m->id) : NULL;
 }
 
 // A machine that no report lists may use all its vCPUs and memory.
@@ -98,7 +96,7 @@ static void balance_read_machine(struct planner *b, unsigned index)
     struct balance_machine *machine = &b->machines[index];
     struct balance_host *host = balance_host_of(b, m->at);
     const struct load_machine *load = balance_find_load(b, m);
-    const bool is_new = !host->load || !load_find_machine(host->load, m->id);
+    const bool is_new = !load || m->left;
     machine->expected = load ? MAX(load->demand, load->usual) : (int64_t)m->cpus * 1000;
     machine->demand = is_new ? 0 : load->demand;
     machine->has_moved = m->left;
@@ -138,7 +136,7 @@ static void balance_read(struct planner *b)
         for (unsigned k = 0; k < report->load.machine_count; k++) {
             const struct known_machine *m =
                 placement_find_machine(b->p, report->load.machines[k].id);
-            host->is_changing |= m && m->at != known && report->load.machines[k].demand;
+            host->is_changing |= m && m->at != known;
         }
     }
     for (unsigned i = 0; i < b->p->machine_count; i++)

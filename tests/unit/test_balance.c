@@ -400,6 +400,16 @@ START_TEST(test_a_machine_rests)
 }
 END_TEST
 
+START_TEST(test_a_machine_on_its_way_counts_on_its_target)
+{
+    overload_a();
+    struct placement_machine z = running("z", "c", 1);
+    z.migrating_to = "b";
+    set(z);
+    ck_assert_str_eq(moves(NULL), "x>c");
+}
+END_TEST
+
 START_TEST(test_rules_count)
 {
     static const char *const label[] = {"l", NULL};
@@ -490,6 +500,7 @@ int main(void)
         test_no_target_begins_to_suffer,
         test_a_lone_guest_does_not_circle,
         test_a_machine_rests,
+        test_a_machine_on_its_way_counts_on_its_target,
         test_rules_count,
         test_local_disks_move_last_and_late,
         test_no_move_takes_room,
