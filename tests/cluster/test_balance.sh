@@ -7,7 +7,12 @@
 set -- $(python3 -c 'import os; print(*sorted(os.sched_getaffinity(0)))')
 [ $# -ge 2 ] || skip_all "balancing" "there is only one CPU"
 facts 1 --metrics 10.77.0.1:9100
-require "two hosts form a cluster" hosts_start 2 1
+require "a cluster starts" hosts_start 1
+# A client host has only a part of the records, and fewer rights.
+members=2
+network_add 2
+host_boot 2 --role client --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+require "a client host joins it" await hosts_alive 2
 require "guests have to suffer for three seconds" on 1 cluster set --balance-after 3s
 
 # Other tests use the same CPUs and memory, and would rightly keep machines off these hosts. So the hosts are told that all
@@ -62,8 +67,9 @@ quiet on 1 cluster set --balance auto
 is_spread() { case $(places) in "h1 h2 h1" | "h2 h1 h1") ;; *) false ;; esac }
 check "the cluster spreads the busy guests by itself" await is_spread
 spread=$(places)
-# Hosts report every two seconds while anybody suffers, and not at all otherwise.
-sleep 6
+# Each host reports about every two seconds, and a plan follows each report.
+reports() { [ "$(report_of h2 | tail -n 1 | jq .time_ms)" -ge "$1" ]; }
+check "the hosts go on measuring" await reports $(($(date +%s) * 1000 + 6000))
 check "and then they stay" test "$(places)" = "$spread"
 check "with nothing left to do" plan_is '.moves == []'
 on 1 vm events --once --since 1 >"$work/events"
