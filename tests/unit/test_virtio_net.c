@@ -563,8 +563,11 @@ START_TEST(state_with_pairs_that_were_not_agreed_on)
     byte_writer_init(&w);
     card->ops->quiesce(card);
     card->ops->save(card, &w);
-    ck_assert_uint_eq(bytes_get_u16(w.data + w.length - 2), 1); // the last field
-    bytes_put_u16(w.data + w.length - 2, 2);
+    uint8_t *pairs = memmem(w.data, w.length, "active_pairs", strlen("active_pairs"));
+    ck_assert_ptr_nonnull(pairs);
+    pairs += strlen("active_pairs") + 6; // type, flags and count
+    ck_assert_uint_eq(bytes_get_u16(pairs), 1);
+    bytes_put_u16(pairs, 2);
     byte_reader_init(&r, w.data, w.length);
     ck_assert_int_lt(card->ops->load(card, &r, &err), 0);
     ck_assert_ptr_nonnull(strstr(err.message, "pairs"));
