@@ -228,7 +228,12 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
         json_object_set_new(object, "name", json_string(name));
         const bool is_alive = api_member_is_alive(member);
         json_object_set_new(object, "state", json_string(is_alive ? "alive" : "dead"));
-        json_object_set_new(object, "health", json_string(is_alive ? "healthy" : "dead"));
+        json_t *problem = json_array_get(json_object_get(member, "problems"), 0);
+        const enum host_condition condition = problem ? HOST_DEGRADED : HOST_HEALTHY;
+        json_object_set_new(object, "health",
+                            json_string(host_condition_name(is_alive ? condition : HOST_DEAD)));
+        if (problem)
+            json_object_set(object, "problem", problem);
         json_object_set_new(object, "role", json_string("witness"));
         json_array_append_new(list, object);
     }

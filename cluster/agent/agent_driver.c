@@ -2,6 +2,7 @@
 #include "cluster/agent/agent_slot.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/agent/host_report.h"
+#include "cluster/agent/hung_starts.h"
 #include "cluster/agent/lease_targets.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/stale_copies.h"
@@ -141,6 +142,8 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         log_warning("machine %s: %s", slot->uuid, err.message);
     free(networks);
     atomic_fetch_add(&driver->counters.starts, 1);
+    slot->spawned_at = machine->restore[0] ? 0 : clock_boottime_ns(); // a restore may take long
+    slot->start_has_hung = false;
     slot->asked_to_end = 0;
     agent_machine_started(&slot->machine, clock_boottime_ns());
 }
@@ -509,6 +512,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     }
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
+    hung_starts_check(driver, slot);
     stale_copies_poll(&slot->workers[WORKER_TIDIES], driver, entry, slot->report.view.process);
     slot->report.view.has_own_disks = slot->has_own_disks;
     slot->report.view.is_bound = slot->is_bound;

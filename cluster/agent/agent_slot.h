@@ -31,6 +31,8 @@ struct agent_slot {
     struct outbound_slot outbound;
     uint64_t asked_to_end; // when the power button was first pressed, or 0
     uint64_t pressed;      // when it was last pressed
+    uint64_t spawned_at;   // when a process was started that is to boot the guest, and hasn't; or 0
+    bool start_has_hung;   // the last start was ended (hung_starts.h)
     bool orphan_logged, has_own_disks, is_bound;
     bool out_of_sight; // agent_machine_is_out_of_sight()
 };

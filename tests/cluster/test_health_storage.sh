@@ -1,0 +1,27 @@
+#!/bin/sh
+# test: soak kvm namespaces
+# The shared storage hangs on one host only. A machine that is to start there starts on the other host.
+. tests/lib/hosts.sh
+command -v bindfs >/dev/null && [ -w /dev/fuse ] || skip_all "storage that hangs" "it needs bindfs and /dev/fuse"
+mkdir "$work/all" "$work/mounted"
+bindfs -f "$work/all" "$work/mounted" 2>/dev/null &
+server=$!
+at_exit 'kill -KILL $server; umount -l "$work/mounted"'
+await mountpoint -q "$work/mounted"
+facts 1 --host-pool "all=$work/all"
+facts 2 --host-pool "all=$work/mounted"
+require "two hosts form a cluster" hosts_start 2 1
+
+create() { quiet on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle" --memory 32M; }
+create db --host h1
+create web --host h1 --disk all:1M
+quiet on 1 vm stop web --wait
+quiet on 1 vm set web --any-host
+kill -STOP "$server"
+quiet on 1 vm start web
+check "the machine is given to the emptier host" await eval '[ "$(machine_field web host)" = h2 ]'
+check "and runs on the other one" await machine_runs_off web h2 1
+check "the status says why" await status_warns "h2.*degraded.*its start hung"
+kill -CONT "$server"
+check "no machine ran twice" check_traces
+finish
