@@ -19,25 +19,21 @@ function owner(event) {
 const TEXTS = {
     desired: (event) => (event.migrate_to ? `should migrate to ${event.migrate_to}${event.reason ? `, because ${event.reason}` : ''}` : event.desired === 'running' ? 'should run' : 'should be stopped'),
     owner,
-    state : (event) =>
-        `${event.state}${event.host && event.state === 'running' ? ` on ${event.host}` : ''}${
-            event.reason ? `: ${event.reason}` : ''}`,
-    delete : () => 'is being deleted',
-    gone : () => 'deleted',
-    cleanup : (event) => `${(event.hosts || []).join(', ')} must still confirm the cleanup`,
-    'cleaned-up' : () => 'all hosts have confirmed the cleanup',
-    'declared-dead' : (event) => `an operator has declared ${event.host} dead`,
-    'host-joined' : () => 'joined the cluster',
-    'host-changed' : (event) => {
-        if (event.reason)
-            return `isn’t healthy: ${event.reason}`;
+    state: (event) => `${event.state}${event.host && event.state === 'running' ? ` on ${event.host}` : ''}${event.reason ? `: ${event.reason}` : ''}`,
+    delete: () => 'is being deleted',
+    gone: () => 'deleted',
+    cleanup: (event) => `${(event.hosts || []).join(', ')} must still confirm the cleanup`,
+    'cleaned-up': () => 'all hosts have confirmed the cleanup',
+    'declared-dead': (event) => `an operator has declared ${event.host} dead`,
+    'host-joined': () => 'joined the cluster',
+    'host-changed': (event) => {
+        if (event.reason) return `isn’t healthy: ${event.reason}`;
         return event.draining ? 'is being drained' : 'accepts machines';
     },
-    'host-removed' : () => 'was removed from the cluster',
-    'host-dead' : () => 'is lost: it has stopped renewing its lease',
-    'host-alive' : () => 'is up',
-    'host-copied' : (event) =>
-        `exists twice: ${event.address} has a copy of its disk and was refused`,
+    'host-removed': () => 'was removed from the cluster',
+    'host-dead': () => 'is lost: it has stopped renewing its lease',
+    'host-alive': () => 'is up',
+    'host-copied': (event) => `exists twice: ${event.address} has a copy of its disk and was refused`,
 };
 
 export function describe(event) {

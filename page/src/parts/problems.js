@@ -46,12 +46,7 @@ function ofHosts(hosts, certificates) {
     return [...lost, ...expiring];
 }
 
-const FAILED = {
-    failed : 'has failed',
-    lost : 'was on a lost host',
-    unknown : 'may not be running',
-    'lease-lost' : 'was stopped, because its host had no connection'
-};
+const FAILED = { failed: 'has failed', lost: 'was on a lost host', unknown: 'may not be running', 'lease-lost': 'was stopped, because its host had no connection' };
 
 // Returns {bad, text}, or null if the machine needs no attention.
 export function problemOf({ state, waits, reason, stuck }) {

@@ -71,27 +71,22 @@ const remove = (host) => ({
 });
 
 // Only a fence proves that the machines with a deadline have stopped.
-function atStake(host, items)
-{
-    if (host.state === 'unreported')
-        return 'The restored cluster no longer waits for it. Any machine may still run there.';
-    const names =
-        items.filter(({ha, deadline = ha}) => !deadline || host.state !== 'dead').map(fullName);
-    return `This lets ${many(names.length, 'waiting machine')} start elsewhere${
-        names.length ? `, which may still run there: ${names.join(', ')}` : ''}.`;
+function atStake(host, items) {
+    if (host.state === 'unreported') return 'The restored cluster no longer waits for it. Any machine may still run there.';
+    const names = items.filter(({ ha, deadline = ha }) => !deadline || host.state !== 'dead').map(fullName);
+    const list = names.length ? `, which may still run there: ${names.join(', ')}` : '';
+    return `This lets ${many(names.length, 'waiting machine')} start elsewhere${list}.`;
 }
 
 const declareDead = (host, items) => ({
-    title : `Declare ${host.name} dead?`,
-    text :
-        `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${
-            atStake(host, items)}`,
-    verb : 'Declare dead',
-    danger : true,
-    done : `${host.name} is declared dead.`,
-    fields : [ typedName(host.name) ],
-    command : () => ferry('cluster', 'declare-dead', host.name),
-    run : () => changeHost(host, 'POST', 'declare-dead', {incarnation : host.incarnation}),
+    title: `Declare ${host.name} dead?`,
+    text: `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${atStake(host, items)}`,
+    verb: 'Declare dead',
+    danger: true,
+    done: `${host.name} is declared dead.`,
+    fields: [typedName(host.name)],
+    command: () => ferry('cluster', 'declare-dead', host.name),
+    run: () => changeHost(host, 'POST', 'declare-dead', { incarnation: host.incarnation }),
 });
 
 function HostActions({ host, items }) {
@@ -100,12 +95,8 @@ function HostActions({ host, items }) {
         ${host.state === 'drained' && html`<${Action} class="main" run=${() => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
         ${host.state === 'alive' && !host.machines && html`<${Ask} dialog=${() => refill(host)}>Refill<//>`}
         ${host.state === 'alive' && html`<${Ask} dialog=${() => drain(host)}>Drain<//>`}
-        ${
-            ['dead', 'silent', 'unreported'].includes(host.state) &&
-            html`<${Ask} class="danger" dialog=${() => declareDead(host, items)}>Declare dead<//>`}
-        ${
-        host.state === 'dead' && !host.machines &&
-        html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
+        ${['dead', 'silent', 'unreported'].includes(host.state) && html`<${Ask} class="danger" dialog=${() => declareDead(host, items)}>Declare dead<//>`}
+        ${host.state === 'dead' && !host.machines && html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
     `;
 }
 
@@ -153,20 +144,13 @@ export function Host({ name }) {
             <${Empty} title="There is no such host"><a href=${to('hosts')}>See all hosts</a><//>
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
-    return html`<${Page} title=${host.name} state=${hostState(host)} actions=${
-        html`<${HostActions} host=${host} items=${items} />`}>
-        ${
-        host.state === 'dead' &&
-        html`<div class="callout bad"><${
-            Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
-        ${
-        host.problem && html`<div class="callout bad"><${Icon} name="alert" /><p>This host is ${
-                            host.health}: ${host.problem}.</p></div>`}
+    return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
+        ${host.state === 'dead' &&
+        html`<div class="callout bad"><${Icon} name="alert" /><p>It has stopped answering. Its machines start on other hosts, except those that wait for an operator. If you know that it is off, declare it dead: then they start, too.</p></div>`}
+        ${host.problem && html`<div class="callout bad"><${Icon} name="alert" /><p>This host is ${host.health}: ${host.problem}.</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
-            <div>${
-        up ? html`<${HostGraphs} names=${[host.name]} />`
-           : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>
+            <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>
             <div>
                 <${Card} title="In use"><${Use} host=${host} /><//>
                 <${Card} title="About"><${About} host=${host} /><//>
@@ -175,8 +159,6 @@ export function Host({ name }) {
         <${Busiest} items=${items} only=${name} />
         ${up && html`<${Disks} key=${name} host=${name} />`}
         <h2>Machines</h2>
-        ${
-        items.length ? html`<${MachineRows} items=${items} label=${`Machines on ${name}`} />`
-                     : html`<${Empty} title="No machines on this host" />`}
+        ${items.length ? html`<${MachineRows} items=${items} label=${`Machines on ${name}`} />` : html`<${Empty} title="No machines on this host" />`}
     <//>`;
 }
