@@ -79,6 +79,12 @@ static const struct {
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(VCPU("0", "0", "100")) ", \"devices\": [" DISK(
          "disk0", "20000", "8000") "]}}",
      "disk", "It waits for its disk disk0, which answers in 0.40 ms", "iostat"},
+    {"storage that doesn't answer",
+     "\"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", \"waiting\": 1}]",
+     HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
+         VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", "
+                                "\"waiting\": 1}]}}",
+     "disk-stalled", "It waits for its disk disk0, whose storage hasn't answered", "its mount"},
     {"a disk's own limit", "\"devices\": [" DISK("disk0", "0", "0") "]",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", "
