@@ -207,7 +207,9 @@ static struct virtio_environment environment(struct machine *m, struct io_thread
         .machine = &m->bus, .pci = &m->pci, .io_thread = thread, .id = id};
 }
 
-struct virtio_environment machine_devices_builtin(struct machine *m, enum builtin_device device)
+// Returns the ID, the slot and the shared I/O thread for a built-in device.
+static struct virtio_environment machine_devices_builtin(struct machine *m,
+                                                         enum builtin_device device)
 {
     struct virtio_environment env = environment(m, m->io_threads[0], machine_builtin_ids[device]);
     env.slot = (uint8_t)m->config.builtin_slots[device];
@@ -428,7 +430,8 @@ static int create_small_devices(struct machine *m, struct error *err)
 
 static int create_screen(struct machine *m, struct error *err)
 {
-    int rc = machine_screen_create(m, err);
+    struct virtio_environment env = machine_devices_builtin(m, BUILTIN_GPU);
+    int rc = machine_screen_create(m, &env, err);
     // Also after a failure, so that they are destroyed.
     struct device *devices[] = {m->screen.ps2,    m->screen.gpu,       m->screen.keyboard,
                                 m->screen.tablet, m->screen.clipboard, m->screen.text};

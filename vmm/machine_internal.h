@@ -190,9 +190,6 @@ void machine_disks_flush_and_unlock(struct machine *machine);
 // machine_devices.c: creates buses, devices and their I/O threads in a fixed order.
 int machine_devices_create(struct machine *machine, struct error *err);
 void machine_devices_destroy(struct machine *machine);
-// Returns the ID, the slot and the shared I/O thread for a built-in device.
-struct virtio_environment machine_devices_builtin(struct machine *machine,
-                                                  enum builtin_device device);
 // Adds a device at the end of the machine's list.
 void machine_devices_append(struct machine *machine, struct device *device);
 // Create the device of the last disk or network of m->config, with the descriptors in m->files.
@@ -221,7 +218,8 @@ int machine_balloon_create(struct machine *machine, const struct virtio_environm
                            struct error *err);
 
 // machine_screen.c: creates the devices of m->screen.
-int machine_screen_create(struct machine *machine, struct error *err);
+int machine_screen_create(struct machine *machine, struct virtio_environment *env,
+                          struct error *err);
 
 // machine_agent.c: creates m->agent.
 int machine_agent_create(struct machine *machine, const struct virtio_environment *env,

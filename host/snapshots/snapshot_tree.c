@@ -1,12 +1,14 @@
 #include "host/snapshots/snapshot_tree.h"
 
 #include <fcntl.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/directory_names.h"
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
@@ -432,12 +434,18 @@ static int tree_delete(const struct tree_merge *m, const char *name)
     int r = strcmp(present, name) == 0
                 ? snapshot_tree_set_present(m->snapshots, tree_parent_of(m->record))
                 : 0;
-    if (!r)
-        r = image_remove_tree(m->snapshots, MERGED);
+    if (r)
+        return r;
+    // NFS and FUSE keep a deleted file while it is open, and a restored machine has its memory file
+    // open. So MERGED may outlast a merge, and then takes further snapshots.
+    char waste[64] = MERGED;
+    if (image_remove_tree(m->snapshots, MERGED) != 0)
+        snprintf(waste, sizeof(waste), MERGED "/%" PRIu64, clock_realtime_ns());
     // Rename the snapshot durably before deleting its "removed" file, so that it can't reappear.
-    if (!r && (renameat(m->snapshots, name, m->snapshots, MERGED) != 0 || fsync(m->snapshots) != 0))
-        r = -errno;
-    return r ? r : image_remove_tree(m->snapshots, MERGED);
+    if (renameat(m->snapshots, name, m->snapshots, waste) != 0 || fsync(m->snapshots) != 0)
+        return -errno;
+    r = image_remove_tree(m->snapshots, waste);
+    return r == -ENOTEMPTY || r == -EBUSY ? 0 : r;
 }
 
 // Returns 1 if the snapshot is gone, 0 if `only_leaf` has kept it, or -errno with a message.

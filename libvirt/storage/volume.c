@@ -56,7 +56,7 @@ bool volume_is_companion(const char *path)
     for (const char *const *suffix = companions; dot && *suffix; suffix++) {
         auto_free char *disk = strcmp(dot, *suffix) ? NULL : strndup(path, (size_t)(dot - path));
         if (disk && access(disk, F_OK) == 0)
-            return suffix != companions || block_overlay_has_map(disk);
+            return suffix != companions || access(path, F_OK) != 0 || block_overlay_has_map(disk);
     }
     return false;
 }

@@ -6,6 +6,7 @@
 #include "devices/virtio/virtio_gpu.h"
 #include "devices/virtio/virtio_input.h"
 #include "devices/virtio/virtio_serial.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 
@@ -27,7 +28,16 @@ static void machine_screen_on_changed(void *opaque)
         machine_screen_report(m);
 }
 
-int machine_screen_create(struct machine *m, struct error *err)
+static const struct virtio_environment *machine_screen_place(const struct machine *m,
+                                                             struct virtio_environment *env,
+                                                             enum builtin_device device)
+{
+    env->id = machine_builtin_ids[device];
+    env->slot = (uint8_t)m->config.builtin_slots[device];
+    return env;
+}
+
+int machine_screen_create(struct machine *m, struct virtio_environment *env, struct error *err)
 {
     struct machine_screen *s = &m->screen;
     const struct ps2_keyboard_config ps2 = {.id = "ps2",
@@ -38,18 +48,17 @@ int machine_screen_create(struct machine *m, struct error *err)
     const struct virtio_serial_options clipboard = {
         .port = VDAGENT_PORT, .changed = machine_screen_report, .keeps_output = true, .opaque = m};
     int r = ps2_keyboard_create(&s->ps2, &m->bus, &m->ports, &ps2, err);
-    struct virtio_environment env = machine_devices_builtin(m, BUILTIN_GPU);
     if (r == 0)
-        r = virtio_gpu_create(&s->gpu, &env, &gpu, err);
-    env = machine_devices_builtin(m, BUILTIN_KEYBOARD);
+        r = virtio_gpu_create(&s->gpu, machine_screen_place(m, env, BUILTIN_GPU), &gpu, err);
     if (r == 0)
-        r = virtio_input_create(&s->keyboard, &env, VIRTIO_INPUT_KEYBOARD, err);
-    env = machine_devices_builtin(m, BUILTIN_TABLET);
+        r = virtio_input_create(&s->keyboard, machine_screen_place(m, env, BUILTIN_KEYBOARD),
+                                VIRTIO_INPUT_KEYBOARD, err);
     if (r == 0)
-        r = virtio_input_create(&s->tablet, &env, VIRTIO_INPUT_TABLET, err);
-    env = machine_devices_builtin(m, BUILTIN_CLIPBOARD);
+        r = virtio_input_create(&s->tablet, machine_screen_place(m, env, BUILTIN_TABLET),
+                                VIRTIO_INPUT_TABLET, err);
     if (r == 0)
-        r = virtio_serial_create(&s->clipboard, &env, &clipboard, err);
+        r = virtio_serial_create(&s->clipboard, machine_screen_place(m, env, BUILTIN_CLIPBOARD),
+                                 &clipboard, err);
     if (r == 0 && m->config.firmware == FIRMWARE_BIOS)
         r = vga_text_create(&s->text, &m->ports, "vga-text", LAYOUT_PORT_VGA_CRTC, &m->ram.memory,
                             err);

@@ -28,6 +28,7 @@ if [ "${1:-}" != mounted ]; then # the lab has no Python
     check "with the disk's data" cmp -n 1048576 "$storage/out.raw" "$work/tiny.raw"
 fi
 check "the snapshot is removed" ferry snapshot rm web first --wait
+check "and another one, while the first one's memory file is open" sh -c 'ferry snapshot web second && ferry snapshot rm web second --wait'
 check "both stop, and one starts again" sh -c 'ferry kill web copy && ferry start copy && ferry kill copy'
 check "a disk moves" ferry disk move web/disk0 "$storage/moved"
 says "and is deleted only with consent" 1 "*--yes*" ferry rm web

@@ -23,7 +23,7 @@ says "the copy has the same hardware" 0 "*not exported: I/O limits*not exported:
 check "the same kernel" cmp "$work/kernel" "$(field web-2 .kernel)"
 check "the same initrd" cmp "$work/initrd" "$(field web-2 .initrd)"
 check "the same disk" cmp "$work/data" "$(content web-2 0)"
-says "of the same size" 0 100352 stat -c %s "$(field web-2 '.disks[0].path')"
+says "of the same size, and an overlay's mark" 0 $((100352 + 64)) stat -c %s "$(field web-2 '.disks[0].path')"
 check "the same read-only disk" cmp "$work/ro" "$(content web-2 1)"
 check "the copy can be exported, too" round_trip web-2
 ferry kill web web-2 web-2-2 >/dev/null && ferry rm web >/dev/null
