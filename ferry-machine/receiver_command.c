@@ -11,6 +11,7 @@
 #include "base/process/run_program.h"
 #include "ferry-machine/ssh_receiver.h"
 #include "migrate/acceptor.h"
+#include "vmm/cpu/cpu_host.h"
 
 static void receive_print_address(const struct migration_target_params *params)
 {
@@ -100,6 +101,9 @@ int receiver_command_run(struct receiver *receiver, struct error *err)
     int status = receiver_open(receiver, err);
     if (status != STATUS_OK)
         return status;
+    // Otherwise the user would learn only from the source's error that no machine can run here.
+    if (!receiver->request.offline && cpu_host_check_kvm(err))
+        return STATUS_FAILED;
     receive_print_address(&receiver->params);
     pid_t child = receiver->detach ? program_fork_detached() : 0;
     if (child != 0)

@@ -53,7 +53,8 @@ static int cpu_model_find(char **others, struct cpu_model *common, struct error 
     if (r)
         return r;
     models[count] = here.model;
-    return cpu_model_common(models, count + 1, common, err);
+    r = cpu_model_common(models, count + 1, common, err);
+    return r ? r : cpu_model_check_frequencies(models, count + 1, err);
 }
 
 static void cpu_model_print(const json_t *answer)

@@ -248,6 +248,7 @@ static struct cpuid_table *intel_host(int generation)
     add(t, 0, 0, 0, 0xd + 7 * (uint32_t)generation, 0x756e6547, 0x6c65746e, 0x49656e69);
     add(t, 1, 0, 0, k->signature, 0x800, 0x77fa3203, 0x0f8bfbff);
     add(t, 4, 0, indexed, 0x163, 0x03c0003f, (0x2000u << generation) - 1, 6);
+    add(t, 6, 0, 0, 0x4, 0, 0, 0);
     add(t, 7, 0, indexed, 0, k->ebx7, k->ecx7, k->edx7);
     add(t, 0xd, 0, indexed, k->components, 0, 0, 0);
     add(t, 0xd, 1, indexed, k->xsave, 0, 0, 0);
@@ -288,7 +289,7 @@ START_TEST(the_common_model_is_safe)
     struct cpu_model hosts[GENERATIONS], common;
     char text[CPU_MODEL_TEXT_SIZE];
     for (int i = 0; i < GENERATIONS; i++)
-        cpuid_best_model(intel_host((i + _i) % GENERATIONS), &hosts[i]);
+        cpuid_best_model(intel_host((i + _i) % GENERATIONS), true, &hosts[i]);
     hosts[1].tsc_khz = 2400000;
     ck_assert_int_eq(cpu_model_common(hosts, GENERATIONS, &common, NULL), 0);
     ck_assert_str_eq(cpu_model_format(&common, text),

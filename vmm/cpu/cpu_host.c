@@ -34,6 +34,13 @@ static int cpu_host_open(int *fd, struct kvm *kvm, struct cpuid_table *supported
     return r ? r : cpuid_get_supported(*fd, supported, err);
 }
 
+int cpu_host_check_kvm(struct error *err)
+{
+    struct kvm kvm;
+    auto_close int fd = kvm_device_open(err);
+    return fd < 0 ? fd : kvm_check(&kvm, fd, err);
+}
+
 int cpu_host_examine(struct cpu_host *host, struct error *err)
 {
     struct cpuid_table supported;
@@ -43,7 +50,7 @@ int cpu_host_examine(struct cpu_host *host, struct error *err)
     if (r)
         return r;
     host->features = cpuid_offered_features(&supported, kvm.abilities.tsc_deadline);
-    cpuid_best_model(&supported, &host->model);
+    cpuid_best_model(&supported, kvm.abilities.tsc_deadline, &host->model);
     return kvm.abilities.tsc_control ? 0 : cpu_host_read_tsc_khz(&kvm, &host->model.tsc_khz, err);
 }
 

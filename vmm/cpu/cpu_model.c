@@ -171,11 +171,21 @@ void cpu_model_set_features(struct cpu_model *model, const struct cpu_feature_se
         bool named = f->kind != CPU_BASIC && f->kind != CPU_UNSTABLE && f->kind != CPU_HINT;
         bool has = named && cpu_feature_is_in(f, features);
         cpu_feature_put(f, &model->added, has && !cpu_level_has(model->level, f));
-        cpu_feature_put(f, &model->removed, !has && cpu_level_has(model->level, f));
+        // A machine would inherit a basic feature from another host, and couldn't migrate here.
+        bool is_implied = f->kind == CPU_BASIC || cpu_level_has(model->level, f);
+        cpu_feature_put(f, &model->removed, is_implied && !cpu_feature_is_in(f, features));
     }
 }
 
 // ---- the common model ----
+
+// For a host's best model, this says whether the host has the feature.
+static bool cpu_model_has(const struct cpu_model *model, const struct cpu_feature *feature)
+{
+    if (feature->kind == CPU_BASIC)
+        return !cpu_feature_is_in(feature, &model->removed);
+    return cpu_model_requires(model, feature) || cpu_feature_is_in(feature, &model->added);
+}
 
 // A guest chooses some of its mitigations by family and model, so it must see those of the oldest
 // processor. Model numbers have no order: the one with the fewest features counts as the oldest.
@@ -216,7 +226,7 @@ int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_mod
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
         size_t having = 0;
         for (size_t i = 0; i < count; i++)
-            having += cpu_model_requires(&hosts[i], f) || cpu_feature_is_in(f, &hosts[i].added);
+            having += cpu_model_has(&hosts[i], f);
         cpu_feature_put(f, &features, f->kind == CPU_WEAKNESS ? having > 0 : having == count);
     }
     cpu_model_set_features(common, &features);
@@ -231,6 +241,23 @@ int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_mod
                              "processors of %s and %s have no common model: machines migrate only "
                              "between hosts of one vendor",
                              common->vendor, hosts[i].vendor);
+    }
+    return 0;
+}
+
+int cpu_model_check_frequencies(const struct cpu_model *hosts, size_t count, struct error *err)
+{
+    for (size_t i = 0; i < count; i++) {
+        for (size_t j = 0; j < i; j++) {
+            const uint32_t one = hosts[j].tsc_khz, other = hosts[i].tsc_khz;
+            if (one && other && !tsc_frequencies_match(one, other))
+                return error_set(
+                    err, ENOTSUP,
+                    "two of the hosts can't scale their TSC, and have different frequencies (%u "
+                    "and %u kHz): no model lets a running machine migrate between them. Leave one "
+                    "of them out, or stop the machine and use `ferry migrate --offline`",
+                    one, other);
+        }
     }
     return 0;
 }

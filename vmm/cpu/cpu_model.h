@@ -49,3 +49,6 @@ void cpu_model_set_features(struct cpu_model *model, const struct cpu_feature_se
 // (cpu_host_examine()). Their order doesn't matter. Returns -ENOTSUP if their vendors differ.
 int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_model *common,
                      struct error *err);
+// Returns -ENOTSUP if the TSC's frequency prevents live migrations between two of these hosts.
+// Machines with their common model can still start on all of them.
+int cpu_model_check_frequencies(const struct cpu_model *hosts, size_t count, struct error *err);

@@ -251,9 +251,10 @@ struct cpu_feature_set cpuid_offered_features(const struct cpuid_table *supporte
     return features;
 }
 
-void cpuid_best_model(const struct cpuid_table *supported, struct cpu_model *model)
+void cpuid_best_model(const struct cpuid_table *supported, bool tsc_deadline,
+                      struct cpu_model *model)
 {
-    struct cpu_feature_set features = cpuid_features(supported);
+    struct cpu_feature_set features = cpuid_offered_features(supported, tsc_deadline);
     *model = (struct cpu_model){.signature = cpuid_get(supported, LEAF_FEATURES, 0).eax,
                                 .address_bits = cpuid_mappable_bits(supported)};
     cpuid_vendor(supported, model->vendor);

@@ -33,7 +33,8 @@ void cpuid_remove_hypercalls(struct cpuid_table *supported);
 struct cpu_feature_set cpuid_offered_features(const struct cpuid_table *supported,
                                               bool tsc_deadline);
 // Finds a host's best model that has a level as its base.
-void cpuid_best_model(const struct cpuid_table *supported, struct cpu_model *model);
+void cpuid_best_model(const struct cpuid_table *supported, bool tsc_deadline,
+                      struct cpu_model *model);
 // Gives a level without phys-bits= addresses that are wide enough for RAM up to `ram_end`.
 void cpuid_widen_model(const struct cpuid_table *supported, uint64_t ram_end,
                        struct cpu_model *model);

@@ -21,6 +21,9 @@ says "another host takes away what it lacks" 0 "$common" ferry cpu-model older
 says "so does its model" 0 "$common" ferry cpu-model "$own" "$common"
 says "a host that doesn't answer is an error" 1 "*'gone'*No route*" ferry cpu-model older gone
 says "so is another vendor" 1 "*one vendor*" ferry cpu-model "$own,vendor=CentaurHauls"
+says "so are two frequencies of the TSC that can't be scaled" 1 "*different frequencies*--offline*" \
+    ferry cpu-model "$own,tsc-khz=2400000" "$own,tsc-khz=3000000"
+says "a basic feature that one host lacks is removed" 0 "*,-vme,*" ferry cpu-model "$own,-vme"
 
 check "a machine runs with the model" run web idle --cpu "$common"
 says "its model can be changed" 0 "*CPU model*next start*" ferry set web --cpu host,phys-bits=36,vendor=CentaurHauls

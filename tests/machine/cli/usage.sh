@@ -218,6 +218,8 @@ if without_kvm true 2>/dev/null; then
         'echo "$1" | jq -e ".kvm_usable == false and .ring0_native == null and (.findings | length > 3)"' - \
         "$(without_kvm ferry doctor --format json)"
     says "run without KVM" 1 "ferry: run: /dev/kvm: this host offers no KVM*make shell*" without_kvm ferry run --name web --kernel "$GUEST"
+    says "receive without KVM" 1 "ferry: receive: *offers no KVM*make shell*" \
+        without_kvm timeout 60 ferry receive --listen tcp://127.0.0.1:0 --token auto
     says "cpu-model without KVM" 1 "*offers no KVM*make shell*" without_kvm ferry cpu-model
 else
     skip "doctor without KVM" "this host has /dev/kvm, and no mount namespace without it can be made"

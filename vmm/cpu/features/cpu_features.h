@@ -33,7 +33,8 @@ enum cpu_word {
 
 enum cpu_feature_kind {
     CPU_EXTRA, // in no level
-    CPU_BASIC, // every ordinary KVM host has it, and every model gets it from its host
+    CPU_BASIC, // every ordinary KVM host has it, and a model gets it from its host unless it
+               // removes it
     CPU_V2,    // the levels of the x86-64 psABI, whose numbers these are
     CPU_V3,
     CPU_V4,
