@@ -253,7 +253,8 @@ static bool decide_cpu_is_unknown(const struct known_host *h, const struct known
 static enum placement_reason decide_check_cpu(const struct known_host *h,
                                               const struct known_machine *m)
 {
-    bool fits = !decide_cpu_is_unknown(h, m) && (!m->cpu_id || m->cpu_id == h->cpu_id) &&
+    bool fits = !h->processor.lacks_kvm && !decide_cpu_is_unknown(h, m) &&
+                (!m->cpu_id || m->cpu_id == h->cpu_id) &&
                 cpu_profile_compare(&m->processor.profile, &h->processor.profile) == CPU_FITS;
     return fits ? PLACEMENT_FITS : PLACEMENT_CPU_MODEL;
 }
@@ -411,7 +412,8 @@ static const struct {
     [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
     [PLACEMENT_SPACE] = {"space", "lack space for the disks", "lacks space for the disks"},
     [PLACEMENT_NETS] = {"nets", "lack a network", "lacks a network"},
-    [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU", "has an incompatible CPU"},
+    [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU or no KVM",
+                             "has an incompatible CPU or no KVM"},
     [PLACEMENT_CPUS] = {"cpus", "lack CPUs", "lacks CPUs"},
     [PLACEMENT_MEMORY] = {"memory", "lack memory", "lacks memory"},
     [PLACEMENT_COMPANIONS] = {"companions", "can't also take the machines that must run with it",
@@ -503,8 +505,13 @@ static void explain_cpu(const struct known_host *h, const struct known_machine *
                         size_t size)
 {
     const struct cpu_profile *needs = &m->processor.profile, *has = &h->processor.profile;
+    if (h->processor.lacks_kvm) {
+        snprintf(out, size,
+                 "it had no usable KVM when its ferryd started: run `ferry doctor` there");
+        return;
+    }
     if (decide_cpu_is_unknown(h, m)) {
-        snprintf(out, size, "it lacks KVM, or its ferry is too old for the machine's CPU model");
+        snprintf(out, size, "its ferry is too old for the machine's CPU model");
         return;
     }
     switch (cpu_profile_compare(needs, has)) {

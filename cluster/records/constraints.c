@@ -186,6 +186,8 @@ struct placement_processor constraints_host_processor(const json_t *facts)
 {
     const struct cpu_model model = constraints_host_model(facts);
     struct placement_processor processor = constraints_processor_of(&model);
+    const char *reported = json_string_value(json_object_get(facts, "cpu_model"));
+    processor.lacks_kvm = reported && !*reported;
     const json_t *name;
     size_t i;
     json_array_foreach (json_object_get(facts, "cpu_features"), i, name) {

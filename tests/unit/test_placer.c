@@ -302,6 +302,18 @@ START_TEST(test_vendor_addresses_and_tsc)
 }
 END_TEST
 
+START_TEST(test_no_machine_starts_without_kvm)
+{
+    const struct machine_record machine = {.description = (char *)(uintptr_t) "{\"cpu\":\"host\"}"};
+    const struct owner_record nowhere = {0};
+    set_host("a", "{\"cpu_model\":\"\"}", false, false);
+    set_host("b", "{}", false, false); // ferry 0.2.0 doesn't say
+    set_machine("new", &machine, &nowhere);
+    ck_assert_int_eq(reason_at("new", "a"), PLACEMENT_CPU_MODEL);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
+}
+END_TEST
+
 // A guest that sees the CPU of its host stays with this model while it runs.
 START_TEST(test_a_migration_needs_the_same_cpu)
 {
@@ -492,6 +504,7 @@ int main(void)
     tcase_add_test(tc, test_hosts_that_take_no_machine);
     tcase_add_test(tc, test_a_machine_is_bound_to_a_host);
     tcase_add_test(tc, test_a_running_machine_takes_its_disks_along);
+    tcase_add_test(tc, test_no_machine_starts_without_kvm);
     tcase_add_test(tc, test_a_migration_needs_the_same_cpu);
     tcase_add_loop_test(tc, test_vendor_addresses_and_tsc, 0,
                         sizeof(processors) / sizeof(processors[0]));
