@@ -22,6 +22,7 @@
 #include "base/sandbox/sandbox_namespaces.h"
 #include "base/units.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/cpu/kvm.h"
 #include "vmm/cpu/kvm_device.h"
 #include "vmm/doctor/doctor_noise.h"
 #include "vmm/sched/cpu_cgroup.h"
@@ -117,26 +118,17 @@ struct ability {
     const char *consequence;     // what follows if it is missing
 };
 
+// Machines run without these. kvm_check() knows those that they need.
 static const struct ability abilities[] = {
-    {KVM_CAP_IRQCHIP, "in-kernel interrupt controllers", DOCTOR_BAD, "no machine can run"},
-    {KVM_CAP_USER_MEMORY, "memory slots", DOCTOR_BAD, "no machine can run"},
-    {KVM_CAP_IMMEDIATE_EXIT, "immediate exit", DOCTOR_BAD, "no machine can run"},
-    {KVM_CAP_IRQFD, "irqfd", DOCTOR_BAD, "no machine can run"},
-    {KVM_CAP_IOEVENTFD, "ioeventfd", DOCTOR_BAD, "no machine can run"},
-    {KVM_CAP_SIGNAL_MSI, "MSI", DOCTOR_BAD, "no machine can run"},
     {KVM_CAP_TSC_DEADLINE_TIMER, "TSC deadline timer", DOCTOR_NOTE,
      "guests use the slower periodic timer"},
-    {KVM_CAP_X2APIC_API, "x2APIC", DOCTOR_NOTE, "interrupts reach at most 255 vCPUs"},
-    {KVM_CAP_READONLY_MEM, "read-only memory", DOCTOR_NOTE, "ROM of a guest can't be protected"},
     {KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2, "dirty log with manual protection", DOCTOR_WARNING,
      "large machines stall during migration"},
-    {KVM_CAP_DIRTY_LOG_RING_ACQ_REL, "dirty ring", DOCTOR_NOTE, "dirty pages are read as bitmaps"},
     {KVM_CAP_STEAL_TIME, "steal time", DOCTOR_NOTE, "guests can't see their steal time"},
     {KVM_CAP_TSC_CONTROL, "TSC scaling", DOCTOR_NOTE,
      "machines keep their TSC only between hosts of the same frequency"},
     {KVM_CAP_BINARY_STATS_FD, "binary statistics", DOCTOR_NOTE,
      "`ferry stats` doesn't show second-level page sizes"},
-    {KVM_CAP_XSAVE2, "XSAVE2", DOCTOR_NOTE, "large register state (AMX) can't be offered"},
 };
 enum { ABILITIES = sizeof(abilities) / sizeof(abilities[0]) };
 
@@ -152,7 +144,8 @@ static void examine_abilities(struct examination *e, int kvm_fd)
         size_t used = strlen(present);
         snprintf(present + used, sizeof(present) - used, "%s%s", used ? ", " : "", a->name);
     }
-    doctor_find(e, DOCTOR_GOOD, "kvm abilities", present, "present:");
+    if (*present)
+        doctor_find(e, DOCTOR_GOOD, "kvm abilities", present, "present:");
     int vcpus = ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_MAX_VCPUS);
     int advised = ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_NR_VCPUS);
     doctor_find(e, DOCTOR_GOOD, "kvm limits", "", "up to %d vCPUs per machine (%d recommended)",
@@ -248,13 +241,13 @@ static void examine_kvm(struct examination *e)
         explain_no_kvm(e, errno);
         return;
     }
-    int version = ioctl(kvm_fd, KVM_GET_API_VERSION, 0);
-    if (version != KVM_API_VERSION) {
-        doctor_find(e, DOCTOR_BAD, "kvm", "no machine can run",
-                    "/dev/kvm speaks API version %d, not %d", version, KVM_API_VERSION);
+    struct kvm kvm;
+    struct error why = {0};
+    if (kvm_check(&kvm, kvm_fd, &why)) {
+        doctor_find(e, DOCTOR_BAD, "kvm", "no machine can run", "%s", why.message);
     } else {
         e->summary->kvm_usable = true;
-        doctor_find(e, DOCTOR_GOOD, "kvm", "", "/dev/kvm opens, API version %d", version);
+        doctor_find(e, DOCTOR_GOOD, "kvm", "", "/dev/kvm opens, API version %d", KVM_API_VERSION);
         examine_abilities(e, kvm_fd);
         examine_halts(e, kvm_fd);
         examine_ring0(e, kvm_fd);
