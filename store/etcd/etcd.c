@@ -378,7 +378,7 @@ static void take_failure(struct etcd_call *call, CURLcode code)
     if (call->too_long)
         snprintf(call->error, sizeof(call->error), "the answer to %s is longer than %d MiB",
                  call->method, ANSWER_MAX >> 20);
-    snprintf(message, sizeof(message), "%s: %.200s", etcd->options.endpoints[call->used],
+    snprintf(message, sizeof(message), "%.96s: %.200s", etcd->options.endpoints[call->used],
              call->error[0] ? call->error : curl_library.curl_easy_strerror(code));
     const struct etcd_result result = {.outcome = unsent ? ETCD_REFUSED : ETCD_UNKNOWN,
                                        .code = call->too_long ? ETCD_TOO_LONG : ETCD_UNAVAILABLE,
@@ -445,7 +445,7 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
         authenticate(etcd);
         return;
     }
-    snprintf(message, sizeof(message), "%s: %.200s (status %ld)",
+    snprintf(message, sizeof(message), "%.64s: %.200s (status %ld)",
              etcd->options.endpoints[call->used], text ? text : "no reason given", status);
     bool refused = is_refusal(code);
     const struct etcd_result result = {
