@@ -33,7 +33,10 @@ endif
 
 .DEFAULT_GOAL := all
 
+# A packager may name another compiler in the environment.
+ifeq ($(origin CC),default)
 CC := gcc
+endif
 CLANG := clang
 PKGS := libuv jansson liburing gnutls libmicrohttpd
 # Each new compiler and library brings new warnings. They stop the build only for developers (WERROR=1) and in CI.
@@ -137,9 +140,8 @@ $(SETUPS): setup-%:
 PARALLEL := --no-print-directory -j$(shell nproc)
 # The small Linux guest is made of Debian's packages. Other distributions go on without it.
 LINUX_IS_OPTIONAL = { ! grep -qx ID=debian /etc/os-release && echo "going on without the small Linux guest, which needs Debian's packages"; }
-RUNS_LINUX = { $(B)/ferry doctor --format json 2>/dev/null || true; } | jq -e .ring0_native >/dev/null
 # The lab is installed only on a host that needs it.
-LINUX_HERE_OR_IN_LAB = if $(RUNS_LINUX); then scripts/linux-guest --without-lab; else scripts/setup lab && scripts/linux-guest; fi
+LINUX_HERE_OR_IN_LAB = if scripts/kvm-can linux; then scripts/linux-guest --without-lab; else scripts/setup lab && scripts/linux-guest; fi
 # The goals that set up first build in a make of their own, which then finds what was installed.
 run: setup-run
 	@$(MAKE) $(PARALLEL) all
@@ -148,7 +150,7 @@ run: setup-run
 
 shell: setup-shell
 	@$(MAKE) $(PARALLEL) all
-	@$(LINUX_HERE_OR_IN_LAB) || { $(RUNS_LINUX) && $(LINUX_IS_OPTIONAL); }
+	@$(LINUX_HERE_OR_IN_LAB) || { scripts/kvm-can linux && $(LINUX_IS_OPTIONAL); }
 	@scripts/shell
 
 linux:

@@ -83,7 +83,7 @@ PYTEST = /usr/bin/python3 -m pytest --junitxml=$(BUILD_ROOT)/junit-$@.xml
 
 test: setup-test
 	@$(MAKE) $(PARALLEL) test-programs
-	@if $(RUNS_LINUX); then scripts/linux-guest --without-lab || $(LINUX_IS_OPTIONAL); fi
+	@if scripts/kvm-can linux; then scripts/linux-guest --without-lab || $(LINUX_IS_OPTIONAL); fi
 	@$(PYTEST) -m quick $(T)
 
 check: setup-check

@@ -24,9 +24,10 @@ cluster-tests: $(CLUSTER_TEST_PROGRAMS) $(B)/ferry $(B)/ferryd
 # STAND_IN=HOST runs it with the stand-in for KVM, as that recorded host.
 demo: setup-demo
 	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd $(B)/guest/testguest.elf cluster-tests
-	@if [ -n "$(STAND_IN)" ] || { [ -r /dev/kvm ] && [ -w /dev/kvm ]; }; then exec tests/cluster/demo.sh; fi; \
+	@if [ -n "$(STAND_IN)" ] || scripts/kvm-can test-guest; then exec tests/cluster/demo.sh; fi; \
 	if [ -t 0 ] && [ -t 1 ]; then terminal=--shell; fi; \
-	echo "no usable /dev/kvm here: in the lab, a KVM host in emulation"; \
+	echo "This host has no usable KVM, so the demo runs in the lab, a KVM host in emulation. That takes minutes."; \
+	echo "'make demo STAND_IN=generic' is faster: it uses the tests' stand-in for KVM."; \
 	scripts/setup lab && exec scripts/lab $$terminal --memory 4G -- tests/cluster/demo.sh
 
 demo-images: setup-demo

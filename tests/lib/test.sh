@@ -45,6 +45,11 @@ stand_in=$root/build/tests/kvm/${STAND_IN:-generic}/stand_in.so
 if [ -z "${STAND_IN:-}" ] && [ -r /dev/kvm ] && [ -w /dev/kvm ]; then
     stand_in=
 fi
+if [ -n "${STAND_IN:-}" ] && [ ! -e "$root/tests/lib/kvm/hosts/$STAND_IN.txt" ]; then
+    echo "STAND_IN=$STAND_IN is no recorded host: they are in tests/lib/kvm/hosts" >&2
+    rmdir "$work"
+    exit 2
+fi
 
 # Failures are kept in files, so that those in subshells count, too.
 test_state=$(mktemp -d "$work-state.XXXXXX") || exit 1
