@@ -129,6 +129,8 @@ class Job:
         variables = dict(self.environment)
         if "kvm" in self.needs and not self.in_lab and os.environ.get("STAND_IN"):
             variables.setdefault("STAND_IN", os.environ["STAND_IN"])
+        if "kvm" not in self.needs and self.needs & {"linux", "real-kvm"} and os.environ.get("STAND_IN"):
+            variables["STAND_IN"] = ""  # the script would use it if another of its variants needs "kvm"
         if not self.path.endswith(".c"):
             words = [self.path]
             if "sanitizers" in self.needs:
