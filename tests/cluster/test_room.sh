@@ -33,6 +33,15 @@ check "and has created nothing" refuses "no machine 'big'" on 1 vm show big
 quiet create big 400M --stopped
 check "so is the start of a stopped machine" refuses "with --use-room" on 1 vm start big
 check "a restart is no way around that" refuses "with --use-room" on 1 restart big
+racers=
+for i in 1 2 3; do
+    on $i vm create racer$i --kernel "$guest" --append test=idle --memory 256M >"$work/racer$i" 2>/dev/null &
+    racers="$racers $!"
+done
+# shellcheck disable=SC2086 # several processes
+wait $racers
+check "of simultaneous starts, only one gets the last room" test "$(cat "$work"/racer? | wc -l)" = 1
+quiet on 1 vm delete "$(cat "$work"/racer?)" --wait
 check "a start that leaves room is accepted" create_on h3 db 256M --priority 10
 check "the option overrides the check" create_on h3 batch 224M --use-room
 check "the status names the machine that wouldn't fit" status_has "if h3 fails, these stay down: batch (no host fits: 2 lack memory)"
