@@ -99,14 +99,6 @@ static int next_start_merge_cards(struct machine_config *next, const struct mach
     return r;
 }
 
-static void next_start_forget_slots(struct machine_config *config)
-{
-    for (unsigned i = 0; i < config->disk_count; i++)
-        config->disks[i].slot = 0;
-    for (unsigned i = 0; i < config->net_count; i++)
-        config->nets[i].slot = 0;
-}
-
 static int next_start_apply(struct machine_config *next, const struct machine_config *arrived,
                             const struct machine_config *running,
                             const struct machine_config *saved, struct error *err)
@@ -134,9 +126,15 @@ int next_start_merge(struct machine_config *next, const struct machine_config *a
 
 void next_start_forget_details(struct machine_config *config)
 {
-    next_start_forget_slots(config);
-    for (unsigned i = 0; i < config->disk_count; i++)
+    machine_config_reset(config, CONFIG_SLOTS, &(struct error){0});
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        config->disks[i].slot = 0;
         config->disks[i].size = 0;
+    }
+    for (unsigned i = 0; i < config->net_count; i++)
+        config->nets[i].slot = 0;
+    for (unsigned i = 0; i < config->share_count; i++)
+        config->shares[i].slot = 0;
 }
 
 void next_start_list_changes(const struct machine_config *running,

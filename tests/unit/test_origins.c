@@ -70,13 +70,15 @@ static void read_trusted(struct machine_config *config, const char *lie)
                   err.message);
 }
 
-// The guest's device for vsock, and the machine's identity, may be anything.
+// The machine's identity may be anything, and a vsock device moves the slots.
 static void check_same_host_part(struct machine_config *got, const struct machine_config *honest,
                                  const char *lie)
 {
     char members[200];
+    got->disks[0].slot = honest->disks[0].slot;
+    got->nets[0].slot = honest->nets[0].slot;
     const config_members differences =
-        machine_config_differences(got, honest) & ~(CONFIG_UUID | CONFIG_NAME);
+        machine_config_differences(got, honest) & ~(CONFIG_UUID | CONFIG_NAME | CONFIG_SLOTS);
     ck_assert_msg(!differences, "%s changes %s", lie,
                   config_members_format(differences, members, sizeof(members)));
     ck_assert(!got->disks[0].is_local);
