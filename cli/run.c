@@ -469,6 +469,7 @@ static int run_prepare_archive(struct run_options *o, const char *file, struct e
 {
     char path[PATH_MAX];
     enum boot_source source;
+    // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the command has one argument
     snprintf(path, sizeof(path), "%s%s", strchr(file, '/') ? "" : "./", file);
     if (access(path, R_OK) != 0)
         error_set_errno(err, errno, "'%s'", file);

@@ -335,12 +335,12 @@ static int reading_convert(const char *text, const struct xml_node *root, struct
 {
     if (!xml_is_at(root, "domain") || memmem(text, root->begin, "<!DOCTYPE", 9))
         return error_set(err, EINVAL, "the document must be a <domain>, without a DTD");
-    auto_free struct reading *reading = calloc(1, sizeof(*reading));
     xml->labels = reading_labels(text, root);
     xml->dropped = malloc(2 * APPLIANCE_LIST_SIZE);
     if (!xml->labels)
         return error_set(err, EINVAL,
                          "<metadata> is not well-formed by itself: declare its namespaces there");
+    auto_free struct reading *reading = calloc(1, sizeof(*reading));
     if (!reading || machine_config_init(&xml->described.config) != 0 || !xml->dropped)
         return error_set(err, ENOMEM, "out of memory");
     reading->xml = xml;

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <bsd/sys/queue.h>
+#include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
 

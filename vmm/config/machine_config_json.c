@@ -306,7 +306,7 @@ static json_t *write_restart(const struct machine_config *config)
 #define ONE(m)  AT(m), SIZE(m)
 // `first` and `last` are neighbours in the struct.
 #define TWO(first, last)    AT(first), AT(last) + SIZE(last) - AT(first)
-#define OWN(reader, writer) .kind = FIELD_OWN, .read = reader, .write = writer
+#define OWN(reader, writer) .kind = FIELD_OWN, .read = (reader), .write = (writer)
 
 static const struct config_field config_fields[] = {
     {"name", CONFIG_NAME, ONE(name), OWN(read_name, write_name)},
