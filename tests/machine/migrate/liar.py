@@ -14,6 +14,7 @@ import threading
 READY, IMAGE, ROUND, ROUND_DONE, STATE, LOADED, STARTED = 5, 6, 9, 10, 11, 12, 14
 MARKS, MARKS_SEEN, DISK_DATA, DISK_ZERO, COMPARE, MISSING, SNAPSHOTS = 18, 19, 23, 24, 25, 26, 27
 CHECK, SUMS = 20, 21
+HELLO, NETWORK_KEY, ROLE_NETWORK = 1, 28, 3
 # The messages in SNAPSHOTS frames.
 END, OFFER, WANTED, FILE, DATA, ZEROS, FILE_END, STORED, LIST_END = ((SNAPSHOTS, kind) for kind in range(16, 25))
 DISK_SIZE = 4 << 20
@@ -123,6 +124,10 @@ class Liar:
                 kind, length = struct.unpack("<II", header)
                 for kind, data in self.frames_for(kind, stream.read(length)):
                     destination.sendall(struct.pack("<II", kind, len(data)) + data)
+                # What follows belongs to the relays, and has no frames.
+                if kind == NETWORK_KEY or (kind == HELLO and data[12] == ROLE_NETWORK):
+                    while data := stream.read1():
+                        destination.sendall(data)
         finally:
             destination.shutdown(socket.SHUT_WR)
 
