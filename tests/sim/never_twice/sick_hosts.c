@@ -55,12 +55,15 @@ static void sick_hosts_report(struct host *host)
 {
     const struct host_entry *entry = record_view_host(&host->world->store, host->name);
     struct change change;
-    if (!host->up || !entry || !entry->status.mod || entry->host.mod)
+    if (!host->up || !entry || !entry->status.mod || entry->host.cpus)
         return;
     change_clear(&change);
-    change_compare(&change, RECORD_HOST, host->name, 0);
-    change_put(&change, RECORD_HOST, host->name)->host =
-        (struct host_record){.cpus = CPUS, .memory = 2 * MACHINES * GIB, .format = FORMAT_NEWEST};
+    change_compare(&change, RECORD_HOST, host->name, entry->host.mod);
+    struct host_record *about = &change_put(&change, RECORD_HOST, host->name)->host;
+    *about = entry->host;
+    about->cpus = CPUS;
+    about->memory = 2 * GIB * MACHINES;
+    about->format = FORMAT_NEWEST;
     store_client_change(host->world, &change);
 }
 
