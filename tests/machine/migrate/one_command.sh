@@ -44,7 +44,7 @@ require "a machine uses each option" run all "blk mode=loop size=64K seconds=0" 
     --cpu-slice 5ms --cpu-backend own --debug-exit --force
 await grep -q 'blk loop requests' "$work/a/all/console.log"
 ferry pause all >/dev/null
-require "it gets settings for its next start" ferry set all --memory 96M --cpus 3 --cpu host --no-screen
+require "it gets settings for its next start" ferry set all --memory 96M --cpus 3 --cpu host --no-screen -p 8081:81
 require "and others for this run" sh -ec 'ferry device set all disk0 iops=800; ferry device set all net1 iops=60; ferry cpu all --cpu-weight 40'
 describe() { # HOST: both descriptions, without the files that each host chooses
     { on "$1" ferry inspect all && on "$1" ferry inspect --next all; } 2>/dev/null |
