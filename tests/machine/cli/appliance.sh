@@ -91,7 +91,7 @@ check "and its firmware" grep -i uefi "$work/sizes"
 says "an empty disk above the limit isn't dropped" 1 "*an empty disk has 5120 MiB*" import_beside "$work/vm/empty.ovf" --max-size 1G
 check "empty disks" import_beside "$work/vm/empty.ovf" --name empty
 ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
-says "have their size" 0 "5368709120 1048576 5368709120" \
+says "have their size, and an overlay's mark" 0 "5368709184 1048640 5368709184" \
     sh -c 'ferry inspect roomy | jq -r ".disks[] | select(.read_only | not) | .path" | tail -n +2 | xargs stat -c %s | xargs'
 ferry kill roomy >/dev/null
 

@@ -73,7 +73,7 @@ says "detached run prints its name" 0 "web" run web input --cpus 2
 says "ps" 0 "*web *running *2 *32 MiB *" ferry ps
 says "ps --quiet" 0 web ferry ps -q
 truncate -s 1M "$work/$(printf '\377')"
-says "a path that a start request can't carry is refused" 1 "*isn't valid UTF-8" \
+says "a path that a start request can't carry is refused" 2 "*isn't valid UTF-8" \
     ferry run --kernel "$GUEST" --disk "$work/new,base=$work/$(printf '\377')"
 check "ps as JSON" sh -c \
     'ferry ps --format json | jq -e ".[0] | .name == \"web\" and .state == \"running\" and .cpus == 2 and .memory == 33554432"'
