@@ -47,7 +47,8 @@ static uint64_t downtime_for(const struct convergence_sample *sample, uint64_t b
 static uint64_t written_share(const struct convergence_sample *sample)
 {
     uint64_t sent = sample->sent ? sample->sent : 1;
-    unsigned __int128 share = (unsigned __int128)sample->remaining * 1000 / sent;
+    uint64_t written = add_saturated(sample->remaining, sample->sent_at_once);
+    unsigned __int128 share = (unsigned __int128)written * 1000 / sent;
     return share > UINT32_MAX ? UINT32_MAX : (uint64_t)share;
 }
 
@@ -153,7 +154,9 @@ enum convergence_decision convergence_decide(struct convergence *c,
         downtime_for(sample, sample->remaining, sample->sure_bandwidth ?: sample->bandwidth);
     const bool progressed = convergence_note_progress(c, sample);
     // After a burst of writes, rounds may shrink quickly and still be larger than an earlier one.
-    const bool shrinks = sample->remaining > 0 && share <= FLAT;
+    const bool shrinks = sample->remaining > 0 && share <= FLAT &&
+                         (c->rounds == 1 || sample->remaining < c->last_remaining);
+    c->last_remaining = sample->remaining;
     if (progressed || !shrinks)
         c->is_stuck = share > FLAT || !progressed;
     if (!progressed)

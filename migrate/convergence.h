@@ -63,6 +63,7 @@ struct convergence {
     unsigned flat_rounds;        // in a row
     unsigned steps;              // how many times the guest was slowed
     unsigned disk_steps;         // how many times the writes to disks were slowed
+    uint64_t last_remaining;     // after the last round
     uint64_t least_remaining;    // after the last round that was progress
     uint64_t lowest_downtime_ns; // the lowest expected downtime so far
     uint64_t progress_ns;        // the time of the last progress or step
@@ -74,8 +75,11 @@ struct convergence_sample {
     uint64_t remaining;  // bytes that are dirty now, after the round
     uint64_t disks;      // the part of `remaining` that is on disks
     uint64_t sent;       // bytes of memory and disks that the round transferred
-    uint64_t round_ns;   // duration of the round, until the target had applied it
-    uint64_t bandwidth;  // such bytes a second, from the rounds so far; 0 = unknown
+    // The part of `sent` that the guest wrote during the round. A round sends a disk's blocks that
+    // change ahead of its position, so `remaining` has only about half of the writes to disks.
+    uint64_t sent_at_once;
+    uint64_t round_ns;  // duration of the round, until the target had applied it
+    uint64_t bandwidth; // such bytes a second, from the rounds so far; 0 = unknown
     // A lower rate that holds if the rest doesn't compress like what was sent; 0: `bandwidth` does.
     uint64_t sure_bandwidth;
     uint64_t latency_ns; // the round trips of a switch

@@ -193,6 +193,7 @@ static int source_measure_round(struct migration_source *s, struct convergence_s
         return rc;
     // Pages that the guest has zeroed cost nothing to send, but count as remaining.
     const uint64_t dirty = s->round ? page_bitmap_count(&s->pages) * GUEST_PAGE_SIZE : 0;
+    const uint64_t queued = dirty + disk_sender_left(s->disk_sender);
     rc = source_send_round(s, true, err);
     const uint64_t flushed = clock_monotonic_ns();
     if (rc == 0)
@@ -204,6 +205,8 @@ static int source_measure_round(struct migration_source *s, struct convergence_s
     sample->elapsed_ns = now - s->started_ns;
     sample->round_ns = now - start;
     sample->sent = MAX(after.plain_bytes - before.plain_bytes, dirty);
+    if (s->disk_sender && s->round > 1 && sample->sent > queued)
+        sample->sent_at_once = sample->sent - queued;
     s->round_trip_ns = MIN(s->round_trip_ns, sample->round_ns);
     sample->latency_ns = source_latency(s);
     if (now - flushed > s->round_trip_ns)
@@ -239,7 +242,7 @@ static void source_apply(struct migration_source *s, const struct convergence *n
     pthread_mutex_lock(&s->lock);
     s->convergence = *next;
     s->bandwidth = sample->bandwidth;
-    s->dirty_rate = rate_of(sample->remaining, sample->round_ns);
+    s->dirty_rate = rate_of(sample->remaining + sample->sent_at_once, sample->round_ns);
     if (!s->slowed_ns && (next->throttle || next->disk_limit))
         s->slowed_ns = clock_monotonic_ns();
     pthread_mutex_unlock(&s->lock);

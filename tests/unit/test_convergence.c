@@ -173,6 +173,22 @@ START_TEST(test_disks_are_slowed)
 }
 END_TEST
 
+// Random writes to a disk: each round sends more than was left, and leaves as much again.
+START_TEST(test_writes_that_a_round_sends_at_once_count)
+{
+    struct convergence c = {.downtime_limit_ns = 1000 * MS};
+    const struct convergence_sample sample = {.remaining = 600 * MB,
+                                              .disks = 600 * MB,
+                                              .sent = 1000 * MB,
+                                              .sent_at_once = 400 * MB,
+                                              .round_ns = 10 * NSEC_PER_SEC,
+                                              .bandwidth = 100 * MB};
+    ck_assert_int_eq(convergence_decide(&c, &sample), CONVERGENCE_ROUND);
+    ck_assert(c.is_stuck);
+    ck_assert_uint_eq(c.disk_limit, 40 * MB);
+}
+END_TEST
+
 // Returns when a guest switches whose rounds always take `round_ms`, or 0 if not within an hour.
 static uint64_t second_of_switch(uint64_t round_ms, uint64_t limit_ns)
 {
@@ -276,7 +292,8 @@ START_TEST(test_it_always_ends)
             ck_abort_msg("it goes on");
         state = state * 6364136223846793005 + 1442695040888963407;
         sample.bandwidth = (1 + (state >> 20) % 100) * MB;
-        sample.sent = sample.remaining;
+        // In the second half of the cases, each round looks as if it had caught up.
+        sample.sent = sample.remaining * (_i < 60 ? 1 : 8);
         sample.round_ns = 10 * MS + sample.sent * 1000 / (sample.bandwidth / MB);
         sample.elapsed_ns += sample.round_ns;
         sample.remaining = least * (1 + (state >> 40) % 4);
@@ -361,11 +378,12 @@ int main(void)
     TCase *tc = tcase_create("convergence");
     tcase_add_loop_test(tc, test_run, 0, sizeof(runs) / sizeof(runs[0]));
     tcase_add_test(tc, test_disks_are_slowed);
+    tcase_add_test(tc, test_writes_that_a_round_sends_at_once_count);
     tcase_add_test(tc, test_the_downtime_grows_without_progress);
     tcase_add_test(tc, test_it_switches_at_a_low_point);
     tcase_add_test(tc, test_round_trips_count);
     tcase_add_test(tc, test_compression_is_not_assumed);
-    tcase_add_loop_test(tc, test_it_always_ends, 0, 60);
+    tcase_add_loop_test(tc, test_it_always_ends, 0, 120);
     tcase_add_test(tc, test_the_downtime_stays_while_rounds_shrink);
     tcase_add_test(tc, test_it_gives_up_without_progress);
     tcase_add_test(tc, test_it_goes_on_while_a_burst_is_worked_off);
