@@ -43,6 +43,17 @@ struct migrate_options {
     bool dry_run;
 };
 
+// The default is the only limit above 99, which is the most that version 0.2.0 accepts.
+static int migrate_option_throttle(void *value, const char *text, struct error *err)
+{
+    uint64_t *percent = value;
+    if (strcmp(text, "99.9") == 0)
+        *percent = MIGRATION_DEFAULT;
+    else if (units_parse_number(text, THROTTLE_MOST, percent) < 0)
+        return error_set(err, EINVAL, "'%s' is not a whole number from 0 to 99, or 99.9", text);
+    return 0;
+}
+
 enum on_timeout { ON_TIMEOUT_CANCEL, ON_TIMEOUT_FORCE };
 static const char *const on_timeout_names[] = {"cancel", "force", NULL};
 
@@ -65,10 +76,11 @@ static const struct option_spec options[] = {
     CHOICE_OPTION("disks", "auto|shared|copy", migrate_disks_names, struct migrate_options, disks,
                   "which disks to copy: those that the target can't reach, none, or all (auto)",
                   .scope = OPTION_HERE),
-    NUMBER_OPTION("throttle", "PERCENT", struct migrate_options, throttle,
-                  "slow the guest down by up to this much if it writes faster than the link "
-                  "carries (99.9)",
-                  .max = THROTTLE_MOST, .excludes = "offline"),
+    MEMBER_CALL_OPTION("throttle", "PERCENT", migrate_option_throttle, struct migrate_options,
+                       throttle,
+                       "slow the guest down by up to this much if it writes faster than the link "
+                       "carries (99.9)",
+                       .excludes = "offline"),
     FLAG_OPTION("dry-run", struct migrate_options, dry_run,
                 "by SSH: only check both hosts, and print the plan", .excludes = "detach",
                 .scope = OPTION_HERE),

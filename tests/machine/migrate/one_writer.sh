@@ -19,7 +19,7 @@ await gone "$receiver"
 
 receive b
 # A hundredth of a CPU, which is what a vCPU keeps at least, writes some 16 MB/s: this link takes them away.
-check "it migrates, slowed" at a ferry migrate w "$place" --bandwidth 40M --downtime 100ms --throttle 99 --timeout 5m
+check "it migrates, slowed" at a ferry migrate w "$place" --bandwidth 40M --downtime 100ms --throttle 99.9 --timeout 5m
 await is_at b w running
 written=$(ferry_steal b 0)
 check "the one was" [ "$written" -gt 0 ]
