@@ -15,7 +15,7 @@ work = sys.argv[2]
 server = http.client.HTTPSConnection("10.77.0.1", 8443, context=ssl._create_unverified_context(), timeout=120)
 numbers = itertools.count()
 OF_GUEST = {"cpus", "memory", "cpu", "firmware", "boot", "oem_strings", "balloon", "virtio_console", "on_reboot",
-            "on_triple_fault", "on_panic", "guest_agent", "guest_program", "rng", "screen"}
+            "on_triple_fault", "on_panic", "guest_agent", "guest_program", "rng", "screen", "slots"}
 
 
 def request(who, verb, path, body=None):
