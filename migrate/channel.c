@@ -18,6 +18,7 @@
 #include "migrate/channel_tls.h"
 
 enum { LISTEN_BACKLOG = 128, DEFER_SECONDS = 5, CANCEL_POLL_MS = 50, SCHEME_LENGTH = 6 };
+enum { DEAD_LINK_MS = 25000 }; // a little less than the limit for silence
 
 // ---- addresses ----
 
@@ -320,6 +321,23 @@ static int time_out(int code)
     return code == EAGAIN || code == EWOULDBLOCK ? -ETIMEDOUT : -code;
 }
 
+// All zero for a connection that isn't TCP.
+static struct tcp_info channel_tcp_info(int fd)
+{
+    struct tcp_info info = {0};
+    socklen_t length = sizeof(info);
+    getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &length);
+    return info;
+}
+
+// A call that reaches its time limit still succeeds if the kernel's buffer has taken some bytes,
+// and so may the next call. That is no progress.
+static bool channel_link_is_dead(int fd)
+{
+    const struct tcp_info info = channel_tcp_info(fd);
+    return info.tcpi_retransmits > 0 && info.tcpi_last_ack_recv >= DEAD_LINK_MS;
+}
+
 int channel_socket_send(int fd, struct iovec *iov, unsigned count)
 {
     while (count > 0) {
@@ -334,6 +352,8 @@ int channel_socket_send(int fd, struct iovec *iov, unsigned count)
             iov++;
             count--;
         }
+        if (count > 0 && channel_link_is_dead(fd))
+            return -ETIMEDOUT;
         if (count > 0) {
             iov->iov_base = (uint8_t *)iov->iov_base + n;
             iov->iov_len -= (size_t)n;
@@ -457,21 +477,12 @@ int channel_receive_frame(struct channel *channel, size_t limit, uint32_t *type,
     return channel_receive(channel, bytes, length);
 }
 
-// All zero for a connection that isn't TCP.
-static struct tcp_info channel_tcp_info(const struct channel *c)
-{
-    struct tcp_info info = {0};
-    socklen_t length = sizeof(info);
-    getsockopt(c->fd, IPPROTO_TCP, TCP_INFO, &info, &length);
-    return info;
-}
-
 uint64_t channel_round_trip_ns(const struct channel *c)
 {
-    return (uint64_t)channel_tcp_info(c).tcpi_min_rtt * NSEC_PER_USEC;
+    return (uint64_t)channel_tcp_info(c->fd).tcpi_min_rtt * NSEC_PER_USEC;
 }
 
 bool channel_has_backlog(const struct channel *c)
 {
-    return channel_tcp_info(c).tcpi_notsent_bytes > 0;
+    return channel_tcp_info(c->fd).tcpi_notsent_bytes > 0;
 }

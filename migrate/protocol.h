@@ -27,6 +27,7 @@
 //   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
 //                                                               DISK_DATA, DISK_ZERO of new disks;
 //                                                               PACKED has several of these
+//                               <-      PONG...                 while data arrives, after a PING
 //                               <-      ROUND_DONE n            all data connections passed round n
 //   ... machine frozen ...
 //   DISK_CHECK                  ->                              of disks that carry no probe lock

@@ -44,7 +44,12 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
                   struct error *err)
 {
     uint32_t type;
-    int rc = channel_receive_frame(&s->control, MIGRATE_TEXT_LIMIT + 4, &type, frame);
+    int rc;
+    // During the rounds and the switch, a PONG says that data still arrives.
+    const bool is_copying = s->phase == PHASE_ROUNDS || s->phase == PHASE_FROZEN;
+    do
+        rc = channel_receive_frame(&s->control, MIGRATE_TEXT_LIMIT + 4, &type, frame);
+    while (rc == 0 && type == MIGRATE_PONG && is_copying);
     if (rc < 0)
         return source_exchange_error(s, rc, "waiting for", err);
     if (type == wanted)

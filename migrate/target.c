@@ -236,6 +236,12 @@ static bool is_of_disks(uint32_t type)
            type == MIGRATE_DISK_COMPARE || type == MIGRATE_CHANGES;
 }
 
+static void target_send_pong(struct migration_target *t)
+{
+    t->pong_ns = clock_monotonic_ns();
+    target_send(t, MIGRATE_PONG, NULL); // a failure shows on the connection
+}
+
 // Control has input before the data connections exist: a question about the disks, or the end of
 // the source.
 static int answer_early(struct migration_target *t, struct error *err)
@@ -249,7 +255,7 @@ static int answer_early(struct migration_target *t, struct error *err)
     else if (rc == 0 && type == MIGRATE_SNAPSHOTS)
         rc = target_relay_snapshots(t, err);
     else if (rc == 0 && type == MIGRATE_PING)
-        target_send(t, MIGRATE_PONG, NULL); // a failure shows on the connection
+        target_send_pong(t);
     else if (rc == 0 && type == MIGRATE_ABORT)
         rc = target_take_abort(t, &frame, err);
     else
@@ -324,10 +330,22 @@ struct liveness {
     uint64_t bytes, since_ns;
 };
 
+// On a slow link, the queues of the kernel and of ssh can hold more of a round than arrives within
+// the source's limit for silence. The source reads control only between rounds, so this must not
+// fill that connection.
+static void target_report_progress(struct migration_target *t, uint64_t now)
+{
+    if (t->pong_ns && now - t->pong_ns >= PROGRESS_INTERVAL && !t->loaded &&
+        wait_ready(t->control.fd, POLLOUT, 0) == 0)
+        target_send_pong(t);
+}
+
 static int check_receiver(struct migration_target *t, struct liveness *seen, struct error *err)
 {
     const uint64_t bytes = ram_receiver_bytes(t->receiver), now = clock_monotonic_ns();
     int rc = ram_failure(t, err);
+    if (bytes != seen->bytes && seen->since_ns)
+        target_report_progress(t, now);
     if (bytes != seen->bytes || !seen->since_ns)
         *seen = (struct liveness){bytes, now};
     if (rc == 0 && now - seen->since_ns > SILENCE_LIMIT)

@@ -15,6 +15,7 @@
 #include "vmm/machine_clock.h"
 
 #define FINAL_MESSAGE_LIMIT (2 * NSEC_PER_SEC)  // for a last frame on control after the end
+#define PROGRESS_INTERVAL   (5 * NSEC_PER_SEC)  // between signs that data still arrives
 #define SILENCE_LIMIT       (30 * NSEC_PER_SEC) // of the source, before the attempt fails
 
 // Authenticated connections of this attempt: data and questions.
@@ -58,6 +59,7 @@ struct migration_target {
 
     struct channel data[MIGRATE_STREAMS_LIMIT];
     struct ram_receiver *receiver;
+    uint64_t pong_ns; // when the last PONG was sent; 0 for a source that doesn't know that frame
     pthread_mutex_t
         send_lock; // guards sending on control: ROUND_DONE comes from a receiver's thread
     pthread_mutex_t err_lock; // guards the next four

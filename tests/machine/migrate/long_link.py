@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""long_link.py TARGET-PORT SECONDS: stands between a migration's source and its target, and delays each frame.
+"""long_link.py TARGET-PORT SECONDS [BYTES-PER-SECOND]: stands between a migration's source and its target, and delays each frame.
 
 Prints the port where it listens, and then the frames of the switch as the source sends or gets them. The confirmation of the
 last round is held back until the source has sent the state, so a source that waits for it fails.
@@ -17,6 +17,7 @@ READY, ROUND_DONE, STATE, LOADED, PAUSED = 5, 10, 11, 12, 22
 NAMES = {ROUND_DONE: "ROUND_DONE", STATE: "STATE", LOADED: "LOADED", PAUSED: "PAUSED"}
 listener = socket.create_server(("127.0.0.1", 0))
 port, delay = listener.getsockname()[1], float(sys.argv[2])
+rate = float(sys.argv[3]) if len(sys.argv) > 3 else float("inf")
 seen = {PAUSED: threading.Event(), STATE: threading.Event()}
 
 
@@ -38,7 +39,7 @@ def read_frames(origin, frames):
 
 def write_frames(destination, frames):
     for due, kind, frame in iter(frames.get, None):
-        time.sleep(max(0, due - time.monotonic()))
+        time.sleep(max(0, due - time.monotonic()) + len(frame) / rate)
         if kind in (ROUND_DONE, LOADED) and seen[PAUSED].is_set():
             seen[STATE].wait()
             print(NAMES[kind], flush=True)
