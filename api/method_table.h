@@ -32,6 +32,7 @@ const struct api_method_entry api_methods[] = {
           "disk",
           .fields = copy_fields},
          {"machines", API_INTEGER, "number"}, {"machines_running", API_INTEGER, ""},
+         {"machines_pending", API_INTEGER, "machines that should run, but have no host"},
          {"machines_deleted", API_INTEGER, "deleted machines with pending cleanup"},
          {"migrations", API_INTEGER, "migrations in progress"},
          {"migrations_waiting", API_INTEGER, ""},

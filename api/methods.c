@@ -29,10 +29,11 @@ static int refuse_on_client_host(const struct api *api, const struct api_method_
     if (!api->client_host || method->client_host == API_ALLOWED ||
         (method->client_host == API_OWN_HOST && !other))
         return 0;
-    return error_set(err, EPERM,
-                     "'%s' is a client host: do this on a host that is a member of the store "
-                     "(`ferry cluster hosts`), or with a client's certificate (--cluster)",
-                     api->host);
+    return error_set(
+        err, EPERM,
+        "'%s' is a client host: do this on a host that is a member of the store "
+        "(`ferry cluster hosts`)%s",
+        api->host, method->role == API_LOCAL ? "" : ", or with a client's certificate (--cluster)");
 }
 
 static int api_check_rights(const struct api_caller *caller, const struct api_method_entry *method,

@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "cluster/manager/restart.h"
 #include "cluster/records/loads.h"
 
 enum {
@@ -140,6 +141,17 @@ static int survey_refuse_start(struct api_call *call, const char *name, const ch
         has_option ? "override this with --use-room" : "run `ferry cluster set --keep-room off`");
 }
 
+// No machine finds a host in a stopped cluster, so all starts would seem harmless.
+static int survey_check_not_stopped(struct api_call *call)
+{
+    for (size_t i = 0; i < call->view.host_count; i++)
+        if (restart_misses_host(&call->view.hosts[i]))
+            return error_refuse(&call->err, "no-room", EBUSY,
+                                "the cluster keeps room for a failure, and can't check that while "
+                                "it is stopped: try again when it has started");
+    return 0;
+}
+
 int survey_admit(struct api_call *call, const struct machine_entry *before, const char *uuid,
                  struct change *change)
 {
@@ -165,6 +177,8 @@ int survey_admit(struct api_call *call, const struct machine_entry *before, cons
     change_compare(change, RECORD_ADMISSION, "", admission.value.mod);
     change_put(change, RECORD_ADMISSION, "");
     r = api_all_begin(call, &own);
+    if (!r)
+        r = survey_check_not_stopped(call);
     struct placement *placement = r ? NULL : api_take_placement(call, &after);
     api_all_end(call, &own);
     if (r)

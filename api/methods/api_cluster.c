@@ -390,6 +390,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members,
     const char *lost = json_string_value(json_object_get(members, "etcd_lost"));
     json_t *list = json_array();
     call->view.time_ms = record_client_time_ms(&call->records);
+    api_maintenance_warn_of_stop(&call->view, list);
     api_lease_add_warnings(call, members, list);
     if (!json_object_get(members, "etcd"))
         api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
@@ -475,6 +476,7 @@ int api_cluster_status(struct api_call *call)
             {"hosts_alive", json_integer(alive)},
             {"machines", json_integer(counts.machines)},
             {"machines_running", json_integer(counts.running)},
+            {"machines_pending", json_integer(counts.pending)},
             {"machines_deleted", json_integer(counts.deleted)},
             {"migrations", json_integer(counts.migrating)},
             {"migrations_waiting", json_integer(counts.waiting)},
@@ -596,6 +598,8 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     new->drain_forward_ns = forward_ns;
     new->stop_incarnation = stopping;
     new->stops_with_cluster = stays_stopped;
+    if (!stopping)
+        new->stop_boot_id[0] = 0;
     if (is_forgiven)
         new->failed_start = (struct failed_start){0};
     json_decref(call->result);

@@ -1,7 +1,11 @@
 // cluster.stop and cluster.start, and what cluster.status says about drained voters
 #include "api/methods/api_maintenance.h"
 
+#include <stdio.h>
+
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "cluster/manager/restart.h"
 #include "cluster/records/host_health.h"
 
 enum { HOSTS_IN_A_CHANGE = CHANGE_PUTS - 2 }; // the rest is for the audit and the operation
@@ -18,13 +22,18 @@ static bool api_maintenance_plan(const struct host_entry *host, bool stops,
                                  struct host_record *next)
 {
     const bool lasts = host->host.draining && !host->host.drain_incarnation;
-    if (!host->host.mod || !host->status.mod || api_maintenance_host_stops(host) == stops)
+    // After a fence, the host may be about to carry its stop over to the new incarnation.
+    const bool is_done =
+        api_maintenance_host_stops(host) == stops && (stops || !host->host.stop_boot_id[0]);
+    if (!host->host.mod || !host->status.mod || is_done)
         return false;
     *next = host->host;
     next->draining = stops || lasts;
     next->drain_incarnation = stops && !lasts ? host->status.incarnation : 0;
     next->stop_incarnation = stops ? host->status.incarnation : 0;
     next->stops_with_cluster = stops && host_health_of(host).is_up;
+    snprintf(next->stop_boot_id, sizeof(next->stop_boot_id), "%s",
+             next->drain_incarnation ? host->status.boot_id : "");
     return true;
 }
 
@@ -57,6 +66,24 @@ int api_cluster_stop(struct api_call *call, struct change *change)
 int api_cluster_start(struct api_call *call, struct change *change)
 {
     return api_maintenance_fill(call, change, false);
+}
+
+static bool api_maintenance_host_is_awaited(const struct host_entry *host)
+{
+    return restart_misses_host(host) || (host->host.stop_boot_id[0] && !host->status.fenced);
+}
+
+void api_maintenance_warn_of_stop(const struct record_view *view, json_t *warnings)
+{
+    char names[RECORD_TEXT_SIZE] = "";
+    for (size_t i = 0; i < view->host_count; i++)
+        if (api_maintenance_host_is_awaited(&view->hosts[i]))
+            text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
+    if (names[0])
+        json_array_append_new(
+            warnings, json_sprintf("the cluster was stopped, and these hosts run no machines until "
+                                   "they boot: %s. To start without a boot: `ferry cluster start`",
+                                   names));
 }
 
 // ---- drained voters ----

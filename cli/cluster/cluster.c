@@ -104,6 +104,9 @@ static void cluster_print_status(const json_t *result)
     print_copies(result);
     printf("machines  %" PRIu64 ", %" PRIu64 " running", output_number_of(result, "machines"),
            output_number_of(result, "machines_running"));
+    if (output_number_of(result, "machines_pending"))
+        printf(", %s%" PRIu64 " without a host%s (`ferry vm ls`)", style_begin(STYLE_BAD, stdout),
+               output_number_of(result, "machines_pending"), style_end(STYLE_BAD, stdout));
     if (output_number_of(result, "machines_deleted"))
         printf("; %" PRIu64 " deleted, with cleanup pending on lost hosts (`ferry vm ls --all`)",
                output_number_of(result, "machines_deleted"));

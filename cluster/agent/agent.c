@@ -57,6 +57,11 @@ static bool host_is_stopping(const struct step *s)
     return host && host->host.mod && host->host.stop_incarnation == s->self->incarnation;
 }
 
+static bool agent_stops_with_cluster(const struct step *s)
+{
+    return host_is_stopping(s) && record_view_host(s->view, s->self->host)->host.stop_boot_id[0];
+}
+
 // A machine that keeps failing can't migrate, so a drained host releases it instead.
 static bool fails_on_drained_host(const struct step *s)
 {
@@ -237,6 +242,7 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
                                    .pending_cleanup = owner->pending_cleanup};
     owner->disks.is_forced &= should_run(s->entry) && !stop_desired;
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
+    owner->stopped_with_cluster = should_run(s->entry) && agent_stops_with_cluster(s);
     // An offline migration that has failed stays in the record, for clients and for the next try.
     enum migration_stage stage = s->owner->migration.stage;
     if (s->owner->offline && stage != MIGRATION_NONE && stage != MIGRATION_DONE) {

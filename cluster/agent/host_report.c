@@ -39,11 +39,14 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
     struct error err;
     uint64_t revision;
     bool known = entry && entry->host.mod;
-    bool has_booted =
+    const bool drain_is_old =
         known && entry->host.drain_incarnation && entry->host.drain_incarnation < self->incarnation;
+    const bool stays_stopped = drain_is_old && entry->host.stop_boot_id[0] &&
+                               strcmp(entry->host.stop_boot_id, driver->local.boot_id) == 0;
+    const bool has_booted = drain_is_old && !stays_stopped;
     if (!driver->options->about.client)
         host_report_choose_key(entry, self->incarnation, driver->options->about.heartbeat_key);
-    if (known && !has_booted && same_about(&entry->host, &driver->options->about))
+    if (known && !drain_is_old && same_about(&entry->host, &driver->options->about))
         return;
     driver->busy = true;
     change_clear(&change);
@@ -56,9 +59,12 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
         host->drain_forward_ns = entry->host.drain_forward_ns;
         host->stop_incarnation = entry->host.stop_incarnation;
         host->stops_with_cluster = entry->host.stops_with_cluster;
+        memcpy(host->stop_boot_id, entry->host.stop_boot_id, sizeof(host->stop_boot_id));
         host->disk_full = entry->host.disk_full;
         host->failed_start = entry->host.failed_start;
     }
+    if (stays_stopped)
+        host->drain_incarnation = host->stop_incarnation = self->incarnation;
     if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
         record_view_apply(&driver->view, &change, revision);
 }

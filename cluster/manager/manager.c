@@ -338,7 +338,7 @@ static int manager_compare_starts(const void *a, const void *b)
 
 // Sorts the unsettled machines, so that those with a higher priority get the room that is left.
 // Returns false if out of memory.
-static bool manager_sort_unsettled(struct manager *manager)
+static bool manager_sort_unsettled(struct manager *manager, const struct record_view *view)
 {
     size_t count = 0;
     while (manager->unsettled[count])
@@ -350,8 +350,9 @@ static bool manager_sort_unsettled(struct manager *manager)
         const struct machine_entry *entry = manager->unsettled[i];
         const struct machine_record *machine = &entry->machine;
         const uint64_t memory = machine->next_memory ? machine->next_memory : machine->memory;
+        const bool returns = restart_former_host(view, entry);
         list[i] = (struct manager_start){
-            {constraints_priority(machine->placement), memory, entry->uuid}, entry};
+            {constraints_priority(machine->placement), returns, memory, entry->uuid}, entry};
     }
     qsort(list, count, sizeof(*list), manager_compare_starts);
     for (size_t i = 0; i < count; i++)
@@ -769,7 +770,7 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
     manager->unsettled =
         manager->select ? manager->select(manager->opaque) : machines_unsettled(view);
     if (migration_queue_read(&manager->queue, view, manager->unsettled) ||
-        !manager_sort_unsettled(manager))
+        !manager_sort_unsettled(manager, view))
         return; // out of memory: try again in the next step
     if (view->settings.held) {
         if (old_leases_are_over(manager, view, now) && restored_is_complete(view))

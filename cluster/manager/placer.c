@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "cluster/manager/restart.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
@@ -288,6 +289,7 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
         .runs = machine_may_migrate_live(view, entry) && !restarted.migrate_to[0],
         .no_ha = restarted.no_ha,
         .may_balance = !json_is_false(json_object_get(constraints->placement, "balance")),
+        .returns = restart_former_host(view, entry),
         .priority = constraints_priority(restarted.placement),
         .balanced_ms = restarted.balanced_ms,
         .restart_cpus = restarted.cpus,
@@ -329,6 +331,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     struct placer_names avoided;
     char name[RECORD_NAME_SIZE];
     record_name_of(wanted.tenant, wanted.name, name);
+    const char *const former[] = {restart_former_host(view, entry), NULL};
     struct placement_machine machine = {
         .id = entry->uuid,
         .name = name,
@@ -348,7 +351,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .pools = constraints.pools.list,
         .nets = constraints.nets.list,
         // After its first run, a machine doesn't need the image.
-        .near = owner->ran ? NULL : constraints.near.list,
+        .near = owner->ran ? former : constraints.near.list,
         .avoided = placer_list_avoided(owner, &avoided),
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,

@@ -18,5 +18,9 @@ struct restart {
 
 // Updates *restart from a view. `now` is CLOCK_BOOTTIME.
 void restart_observe(struct restart *restart, const struct record_view *view, uint64_t now);
+// Returns the host on which the machine should start again, or NULL: its last host, if the machine
+// has ended with the cluster or with that host, and the host is back. All machines had room there.
+// If they were placed anew, one could take the room that another one needs.
+const char *restart_former_host(const struct record_view *view, const struct machine_entry *entry);
 // Whether the host has stopped with the cluster, and hasn't come back.
 bool restart_misses_host(const struct host_entry *host);

@@ -9,7 +9,7 @@
 #include "base/units.h"
 #include "cluster/placement/placement_internal.h"
 
-enum { SCORE_UNIT = 1000 };
+enum { SCORE_UNIT = 1000, SCORE_NEAR = SCORE_UNIT / 4, SCORE_RETURN = 1000 * SCORE_UNIT };
 
 static bool decide_is_usable(const struct known_host *h)
 {
@@ -359,7 +359,8 @@ static int64_t add_up(const struct placement *p, const struct known_host *h,
 {
     s->load = p->policy.pack ? packing(h, m) : SCORE_UNIT - fullness(h, m);
     s->rules = h->rule_score * SCORE_UNIT;
-    s->near = words_have(&m->near, h->word) ? (int64_t)SCORE_UNIT / 4 : 0;
+    const int64_t near = m->traits.returns ? SCORE_RETURN : SCORE_NEAR;
+    s->near = words_have(&m->near, h->word) ? near : 0;
     return s->load + s->rules + s->near;
 }
 

@@ -193,6 +193,8 @@ int placement_compare_starts(const struct placement_start *a, const struct place
 {
     if (a->priority != b->priority)
         return a->priority > b->priority ? -1 : 1;
+    if (a->returns != b->returns)
+        return a->returns ? -1 : 1;
     if (a->memory != b->memory)
         return a->memory > b->memory ? -1 : 1;
     return strcmp(a->id, b->id);

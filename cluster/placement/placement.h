@@ -70,12 +70,13 @@ struct placement_rule {
     uint32_t weight; // of a rule that isn't strict; 0 counts as 1
 };
 
-// What only room.h and balance.h need to know about a machine.
+// What mainly room.h and balance.h need to know about a machine.
 struct placement_traits {
     bool should_run;      // its desired state
     bool runs;            // and could begin a live migration now
     bool no_ha;           // it doesn't start elsewhere by itself
     bool may_balance;     // balancing may migrate it
+    bool returns;         // `near` is the host that it has had, which wins over other scores
     int32_t priority;     // see placement_compare_starts()
     uint64_t balanced_ms; // when balancing last tried to migrate it; 0: never
     // What it needs when it boots again.
@@ -138,12 +139,13 @@ const char *placement_machine_at(const struct placement *placement, unsigned ind
 // A machine that waits for a host.
 struct placement_start {
     int32_t priority;
+    bool returns; // as in struct placement_traits
     uint64_t memory;
     const char *id;
 };
 
-// Orders machines for their starts, as qsort() does: higher priorities first, and then larger
-// machines, because small ones still fit into the gaps.
+// Orders machines for their starts, as qsort() does: higher priorities first, then machines that
+// return to their hosts, and then larger machines, because small ones still fit into the gaps.
 int placement_compare_starts(const struct placement_start *a, const struct placement_start *b);
 
 enum placement_reason {

@@ -15,8 +15,10 @@ static int room_compare_starts(const void *a, const void *b)
     const struct known_machine *one = *(struct known_machine *const *)a;
     const struct known_machine *other = *(struct known_machine *const *)b;
     return placement_compare_starts(
-        &(struct placement_start){one->traits.priority, one->traits.restart_memory, one->id},
-        &(struct placement_start){other->traits.priority, other->traits.restart_memory, other->id});
+        &(struct placement_start){one->traits.priority, one->traits.returns,
+                                  one->traits.restart_memory, one->id},
+        &(struct placement_start){other->traits.priority, other->traits.returns,
+                                  other->traits.restart_memory, other->id});
 }
 
 // Returns the machines of a list that is linked by `next_on_host`, in the order of their starts.

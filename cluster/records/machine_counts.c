@@ -119,7 +119,10 @@ void machine_counts_add(struct machine_counts *counts, const struct record_view 
         return;
     bool exists = entry->machine.mod;
     counts->machines += exists ? sign : 0;
-    counts->running += exists && strcmp(machine_state_of(view, entry), "running") == 0 ? sign : 0;
+    const char *state = exists ? machine_state_of(view, entry) : "";
+    counts->running += strcmp(state, "running") == 0 ? sign : 0;
+    counts->pending +=
+        strcmp(state, "pending") == 0 && !host_is_cluster(entry->owner.host) ? sign : 0;
     counts->deleted += !exists && entry->tombstone.mod ? sign : 0;
     counts->migrating += migration_takes_a_slot(entry) ? sign : 0;
     counts->waiting += migration_is_waiting(view, entry) ? sign : 0;

@@ -5,7 +5,7 @@
 #include "cluster/records/view.h"
 
 struct machine_counts {
-    long machines, running, deleted;
+    long machines, running, pending, deleted;
     long migrating, waiting; // as in struct migration_queue
     json_t *endangered;      // the set of UUIDs with machine_holder_is_in_doubt()
 };

@@ -159,6 +159,9 @@ struct host_record {
     uint64_t stop_incarnation;
     // It stops with the whole cluster, whose machines then wait for it (cluster/manager/restart.h).
     bool stops_with_cluster;
+    // The boot in which `ferry cluster stop` has stopped the host, or "". The stop outlasts a
+    // fence, which also begins a new incarnation.
+    char stop_boot_id[UUID_TEXT_SIZE];
     bool client;     // a client host, which has no member of the store
     uint32_t format; // the newest format of records that it reads; 0: it runs an older version
     // Identifies the host's certificate, in the form for tls_subject_is(). "" if the cluster uses
@@ -382,6 +385,7 @@ struct owner_record {
     // the description.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
+    bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
     // The machine is stopped. It has this owner only for an offline migration: its processes are
     // paused from their start, and end with the migration.
     bool offline;

@@ -9,6 +9,7 @@ require "two hosts form a cluster" hosts_start 2 1
 create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=power" --memory 32M; }
 console_says() { grep -qs "$3" "$work/run$1/$2/console.log"; } # HOST UUID WORDS
 has_the_vote() { [ "$(on "$1" cluster status --format json | jq -r '[.members[] | select(.role != "learner") | .name + " " + .role] | join(",")')" = "h$1 leader" ]; }
+second_host_is() { on 1 cluster hosts | grep -q "^h2  *$1"; }
 both_run() { machine_is web running && machine_is db running; }
 
 web=$(create web --host h1)
@@ -32,10 +33,25 @@ await hosts_alive 2
 # ---- the whole cluster stops ----
 
 await console_says 2 "$db" "power ready"
+await grep -q "new incarnation [2-9]" "$work/log1" # until then, h1 would count as booted after the stop
+await both_run
+places() { echo "$(machine_field web host) $(machine_field db host)"; }
+before=$(places)
 check "the whole cluster stops" quiet on 1 cluster stop
 check "its guests have seen their power buttons" console_says 2 "$db" "presses=1"
 says "no machine has started elsewhere" 0 "" eval 'on 1 ps -q; on 2 ps -q'
-check "and starts again" eval 'on 2 cluster start && await both_run'
+check "the status says so" status_warns "the cluster was stopped.*h1, h2"
+check "and counts the machines" await eval 'on 1 cluster status | grep -q "^machines  2, 0 running, 2 without a host"'
+quiet on 1 cluster set --keep-room on
+check "room can't be promised meanwhile" refuses "while it is stopped" create late
+quiet on 1 cluster set --keep-room off
+daemons_stop 2
+await second_host_is dead
+daemons_continue 2
+check "a fence isn't a boot, so it doesn't end the stop" await second_host_is drained
+check "the cluster starts again" eval 'on 2 cluster start && await both_run'
+check "each machine on the host that it had" test "$(places)" = "$before"
+check "without a warning" not status_warns "was stopped"
 quiet on 1 cluster stop
 for i in 2 1; do
     check "host $i shuts down" on "$i" cluster shutdown

@@ -304,6 +304,28 @@ START_TEST(test_machines_wait_for_the_hosts_of_a_stopped_cluster)
 }
 END_TEST
 
+// Placed anew, the larger machine would go to "a", and take the room of the one that is bound
+// there. _i: the machines have ended with `ferry cluster stop`, or with a power failure.
+START_TEST(test_machines_return_to_their_hosts)
+{
+    static const char large[] = "99999999-9999-4999-8999-999999999999";
+    const char *const uuids[] = {UUID, large};
+    for (unsigned i = 0; i < 2; i++) {
+        union record_value value = {.machine = {.desired = DESIRED_RUNNING, .cpus = 1}};
+        value.machine.memory = 600 + 100 * i;
+        strcpy(value.machine.host, i ? "" : "a");
+        put(RECORD_MACHINE, uuids[i], value);
+        value = (union record_value){.owner = {.ran = true, .stopped_with_cluster = _i}};
+        value.owner.stage = _i ? OWNER_NONE : OWNER_STARTED; // in the host's incarnation 0
+        strcpy(_i ? value.owner.home : value.owner.host, names[i]);
+        put(RECORD_OWNER, uuids[i], value);
+    }
+    run_for(3);
+    ck_assert_str_eq(record_view_machine(&cluster.view, large)->owner.host, "b");
+    check_runs_on(0);
+}
+END_TEST
+
 // ferryd's lease thread would otherwise cancel the revocation at once.
 START_TEST(test_a_stalled_host_stays_revoked)
 {
@@ -330,6 +352,7 @@ int main(void)
     tcase_add_loop_test(tc, test_a_machine_that_fails_everywhere_makes_no_host_sick, 0, HOSTS);
     tcase_add_test(tc, test_a_guest_that_crashes_stays_on_its_host);
     tcase_add_loop_test(tc, test_machines_wait_for_the_hosts_of_a_stopped_cluster, 0, 2);
+    tcase_add_loop_test(tc, test_machines_return_to_their_hosts, 0, 2);
     tcase_add_loop_test(tc, test_a_stalled_host_stays_revoked, 0, 2);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
