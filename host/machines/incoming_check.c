@@ -338,6 +338,21 @@ static void preview_note_addresses(const struct preview *p)
     }
 }
 
+// A guest's driver keeps the features that it has chosen, and only a tap has offloads and an MTU.
+// This is no obstacle, because a guest that was started without a tap has none of them.
+static void preview_note_features(const struct preview *p)
+{
+    const struct machine_config *config = &p->description.config;
+    for (unsigned i = 0; i < config->net_count && !p->request->offline; i++)
+        if (net_has_tap(&p->source.nets[i]) && !net_has_tap(&config->nets[i]))
+            json_array_append_new(
+                p->notes,
+                json_sprintf("net%u loses the features of a tap. If the guest was started with a "
+                             "tap or a named network, the migration will fail at the switch: stop "
+                             "the machine, and add --offline",
+                             config->nets[i].number));
+}
+
 static int preview_check_tuning(struct preview *p, struct error *err)
 {
     return tuning_check_host(&p->source, err);
@@ -357,8 +372,15 @@ static int preview_complete(struct preview *p, struct error *err)
                          "migrate", err);
     if (r)
         return r;
+    // Only now does a card on another network have the address that it keeps.
+    for (unsigned i = 0; i < config->net_count; i++) {
+        const struct net_config *net = &config->nets[i];
+        if (net->kind == NET_NAMED && preview_check_named(p, i, net, err) != 0)
+            return error_prefix(err, "net%u", net->number);
+    }
     preview_note_forwarding(p);
     preview_note_addresses(p);
+    preview_note_features(p);
     return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 
