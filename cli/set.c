@@ -13,11 +13,13 @@
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/inventory.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshots.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/machine.h"
 
@@ -32,8 +34,12 @@ struct change {
     struct machine_config before;  // the description without the changes
     const struct runtime_dir *dir; // of this host
     struct control_client *client; // NULL: the machine doesn't run
-    unsigned removed, plugged;     // devices removed from and added to the running machine so far
-    unsigned new_disks;            // one bit for each of `added` whose image was created
+    // The running machine, in which `ferry device` may have added and removed devices.
+    struct machine_offer live;
+    struct machine_config live_config; // empty if this host can't tell its files
+    unsigned kept_disks;       // one bit for each of `added` that the running machine has already
+    unsigned removed, plugged; // devices removed from and added to the running machine so far
+    unsigned new_disks;        // one bit for each of `added` whose image was created
     uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // for disks that get enlarged; else 0
     json_t *report;
     const char *name;
@@ -83,10 +89,114 @@ static const struct option_spec options[] = {
 
 // ---- the description ----
 
+static bool set_is_saved(const struct machine_config *config, const char *id)
+{
+    const int disk = disk_id_parse(id);
+    return disk >= 0 ? machine_config_find_disk(config, (unsigned)disk) != NULL
+                     : machine_config_find_net(config, (unsigned)net_id_parse(id)) != NULL;
+}
+
+static bool set_is_plugged(const struct change *change, const char *id)
+{
+    const struct guest_hardware *live = &change->live.hardware;
+    for (unsigned i = 0; i < live->disk_count; i++)
+        if ((int)live->disks[i].number == disk_id_parse(id))
+            return true;
+    for (unsigned i = 0; i < live->card_count; i++)
+        if ((int)live->cards[i].number == net_id_parse(id))
+            return true;
+    return false;
+}
+
+// Whether the running machine has this device, and the command doesn't remove it.
+static bool set_stays_plugged(const struct change *change, const char *kind, unsigned number)
+{
+    char id[DEVICE_ID_SIZE];
+    device_id_format(kind, number, id);
+    for (unsigned i = 0; i < change->set->removal_count; i++)
+        if (strcmp(change->set->removals[i], id) == 0)
+            return false;
+    return set_is_plugged(change, id);
+}
+
+// Returns the running machine's disk that `disk` only makes permanent, or NULL.
+static const struct disk_config *set_find_plugged_disk(const struct change *change,
+                                                       const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < change->live_config.disk_count; i++) {
+        const struct disk_config *live = &change->live_config.disks[i];
+        if (set_stays_plugged(change, "disk", live->number) &&
+            !set_is_saved(&change->before, DISK_ID(live->number)) &&
+            live->read_only == disk->read_only && inventory_is_same_file(live->path, disk->path))
+            return live;
+    }
+    return NULL;
+}
+
+// Gives the new devices IDs that are also free in the running machine.
+static void set_choose_ids(struct change *change, struct machine_config *config)
+{
+    const struct machine_config *added = &change->set->added;
+    struct disk_config *disks = config->disks + config->disk_count - added->disk_count;
+    struct net_config *nets = config->nets + config->net_count - added->net_count;
+    change->kept_disks = 0;
+    for (unsigned i = 0; i < added->disk_count; i++)
+        disks[i].number = DEVICE_NUMBER_ANY;
+    for (unsigned i = 0; i < added->disk_count; i++) {
+        const struct disk_config *live = set_find_plugged_disk(change, &disks[i]);
+        unsigned number = 0;
+        if (live && !machine_config_find_disk(config, live->number)) {
+            change->kept_disks |= 1U << i;
+            disks[i].number = live->number;
+            continue;
+        }
+        while (machine_config_find_disk(config, number) ||
+               set_stays_plugged(change, "disk", number))
+            number++;
+        disks[i].number = number;
+    }
+    for (unsigned i = 0; i < added->net_count; i++)
+        nets[i].number = DEVICE_NUMBER_ANY;
+    for (unsigned i = 0; i < added->net_count; i++) {
+        unsigned number = 0;
+        while (machine_config_find_net(config, number) || set_stays_plugged(change, "net", number))
+            number++;
+        nets[i].number = number;
+    }
+}
+
+// An ID can mean one disk in the running machine, and another one in its description.
+static int set_check_removal(const struct change *change, const char *id, struct error *err)
+{
+    const int number = disk_id_parse(id);
+    if (number < 0)
+        return 0;
+    const struct disk_config *now =
+        machine_config_find_disk(&change->live_config, (unsigned)number);
+    const struct disk_config *next = machine_config_find_disk(&change->before, (unsigned)number);
+    if (!now || !next || inventory_is_same_file(now->path, next->path))
+        return 0;
+    return error_set(err, EINVAL,
+                     "%s is '%s' now, but '%s' from the next start on: unplug it first (ferry "
+                     "device remove %s %s)",
+                     id, now->path, next->path, change->name, id);
+}
+
 static int set_edit(struct machine_config *config, void *opaque, struct error *err)
 {
-    const struct change *change = opaque;
-    int r = set_options_edit(change->set, config, err);
+    struct change *change = opaque;
+    struct set_options saved = *change->set; // without devices that only the running machine has
+    saved.removal_count = 0;
+    for (unsigned i = 0; i < change->set->removal_count; i++) {
+        const char *id = change->set->removals[i];
+        if (set_check_removal(change, id, err) != 0)
+            return -err->code;
+        if (set_is_saved(config, id) || !set_is_plugged(change, id))
+            saved.removals[saved.removal_count++] = id;
+    }
+    int r = set_options_edit(&saved, config, err);
+    if (!r && change->client)
+        set_choose_ids(change, config);
     if (change->restart != UNCHANGED) {
         config->restart = (enum restart_policy)change->restart;
         config->restart_limit = change->restart_limit;
@@ -104,10 +214,9 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
 static int set_change_memory(struct change *change, struct error *err)
 {
     uint64_t wanted = change->set->added.memory;
-    auto_offer struct machine_offer live = {0};
-    int r = change->client ? running_machine_ask(change->client, &live, err) : 0;
-    bool now = live.hardware.balloon && wanted <= live.hardware.memory;
-    if (!r && now)
+    bool now = change->live.hardware.balloon && wanted <= change->live.hardware.memory;
+    int r = 0;
+    if (now)
         r = control_client_call(change->client, "balloon",
                                 json_pack("{s:I}", "size", (json_int_t)wanted), NULL, 0,
                                 ACCESS_TIMEOUT_MS, NULL, err);
@@ -168,17 +277,41 @@ static int set_plug(struct control_client *client, struct set_device device, str
                : device_call_add_net(client, device.config, device.index, true, &result, err);
 }
 
+// `i` is as for set_find_added().
+static bool set_is_kept(const struct change *change, unsigned i)
+{
+    return i < change->set->added.disk_count && change->kept_disks >> i & 1;
+}
+
+// A disk that becomes permanent stays in its slot, unless the next start needs that.
+static void set_keep_slots(struct change *change)
+{
+    for (unsigned i = 0; i < change->set->added.disk_count; i++) {
+        if (!set_is_kept(change, i))
+            continue;
+        struct disk_config *disk = &change->config.disks[set_find_added(change, i).index];
+        const unsigned slot = machine_config_find_disk(&change->live_config, disk->number)->slot;
+        if (!(machine_slots_used(&change->config) >> slot & 1))
+            disk->slot = slot;
+    }
+}
+
 static int set_change_devices(struct change *change, struct error *err)
 {
     for (; change->removed < change->set->removal_count; change->removed++) {
-        int r = device_call_remove(change->client, change->set->removals[change->removed], false,
-                                   DEVICE_REMOVE_NS, err);
+        const char *id = change->set->removals[change->removed];
+        int r = set_is_plugged(change, id)
+                    ? device_call_remove(change->client, id, false, DEVICE_REMOVE_NS, err)
+                    : 0;
         if (r)
             return r;
     }
     if (set_count_added(change))
         device_choose_slots(change->client, &change->config, &change->before);
+    set_keep_slots(change);
     for (; change->plugged < set_count_added(change); change->plugged++) {
+        if (set_is_kept(change, change->plugged))
+            continue;
         int r = set_plug(change->client, set_find_added(change, change->plugged), err);
         if (r)
             return r;
@@ -194,14 +327,18 @@ static bool set_undo_devices(const struct change *change)
     int r = 0;
     for (unsigned i = 0; i < change->plugged; i++) {
         struct set_device device = set_find_added(change, i);
-        r |= device_call_remove(change->client, device.id, true, DEVICE_REMOVE_NS, &ignored);
+        if (!set_is_kept(change, i))
+            r |= device_call_remove(change->client, device.id, true, DEVICE_REMOVE_NS, &ignored);
     }
+    for (unsigned i = 0; i < change->removed; i++)
+        r |= !set_is_saved(before, change->set->removals[i]);
     for (unsigned i = 0; i < before->disk_count + before->net_count; i++) {
         bool is_disk = i < before->disk_count;
         struct set_device device =
             set_device_at(before, is_disk, is_disk ? i : i - before->disk_count);
         for (unsigned k = 0; k < change->removed; k++)
-            if (strcmp(device.id, change->set->removals[k]) == 0)
+            if (strcmp(device.id, change->set->removals[k]) == 0 &&
+                set_is_plugged(change, device.id))
                 r |= set_plug(change->client, device, &ignored);
     }
     return r == 0;
@@ -214,8 +351,8 @@ static void set_report_devices(const struct change *change)
                            "%.10s removed", change->set->removals[i]);
     for (unsigned i = 0; i < set_count_added(change); i++) {
         struct set_device device = set_find_added(change, i);
-        set_options_report(change->set, change->report, change->name, change->client, "%s added",
-                           device.id);
+        set_options_report(change->set, change->report, change->name,
+                           change->client && !set_is_kept(change, i), "%s added", device.id);
     }
 }
 
@@ -263,6 +400,30 @@ static void set_note_mounts(const struct change *change)
     }
 }
 
+// Connects to the machine if it runs, and asks for its devices.
+static int set_connect(struct change *change, struct error *err)
+{
+    struct unknown_devices unknown = {0};
+    if (runtime_dir_is_alive(change->dir, change->name) != 1)
+        return 0;
+    int r =
+        machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client, err);
+    if (!r && machine_client_is_migrating(change->client))
+        r = error_set(
+            err, EBUSY,
+            "the machine is migrating, and the change would stay behind: make it afterwards");
+    const bool changes_devices = change->set->removal_count || set_count_added(change);
+    if (!r && (changes_devices || set_options_have(change->set, "memory")))
+        r = running_machine_ask(change->client, &change->live, err);
+    if (!r && changes_devices &&
+        running_machine_describe(change->client, change->set->common.runtime_dir, change->name,
+                                 &change->live_config, &unknown, &(struct error){0}) != 0) {
+        machine_config_free(&change->live_config);
+        change->live_config = (struct machine_config){0};
+    }
+    return r;
+}
+
 // Tries the changes on a copy of the description, before a disk is created or enlarged.
 static int set_check(struct change *change, struct error *err)
 {
@@ -274,19 +435,14 @@ static int set_check(struct change *change, struct error *err)
     if (!r)
         r = saved_machine_read(runtime_dir, change->name, &trial, err);
     if (!r)
+        r = set_connect(change, err);
+    if (!r)
         r = set_edit(&trial, change, err);
     if (!r)
         r = machine_config_check(&trial, err);
     machine_config_free(&trial);
     if (!r)
         r = set_check_files(change->set, err);
-    if (!r && runtime_dir_is_alive(change->dir, change->name) == 1)
-        r = machine_client_connect(change->dir, change->name, ACCESS_TIMEOUT_MS, &change->client,
-                                   err);
-    if (!r && change->client && machine_client_is_migrating(change->client))
-        r = error_set(
-            err, EBUSY,
-            "the machine is migrating, and the change would stay behind: make it afterwards");
     return r ? error_prefix(err, "'%s'", change->name) : 0;
 }
 
@@ -302,6 +458,9 @@ static int set_create_disks(struct change *change, struct machine_config *added,
 {
     for (unsigned i = 0; i < added->disk_count; i++) {
         uint64_t size = disk_stamp_read(added->disks[i].path).size;
+        const struct disk_config *live = set_find_plugged_disk(change, &added->disks[i]);
+        if (live) // snapshots know the disk by its UUID
+            added->disks[i].identity = live->identity;
         change->old_sizes[i] = size < added->disks[i].size ? size : 0;
     }
     int created = device_create_disks(change->set->common.runtime_dir, added, err);
@@ -379,6 +538,8 @@ static int set_one(const struct runtime_dir *dir, const char *name, void *opaque
             start_note_boot((enum restart_policy)change.restart);
     }
     control_client_close(change.client);
+    machine_offer_free(&change.live);
+    machine_config_free(&change.live_config);
     machine_config_free(&change.before);
     machine_config_free(&change.config);
     return r;
