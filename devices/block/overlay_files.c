@@ -135,27 +135,6 @@ int block_overlay_open_base(const char *path, const char *base, struct block_map
     return r;
 }
 
-static int overlay_check_mark(const char *path, const struct block_map_header *map,
-                              struct error *err)
-{
-    struct uuid id;
-    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
-    const bool is_marked = overlay_mark_read(fd, &id);
-    if (is_marked && !uuid_equal(&id, &map->id))
-        return error_set(err, ESTALE,
-                         "disk image '%s' has the changes of another disk than its map: put the "
-                         "map of that disk at '%s.map'",
-                         path, path);
-    // The code that uses the image reports a missing file.
-    if (fd < 0 || is_marked || !map->has_mark)
-        return 0;
-    return error_set(err, ESTALE,
-                     "another program has replaced or resized the overlay '%s', so its map is no "
-                     "longer valid: undo that. If the file is a whole disk now, delete '%s.map', "
-                     "and attach the file without a base",
-                     path, path);
-}
-
 int block_overlay_open(const char *path, const char *base, const struct block_file_config *config,
                        struct block_files *files, struct error *err)
 {
@@ -171,7 +150,7 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
         return error_prefix(err, "the overlay map of disk '%s'", path);
     r = block_map_read_header(map_fd, name, &header, err);
     if (r == 0)
-        r = overlay_check_mark(path, &header, err);
+        r = overlay_mark_check(path, &header, err);
     if (r == 0 && header.kind != BLOCK_MAP_OVERLAY)
         r = error_set(err, EINVAL, "disk image '%s' has all its contents and needs no base", path);
     int base_fd = r == 0 ? block_overlay_open_base(path, base, &header, config, err) : r;

@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "devices/block/block_map.h"
 
 enum { PAGE = 4096 };
 
@@ -76,4 +77,24 @@ int overlay_mark_write(int fd, uint64_t size, const struct uuid *id)
         r = overlay_mark_put(fd, &(struct overlay_mark){0}, old_size);
     fcntl(fd, F_SETFL, flags);
     return r;
+}
+
+int overlay_mark_check(const char *path, const struct block_map_header *map, struct error *err)
+{
+    struct uuid id;
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    const bool is_marked = overlay_mark_read(fd, &id);
+    if (is_marked && !uuid_equal(&id, &map->id))
+        return error_set(err, ESTALE,
+                         "disk image '%s' has the changes of another disk than its map: put the "
+                         "map of that disk at '%s.map'",
+                         path, path);
+    // The code that uses the image reports a missing file.
+    if (fd < 0 || is_marked || !map->has_mark)
+        return 0;
+    return error_set(err, ESTALE,
+                     "another program has replaced or resized the overlay '%s', so its map is no "
+                     "longer valid: undo that. If the file is a whole disk now, delete '%s.map', "
+                     "and attach the file without a base",
+                     path, path);
 }

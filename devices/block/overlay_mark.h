@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/error.h"
 #include "base/ids.h"
 
 enum { OVERLAY_MARK_SIZE = 64 };
@@ -24,6 +25,10 @@ bool overlay_mark_read(int fd, struct uuid *id);
 bool overlay_mark_exists(const char *path);
 // Returns the size of a file without its mark, for the size with it.
 uint64_t overlay_mark_subtract(const char *path, uint64_t file_size);
+// Refuses an image that doesn't belong to the map with this header. Returns 0 or -ESTALE with a
+// message.
+struct block_map_header;
+int overlay_mark_check(const char *path, const struct block_map_header *map, struct error *err);
 // Writes the mark after a disk of `size` bytes, durably, which enlarges the image. Erases an
 // earlier mark. Returns 0 or -errno.
 int overlay_mark_write(int fd, uint64_t size, const struct uuid *id);

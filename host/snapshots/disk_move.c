@@ -114,6 +114,12 @@ static int disk_move_check(struct move *move, struct error *err)
                          "'%s' is missing or not a regular file: move the disk yourself, and then "
                          "name its new path with this command",
                          disk->path);
+    // A disk doesn't start beside a file that has the name of its map.
+    char map[PATH_MAX];
+    if (block_overlay_map_path(move->to, map) == 0 && lstat(map, &st) == 0 &&
+        !block_overlay_has_map(move->to))
+        return error_set(err, EEXIST,
+                         "ferry would take '%s' for the disk's map: choose another path", map);
     return disk_move_check_users(move, err);
 }
 

@@ -29,6 +29,8 @@ stop web >/dev/null
 cp "$work/system" "$work/then" && ferry snapshot web good >/dev/null
 says "no file is replaced" 1 "*another disk*" ferry disk move web/disk0 "$work/log"
 says "not even a foreign one" 1 "*exists*" ferry disk move web/disk0 "$work/base"
+echo notes >"$work/moved.map"
+says "nor is one taken for a map" 1 "*moved.map*" ferry disk move web/disk0 "$work/moved"
 other=$(mktemp -d /dev/shm/ferry-test.XXXXXX) && at_exit "rm -r $other"
 says "a disk moves to another file system" 0 "$other/system" ferry disk move web/disk0 "$other"
 check "and is gone here" [ ! -e "$work/system" ]
@@ -38,6 +40,27 @@ check "its snapshot is restored" ferry restore web good --yes
 check "to the new path" cmp "$work/ssd" "$work/then"
 says "it is the same disk" 0 "$uuid 3" field web '.disks[0] | "\(.uuid) \(.slot)"'
 says "and the former paths are forgotten" 0 4 sh -c 'ferry disk ls --format json | jq length'
+
+# ---- ferry set after ferry device ----
+require "a guest that ejects disks" run plug disks --disk "$work/first,size=1M"
+await grep -q "disks ready" "$FERRY_RUNTIME_DIR/plug/console.log"
+ferry device add plug --disk "$work/plugged,size=1M" >/dev/null
+ferry device add plug --net "socket=$work/net1,listen" >/dev/null
+uuid=$(field plug '.disks[1].uuid')
+says "new devices get IDs that are free now" 0 "*disk2 added: now*net1 added: now" \
+    ferry set plug --disk "$work/saved,size=1M" --net "socket=$work/net2,listen"
+touch -d yesterday "$work/plugged"
+says "a plugged disk becomes permanent" 0 "*disk1 added: at the next start" ferry set plug --disk "$work/plugged"
+ferry device remove plug disk2 >/dev/null && ferry device add plug --disk "$work/another,size=1M" >/dev/null
+says "an ID with two meanings isn't removed" 1 "*another*saved*" ferry set plug --remove disk2
+ferry device remove plug disk2 >/dev/null
+check "an unplugged disk is removed" ferry set plug --remove disk2
+ferry device add plug --disk "$work/another" >/dev/null
+check "and so is a disk that was only plugged in" ferry set plug --remove disk2
+stop plug >/dev/null && ferry start plug >/dev/null
+says "the next start has the others in their slots" 0 "* disk0@3 disk1@4 net1@7" slots plug
+says "with their UUIDs" 0 "$uuid" field plug '.disks[1].uuid'
+stop plug >/dev/null
 
 # ---- overlays ----
 require "two overlays" run thin "blk mode=write size=64K exit=none" --disk "$work/a,base=$work/base" --disk "$work/b,base=$work/base,cache=none"
@@ -57,6 +80,8 @@ cp "$work/b" "$work/c"
 says "another overlay in its place is refused" 1 "*of another disk than its map*" ferry start thin
 cp "$work/then" "$work/c"
 says "and so is a whole image" 1 "*replaced or resized*" ferry start thin
+says "also for a snapshot" 1 "*replaced or resized*" ferry snapshot thin mixed
+says "and a clone" 1 "*replaced or resized*" ferry clone thin
 cp "$work/copy" "$work/c"
 check "the right file runs" ferry start thin
 says "an import respects the lock" 1 "*being written*" sh -c "ferry start web && ferry image import $work/ssd"
