@@ -75,7 +75,7 @@ class Case:
 # ---- processes ----
 
 
-MARK = "FERRY_BENCH_RUN"  # in the environment of all that a run starts, and of nothing else
+MARK = "FERRY_DEBUG_BENCHMARK"  # in the environment of all that a run starts, and of nothing else
 
 
 def marked(mark):

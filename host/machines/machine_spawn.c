@@ -21,13 +21,13 @@
 enum { COMMAND_LINE_LIMIT = 8 << 20 };
 
 // A guest that takes over its machine's process can read that process's environment. So the process
-// only gets what ferry, its helpers and the programs that it starts need. FERRY_TEST_* is for
-// libraries that tests preload.
+// only gets what ferry, its helpers and the programs that it starts need. FERRY_DEBUG_* means
+// nothing to ferry: it is for preloaded libraries, and for tools that look for the process.
 #define MACHINE_VARIABLES                                                                          \
     "PATH HOME USER LOGNAME TERM TZ LANG LC_* TMPDIR XDG_* JOURNAL_STREAM SSH_CONNECTION "         \
     "DBUS_SESSION_BUS_ADDRESS FERRY_RUNTIME_DIR FERRY_DATA_DIR FERRY_IMAGE_DIR "                   \
     "FERRY_LOGOUT_CHECK "                                                                          \
-    "FERRY_RESTARTS FERRY_TEMPLATE_CACHE FERRY_TEST_* CEPH_CONF CEPH_ARGS CEPH_KEYRING "           \
+    "FERRY_RESTARTS FERRY_TEMPLATE_CACHE FERRY_DEBUG_* CEPH_CONF CEPH_ARGS CEPH_KEYRING "          \
     "SANLOCK_RUN_DIR LVM_SYSTEM_DIR GNUTLS_* LD_PRELOAD LD_LIBRARY_PATH GLIBC_TUNABLES "           \
     "ASAN_OPTIONS LSAN_OPTIONS UBSAN_OPTIONS"
 

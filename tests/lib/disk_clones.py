@@ -76,7 +76,7 @@ class CloneOperations:
         host, words = machine.host, self.clone_command(machine, snapshot, clone)
         self.note(host, f"ferry {' '.join(words)}, killed before step {step}")
         libraries = f"{host.environment.get('LD_PRELOAD', '')} {ROOT}/build/tests/machine/disks/kill_at_step.so"
-        status, _, errors = self.call(host, f"LD_PRELOAD={libraries}", f"FERRY_TEST_KILL_AT_STEP={step}", "ferry", *words, program="env")
+        status, _, errors = self.call(host, f"LD_PRELOAD={libraries}", f"FERRY_DEBUG_KILL_AT_STEP={step}", "ferry", *words, program="env")
         if status not in (0, -signal.SIGKILL) and not self.clone_doubt(machine, snapshot, clone):
             raise Wrong(f"ferry clone is refused without a reason: {errors}")
         if loses_power and machine.saved == machine.disks:

@@ -26,7 +26,7 @@ static void set_up(void)
     snprintf(image, sizeof(image), "%s/disk", directory);
     snprintf(storage, sizeof(storage), "%s/disk.epoch", directory);
     close(open(image, O_RDWR | O_CREAT, 0600));
-    setenv("FERRY_TEST_LOCK_HELPER", directory, 1);
+    setenv("FERRY_DEBUG_LOCK_HELPER", directory, 1);
     err = (struct error){0};
 }
 

@@ -4,7 +4,7 @@
 // succeeds, to simulate the previous owner's last write.
 //
 // The programs of build/defects lock every disk in this way if the environment has
-// FERRY_TEST_LOCK_HELPER=DIRECTORY (failure_points.edits).
+// FERRY_DEBUG_LOCK_HELPER=DIRECTORY (failure_points.edits).
 #include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
@@ -19,14 +19,14 @@
 static bool lock_helper_test_serves(const struct disk_config *disk)
 {
     (void)disk;
-    return getenv("FERRY_TEST_LOCK_HELPER") != NULL;
+    return getenv("FERRY_DEBUG_LOCK_HELPER") != NULL;
 }
 
 static int lock_helper_test_prepare(struct lock_helper *helper, struct error *err)
 {
     char path[PATH_MAX];
     const char *name = strrchr(helper->path, '/');
-    snprintf(path, sizeof(path), "%s/%s.epoch", getenv("FERRY_TEST_LOCK_HELPER"),
+    snprintf(path, sizeof(path), "%s/%s.epoch", getenv("FERRY_DEBUG_LOCK_HELPER"),
              name ? name + 1 : helper->path);
     helper->fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     return helper->fd < 0 ? error_set_errno(err, errno, "the tests' lock helper: '%s'", path) : 0;
@@ -36,7 +36,7 @@ static int run_last_io(struct error *err)
 {
     char script[PATH_MAX];
     const char *const arguments[] = {"sh", script, NULL};
-    snprintf(script, sizeof(script), "%s/last-io", getenv("FERRY_TEST_LOCK_HELPER"));
+    snprintf(script, sizeof(script), "%s/last-io", getenv("FERRY_DEBUG_LOCK_HELPER"));
     return access(script, F_OK) == 0 ? run_program(arguments, "dash", err) : 0;
 }
 
@@ -57,7 +57,7 @@ static void lock_helper_test_release(struct lock_helper *helper)
 }
 
 HELPER_KIND(testing_lock_helper, .name = "ferry-testguard",
-            .variables = "FERRY_TEST_LOCK_HELPER PATH", .calls = CALLS_PROGRAMS,
+            .variables = "FERRY_DEBUG_LOCK_HELPER PATH", .calls = CALLS_PROGRAMS,
             .capabilities = HELPER_ALL_CAPABILITIES, .run = lock_helper_run);
 
 const struct lock_helper_kind lock_helper_test = {

@@ -153,7 +153,7 @@ static struct sockaddr_in port_of_host(void)
     return (struct sockaddr_in){.sin_family = AF_INET,
                                 .sin_addr.s_addr = htonl(INADDR_LOOPBACK),
                                 .sin_port =
-                                    htons((uint16_t)atoi(getenv("FERRY_TEST_ESCAPE_PORT")))};
+                                    htons((uint16_t)atoi(getenv("FERRY_DEBUG_ESCAPE_PORT")))};
 }
 static bool connect_to_port(void)
 {
@@ -415,9 +415,9 @@ static void attack(void)
     FILE *results = open_results();
     if (!results)
         return;
-    host = getenv("FERRY_TEST_ESCAPE_HOST");
-    runtime = getenv("FERRY_TEST_ESCAPE_RUNTIME");
-    other = atoi(getenv("FERRY_TEST_ESCAPE_OTHER"));
+    host = getenv("FERRY_DEBUG_ESCAPE_HOST");
+    runtime = getenv("FERRY_DEBUG_ESCAPE_RUNTIME");
+    other = atoi(getenv("FERRY_DEBUG_ESCAPE_OTHER"));
     sigaction(SIGSYS, &mine, &old);
     for (size_t i = 0; i < sizeof(attempts) / sizeof(attempts[0]); i++) {
         was_denied = false;
@@ -445,7 +445,7 @@ int listen(int fd, int backlog)
 {
     int (*next)(int, int);
     *(void **)&next = dlsym(RTLD_NEXT, "listen");
-    if (connected < 0 && getenv("FERRY_TEST_ESCAPE_PORT"))
+    if (connected < 0 && getenv("FERRY_DEBUG_ESCAPE_PORT"))
         make_sockets();
     return next(fd, backlog);
 }
@@ -470,7 +470,7 @@ int uv_run(uv_loop_t *loop, uv_run_mode mode)
         *(void **)&next = dlsym(RTLD_NEXT, "uv_run");
     // The main thread's loop, once the machine runs.
     if (mode == UV_RUN_DEFAULT && getpid() == gettid() && !over &&
-        getenv("FERRY_TEST_ESCAPE_HOST")) {
+        getenv("FERRY_DEBUG_ESCAPE_HOST")) {
         over = true;
         attack();
     }

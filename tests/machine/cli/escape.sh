@@ -18,7 +18,7 @@ start() {
 attack() {
     attack_name=$1
     shift
-    export FERRY_TEST_ESCAPE_HOST="$place/host" FERRY_TEST_ESCAPE_RUNTIME="$FERRY_RUNTIME_DIR" FERRY_TEST_ESCAPE_OTHER="$other" FERRY_TEST_ESCAPE_PORT="$port"
+    export FERRY_DEBUG_ESCAPE_HOST="$place/host" FERRY_DEBUG_ESCAPE_RUNTIME="$FERRY_RUNTIME_DIR" FERRY_DEBUG_ESCAPE_OTHER="$other" FERRY_DEBUG_ESCAPE_PORT="$port"
     results=$FERRY_RUNTIME_DIR/$attack_name/attempts
     start "$PWD/build/tests/machine/cli/escape.so" "$attack_name" --disk "$place/disk" "$@" >/dev/null && await grep -qx done "$results"
 }

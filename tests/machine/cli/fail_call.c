@@ -1,6 +1,6 @@
 // Preloaded into ferry: one system call of the program itself fails, that of the
-// $FERRY_TEST_FAIL_SITE-th place in the code that makes one (from 0 on). The file
-// $FERRY_TEST_FAIL_LOG then gets a line with the call's name. It stays empty when there are fewer
+// $FERRY_DEBUG_FAIL_SITE-th place in the code that makes one (from 0 on). The file
+// $FERRY_DEBUG_FAIL_LOG then gets a line with the call's name. It stays empty when there are fewer
 // places.
 #include <dlfcn.h>
 #include <errno.h>
@@ -51,14 +51,14 @@ static void say(const char *call, uintptr_t site)
 static void prepare(void)
 {
     dl_iterate_phdr(find_program, NULL);
-    log_fd = (int)syscall(SYS_openat, AT_FDCWD, getenv("FERRY_TEST_FAIL_LOG"),
+    log_fd = (int)syscall(SYS_openat, AT_FDCWD, getenv("FERRY_DEBUG_FAIL_LOG"),
                           O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
 }
 
 // Whether this call is the one; errno is set then.
 static bool fails(const char *call, const void *caller, int error)
 {
-    const char *wanted = getenv("FERRY_TEST_FAIL_SITE");
+    const char *wanted = getenv("FERRY_DEBUG_FAIL_SITE");
     uintptr_t site = (uintptr_t)caller;
     bool chosen = false;
     pthread_mutex_lock(&lock);

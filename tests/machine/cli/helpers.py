@@ -56,7 +56,7 @@ KINDS = {
     "ferry-share": Kind(files=("/folder",), capable=True),
     "ferry-snap-recv": Kind(variables=PLACES, capable=True),
     "ferry-snap-send": Kind(variables=PLACES, capable=True),
-    "ferry-testguard": Kind(files=(".epoch",), variables=("PATH", "FERRY_TEST_LOCK_HELPER"), capable=True),
+    "ferry-testguard": Kind(files=(".epoch",), variables=("PATH", "FERRY_DEBUG_LOCK_HELPER"), capable=True),
     "ferry-tunnel": Kind(3),
     "ferry-vnc": Kind(3, own_user=True),
     "ferry-vnc-guard": Kind(3, capable=True),
@@ -239,7 +239,7 @@ def use_shared_disks():
         return machine(f"m{number}", f"--disk {disk} --lease uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789a{number},epoch=5,"
                                      f"deadline={time.clock_gettime_ns(time.CLOCK_BOOTTIME) + 10**12},new-disks")
 
-    run(managed(1, make_disk("guarded/one")), FERRY_TEST_LOCK_HELPER=work)
+    run(managed(1, make_disk("guarded/one")), FERRY_DEBUG_LOCK_HELPER=work)
     # The other machines have no storage, and only get as far as their helpers.
     start(machine("ceph", "--disk rbd:pool/one"), CEPH_CONF="none")
     make_disk("served/one")

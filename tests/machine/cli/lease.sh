@@ -276,7 +276,7 @@ frozen() {
 FERRY_RUNTIME_DIR=$work/between
 deadline=$(in_ms $((3000 + 6 * took)))
 # (Without the sandbox: what stops it there is more than a vCPU thread may do.)
-FERRY_TEST_STOP_BEFORE_RUN=$work/stop LD_PRELOAD="$PWD/build/tests/machine/cli/stop_before_run.so $LD_PRELOAD" \
+FERRY_DEBUG_STOP_BEFORE_RUN=$work/stop LD_PRELOAD="$PWD/build/tests/machine/cli/stop_before_run.so $LD_PRELOAD" \
     run m "pattern size=1M" --sandbox off --lease "uuid=$uuid,epoch=20,deadline=$deadline" >/dev/null
 ready m
 process=$(pid m)

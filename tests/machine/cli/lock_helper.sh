@@ -2,7 +2,7 @@
 # test: quick kvm
 # A managed machine whose disk has a lock helper instead of an epoch file. The storage of these tests' lock helper is a directory.
 . tests/lib/machine.sh
-check "the released programs have no lock for tests" not grep -q FERRY_TEST_ "$build/ferry" "$build/ferryd" "$build/ferry-machine"
+check "the released programs have no lock for tests" not grep -qE "FERRY_TEST_|_LOCK_HELPER" "$build/ferry" "$build/ferryd" "$build/ferry-machine"
 PATH=$DEFECTS:$PATH
 
 uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab
@@ -17,8 +17,8 @@ no_helpers() { [ "$(helpers)" = 0 ]; }
 disk=$work/disk storage=$work/storage
 mkdir "$storage"
 dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
-FERRY_TEST_LOCK_HELPER=$storage
-export FERRY_TEST_LOCK_HELPER
+FERRY_DEBUG_LOCK_HELPER=$storage
+export FERRY_DEBUG_LOCK_HELPER
 
 says "the storage has no epoch for the disk" 1 "*belongs to no machine yet*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m "blk mode=loop" --disk "$disk" --lease "$(lease 5 600000 ,new-disks)"

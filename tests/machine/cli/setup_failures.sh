@@ -34,7 +34,7 @@ no_problems() {
 
 site=0
 while :; do
-    start "$PWD/build/tests/machine/cli/fail_call.so" FERRY_TEST_FAIL_SITE=$site FERRY_TEST_FAIL_LOG="$work/site"
+    start "$PWD/build/tests/machine/cli/fail_call.so" FERRY_DEBUG_FAIL_SITE=$site FERRY_DEBUG_FAIL_LOG="$work/site"
     status=$?
     [ -s "$work/site" ] || break
     judge $status "$site: $(cat "$work/site")"

@@ -1,5 +1,5 @@
 // Preloaded into a machine's process: stops it (SIGSTOP) just before a KVM_RUN that it was about to
-// do, once the file $FERRY_TEST_STOP_BEFORE_RUN exists. That is the moment after the lease was
+// do, once the file $FERRY_DEBUG_STOP_BEFORE_RUN exists. That is the moment after the lease was
 // compared and before the guest is entered, which no signal from outside hits but by luck. The file
 // is removed just before.
 //
@@ -51,7 +51,7 @@ int ioctl(int fd, unsigned long request, ...)
     va_end(arguments);
     if (!next)
         *(void **)&next = dlsym(RTLD_NEXT, "ioctl");
-    const char *file = getenv("FERRY_TEST_STOP_BEFORE_RUN");
+    const char *file = getenv("FERRY_DEBUG_STOP_BEFORE_RUN");
     if (request == KVM_RUN && file && unlink(file) == 0) {
         atomic_store(&was_stopped, true);
         raise(SIGSTOP); // to this thread: the process's would stop it a little later

@@ -30,7 +30,7 @@ ferry wait pc >/dev/null 2>&1 # the guest finds no port
 says "ferry set adds a screen" 0 "pc: a screen: at the next start" ferry set pc --screen
 says "and removes it" 0 "pc: no screen: at the next start" ferry set pc --no-screen
 check "from the description" [ "$(ferry inspect pc | jq 'has("screen")')" = false ]
-says "but not both at once" 2 "*not both*" ferry set pc --screen --no-screen
+says "but not both at once" 2 "*--no-screen has no effect with --screen*" ferry set pc --screen --no-screen
 ferry set pc --screen >/dev/null
 await ferry start pc
 check "the machine has it after its next start" ferry screenshot pc "$work/black.ppm"

@@ -1,4 +1,4 @@
-// Preloaded into ferry: kills the command before its step number $FERRY_TEST_KILL_AT_STEP (from 0
+// Preloaded into ferry: kills the command before its step number $FERRY_DEBUG_KILL_AT_STEP (from 0
 // on). A step is a call that changes a directory, makes data durable, or starts a process. The
 // steps of the command's forked processes count, too. Other programs are left alone.
 #include <dlfcn.h>
@@ -16,14 +16,14 @@ static pid_t command;
 
 __attribute__((constructor)) static void kill_prepare(void)
 {
-    const char *wanted = getenv("FERRY_TEST_KILL_AT_STEP");
+    const char *wanted = getenv("FERRY_DEBUG_KILL_AT_STEP");
     if (!wanted)
         return;
     steps_left =
         mmap(NULL, sizeof(*steps_left), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     *steps_left = strtol(wanted, NULL, 10);
     command = getpid();
-    unsetenv("FERRY_TEST_KILL_AT_STEP");
+    unsetenv("FERRY_DEBUG_KILL_AT_STEP");
 }
 
 static void kill_count_step(void)
