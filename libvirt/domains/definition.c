@@ -323,6 +323,50 @@ static int definition_complete_firmware(struct libvirt_call *call, const struct 
                ?: machine_config_set_text(&config->firmware_vars, kept ? kept : path, call->err);
 }
 
+// Whether the saved domain has a disk with this disk's target in the same slot.
+static bool definition_keeps_place(const struct domain_config *saved,
+                                   const struct domain_config *merged,
+                                   const struct disk_config *disk)
+{
+    for (unsigned i = 0; saved && i < saved->config.disk_count; i++) {
+        const struct disk_config *old = &saved->config.disks[i];
+        if (strcmp(saved->targets[old->number], merged->targets[disk->number]) == 0)
+            return old->slot == disk->slot;
+    }
+    return false;
+}
+
+// Whether the XML asks for another order of the first `count` disks. After hot plug or `ferry set`,
+// unchanged targets may be in another order than their slots, and the guest relies on the slots.
+static bool definition_reorders(const struct domain *domain, const struct domain_config *merged,
+                                unsigned count)
+{
+    const struct disk_config *disks = merged->config.disks;
+    for (unsigned i = 0; i < count; i++)
+        for (unsigned k = i + 1; k < count; k++)
+            if (disks[k].slot < disks[i].slot &&
+                !(definition_keeps_place(domain->saved, merged, &disks[i]) &&
+                  definition_keeps_place(domain->saved, merged, &disks[k])))
+                return true;
+    return false;
+}
+
+// A disk with another file at the same target takes the former file's slot.
+static void definition_keep_slots(const struct domain *domain, struct domain_config *merged)
+{
+    const struct domain_config *saved = domain->saved;
+    for (unsigned i = 0; saved && i < merged->config.disk_count; i++) {
+        struct disk_config *disk = &merged->config.disks[i];
+        for (unsigned k = 0; !disk->slot && k < saved->config.disk_count; k++) {
+            const struct disk_config *old = &saved->config.disks[k];
+            if (strcmp(saved->targets[old->number], merged->targets[disk->number]) == 0 &&
+                old->slot <= LAST_SLOT - MEDIA_SLOTS &&
+                !(machine_slots_used(&merged->config) >> old->slot & 1))
+                disk->slot = old->slot;
+        }
+    }
+}
+
 int definition_merge(struct libvirt_call *call, const struct domain *domain, struct domain_xml *xml,
                      struct domain_config *merged)
 {
@@ -344,8 +388,10 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
            !xml->is_cdrom[xml->described.config.disks[count].number] &&
            config->disks[count].slot <= LAST_SLOT - MEDIA_SLOTS)
         count++;
+    definition_keep_slots(domain, merged);
     machine_slots_assign(config);
-    machine_slots_follow_order(config, count);
+    if (definition_reorders(domain, merged, count))
+        machine_slots_follow_order(config, count);
     for (const char *line = xml->dropped, *end; (end = strchr(line, '\n')); line = end + 1)
         log_info("%s: dropped: %.*s", domain->machine, (int)(end - line), line);
     return machine_config_check(config, call->err);

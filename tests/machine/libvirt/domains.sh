@@ -50,6 +50,17 @@ check "the XML of ferry's own machine can be defined again" virsh define "$work/
 ferry inspect own >"$work/after"
 check "which changes nothing" diff "$work/before" "$work/after"
 
+order() { ferry inspect mixed | jq -r '.disks | sort_by(.slot) | map(.path | split("/") | last) | join(" ")'; }
+run mixed idle --disk "$work/m0,size=1M" --disk "$work/m1,size=1M" >/dev/null && virsh destroy mixed >/dev/null
+ferry set mixed --remove disk0 >/dev/null && ferry set mixed --disk "$work/m2,size=1M" >/dev/null
+virsh dumpxml mixed >"$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
+says "disks keep their order, although their targets have another one" 0 "m1 m2" order
+cp "$work/m1" "$work/m3" && sed -i "s|/m1'|/m3'|" "$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
+says "also if a target gets another file" 0 "m3 m2" order
+sed -i "s|'vdb'|'vdz'|" "$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
+says "a new target changes the order" 0 "m2 m3" order
+virsh undefine mixed >/dev/null
+
 qemu-img create -q -f qcow2 "$work/raw.qcow2" 1M
 virsh define "$(domain_xml converted idle "$(disk_xml raw.qcow2 vdc)")" >/dev/null
 ferry disk convert converted >/dev/null
