@@ -18,6 +18,7 @@
 #include "host/snapshots/disk_export.h"
 #include "vmm/config/claimed_options.h"
 #include "vmm/config/guest_hardware.h"
+#include "vmm/config/machine_offer.h"
 
 struct restoring {
     struct backup *backup;
@@ -592,6 +593,30 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     return 0;
 }
 
+// A disk that was detached and attached again may have exchanged its ID with another disk.
+static int restoring_check_id(const struct backup *backup, unsigned number,
+                              const struct machine_config *config, struct error *err)
+{
+    auto_offer struct machine_offer then = {0};
+    const struct disk_config *replaced = machine_config_find_disk(config, number);
+    if (!replaced || machine_offer_read(&then, json_object_get(backup->record, "description"),
+                                        ORIGIN_BACKUP, &(struct error){0}) != 0)
+        return 0;
+    for (unsigned i = 0; i < then.hardware.disk_count; i++) {
+        const struct disk_identity *identity = &then.disks[i].identity;
+        if (then.hardware.disks[i].number != number || !disk_identity_is_set(identity) ||
+            disk_identity_same_disk(identity, &replaced->identity))
+            continue;
+        const struct disk_config *same = machine_config_find_identity(config, identity);
+        if (same)
+            return error_set(err, EINVAL,
+                             "the backup's disk%u is now the machine's disk%u, and '%s' is another "
+                             "disk: write the backup to a file (--output)",
+                             number, same->number, replaced->path);
+    }
+    return 0;
+}
+
 int backup_restore_disk(struct backup *backup, unsigned number, const char *runtime_dir,
                         const char *name, struct error *err)
 {
@@ -606,6 +631,8 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
                 ?: saved_machine_read(runtime_dir, name, &config, err);
     if (r || (r = restoring_describe_one(backup, number, runtime_dir, name, &added, err)))
         return r;
+    if (restoring_check_id(backup, number, &config, err) != 0)
+        return -err->code;
     const struct disk_restoring s = {backup, runtime_dir, name, &added.disks[0],
                                      machine_config_find_disk(&config, number)};
     if (!restoring_replaces_users_file(&s))

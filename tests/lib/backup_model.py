@@ -35,6 +35,7 @@ class Repository:
                               capture_output=True, text=True, check=False)
         if done.returncode:
             raise Wrong(f"restic {words[0]} fails\n{done.stdout}{done.stderr}")
+        return done.stdout
 
     def disks(self, backup):
         """{ID: bytes}"""

@@ -44,6 +44,12 @@ check "the former contents stay" cmp "$work/changed" "$machines/web/disk1.2"
 says "as a detached disk" 0 "*web/disk1.2*detached*" ferry disk ls
 check "the next backup reads the new disk" json_is '.disks[1].why_everything != null' ferry backup web --to "$repository"
 
+run pair idle --disk "$work/left,size=1M" --disk "$work/right,size=1M" >/dev/null
+ferry backup pair --to "$repository" >/dev/null && ferry kill pair >/dev/null && await is_state pair ended
+ferry set pair --remove disk0 --remove disk1 >/dev/null && ferry set pair --disk "$work/right" --disk "$work/left" >/dev/null
+says "disks that have exchanged their IDs aren't mixed up" 1 "*disk0 is now the machine's disk1*" ferry backup restore pair --disk disk0
+ferry rm pair >/dev/null
+
 says "another host makes a copy" 0 "*may still run elsewhere*" elsewhere backup restore web --from "$repository"
 check "also under the same name" is_copy "$work/elsewhere/.machines/web"
 says "which gets no disk by its name alone" 1 "*another machine*" elsewhere backup restore web --from "$repository" --disk disk0

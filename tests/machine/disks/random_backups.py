@@ -10,6 +10,7 @@
 """
 
 import contextlib
+import json
 import os
 import pathlib
 import re
@@ -195,7 +196,12 @@ class World(random_commands.World):
         disk_id = dice.pick(set(machine.writable()) & set(contents))
         disk, path = machine.saved[disk_id].disk, self.described_disks(machine)[disk_id]["path"]
         before = {entry["path"] for entry in self.query(machine.host, "disk", "ls")}
-        self.ferry(machine.host, *self.repository.restore_command(name, backup), "--disk", disk_id)
+        then = json.loads(self.repository.restic("dump", "--no-lock", backup, "/machine.json"))["description"]["disks"]
+        uuid = next(entry.get("uuid") for entry in then if entry["id"] == disk_id)
+        has_new_id = uuid and any(now.get("uuid") == uuid for other, now in self.described_disks(machine).items() if other != disk_id)
+        if not self.ferry(machine.host, *self.repository.restore_command(name, backup), "--disk", disk_id,
+                          must_refuse="the backup's disk has another ID now" if has_new_id else None):
+            return
         if self.described_disks(machine)[disk_id]["path"] == path:
             former = Disk(disk.data)
             former.path = min({entry["path"] for entry in self.query(machine.host, "disk", "ls")} - before)
