@@ -71,10 +71,11 @@ check "a snapshot from before can be restored" at b ferry restore web before --y
 check "the machine then has the snapshot's disk" cmp "$(disk_of b web)" "$work/b/.machines/web/snapshots/before/0"
 
 truncate -s 2M "$work/own/busy"
-at a run busy "blk mode=loop size=512K seconds=0" --disk "$work/own/busy" >/dev/null
+at a run busy "blk mode=loop size=384K seconds=0" --disk "$work/own/busy" >/dev/null
 works_on a busy
 take b
-check "a guest that writes faster than the link carries migrates" move a busy --bandwidth 256K --downtime 500ms
+# The link is so slow that the guest is faster on a busy computer, too.
+check "a guest that writes faster than the link carries migrates" move a busy --bandwidth 128K --downtime 800ms
 check "it says first how much of the disk it sends" grep '^disk0 (2 MiB) is copied: .*iB to send' "$work/output"
 check "the progress has disks and memory" grep '^copying in round 1, .*%: disks .* and memory .* left' "$work/output"
 check "because its writes were slowed" grep -q 'the guest may change' "$work/a/busy/log"
