@@ -11,11 +11,11 @@ struct send_rate {
     uint64_t limit; // bytes per second; 0 = none
     bool capped;    // false: ignore the limit, for the switch. Set while nothing is sent
     atomic_bool cancelled;
-    _Atomic uint64_t bytes; // sent so far
+    _Atomic uint64_t bytes;       // sent so far
     _Atomic uint64_t plain_bytes; // what a packer has sent, before compression
-    pthread_mutex_t lock;   // guards `clock`
-    pthread_cond_t woken;   // by send_rate_cancel()
-    uint64_t clock;         // when the bytes sent so far may have left, by the limit
+    pthread_mutex_t lock;         // guards `clock`
+    pthread_cond_t woken;         // by send_rate_cancel()
+    uint64_t clock;               // when the bytes sent so far may have left, by the limit
 };
 
 void send_rate_init(struct send_rate *rate, uint64_t limit);

@@ -57,7 +57,7 @@ struct migration_source {
     struct error err;
 
     struct channel control;
-    uint16_t target_minor; // version, from WELCOME
+    uint16_t target_minor;   // version, from WELCOME
     uint8_t target_features; // enum migrate_feature, from READY
     uint64_t round_trip_ns;  // the shortest one so far
     struct channel data[MIGRATE_STREAMS_LIMIT];

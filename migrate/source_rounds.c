@@ -15,7 +15,7 @@ enum { TELLING_BYTES = 1 << 20 };
 // kernel's measurement hardly depends on the load, but ends at the nearest relay.
 #define FAR_BY_KERNEL (2 * NSEC_PER_MSEC)
 #define FAR_BY_PING   (50 * NSEC_PER_MSEC)
-#define IDLE_PAUSE   (10 * NSEC_PER_MSEC) // between rounds that can't lead to a switch
+#define IDLE_PAUSE    (10 * NSEC_PER_MSEC) // between rounds that can't lead to a switch
 enum { LEAST_PINGS = 2, MOST_PINGS = 10 };
 
 static uint64_t rate_of(uint64_t bytes, uint64_t ns)

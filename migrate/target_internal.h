@@ -69,9 +69,9 @@ struct migration_target {
     struct migration_result result;
     pthread_cond_t round_ended; // by ROUND_DONE or a failure
     uint64_t accepted_ns;       // when the source connected
-    struct machine_gap gap; // how long the guest's clock has been stopped
-    bool loaded;            // LOADED may have been sent: the source may come to be in doubt
-    bool source_notified;   // the source knows that the attempt failed
+    struct machine_gap gap;     // how long the guest's clock has been stopped
+    bool loaded;                // LOADED may have been sent: the source may come to be in doubt
+    bool source_notified;       // the source knows that the attempt failed
     struct arbiter arbiter;
     bool undecided;       // LOADED was sent, and only COMMIT or the arbiter decides what follows
     bool asked;           // in that time a source that had lost its connection asked

@@ -9,7 +9,7 @@
 #include "cli/text/output.h"
 #include "host/machines/machine_client.h"
 
-#define STOP_LIMIT_NS (120 * NSEC_PER_SEC)
+#define STOP_LIMIT_NS  (120 * NSEC_PER_SEC)
 #define PRESS_AGAIN_NS (5 * NSEC_PER_SEC) // a guest that still boots ignores its power button
 // Long enough for an election. A longer wait would let the machines' deadlines pass.
 enum { STORE_ANSWER_MS = 4000 };

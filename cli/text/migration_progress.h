@@ -9,8 +9,8 @@
 
 // Initialise with {0}.
 struct migration_progress_display {
-    bool has_disks, has_estimate; // these were printed
-    char step[64];                // of the last line
+    bool has_disks, has_estimate;                       // these were printed
+    char step[64];                                      // of the last line
     uint64_t allowed_downtime_us, throttle, disk_limit; // the steps that were printed
 };
 

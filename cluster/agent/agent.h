@@ -85,10 +85,10 @@ struct agent_machine {
     // this epoch or a later one.
     uint64_t not_started;
     uint64_t started_at;
-    uint64_t ended_at;   // when this agent first saw that the process had ended; 0: it hasn't
-    uint64_t not_before; // earliest time for the next start
-    uint64_t unseen_at;  // when agent_machine_is_out_of_sight() first held, or 0
-    uint32_t failures;   // consecutive failures
+    uint64_t ended_at;      // when this agent first saw that the process had ended; 0: it hasn't
+    uint64_t not_before;    // earliest time for the next start
+    uint64_t unseen_at;     // when agent_machine_is_out_of_sight() first held, or 0
+    uint32_t failures;      // consecutive failures
     uint32_t failed_starts; // the last of `failures`, in which the guest didn't even run
     bool has_run;           // the guest was seen running since the last start
     bool never_switched; // the store has confirmed that the LOCAL_LOST receiver never got the guest

@@ -58,11 +58,11 @@ struct host_lease {
     struct registration registration;
     struct host_starts starts;
     struct heartbeat_grant grant; // updated from the heartbeat's last report
-    uint64_t try_at;    // the next attempt to start the heartbeat, to register or to leave
-    uint64_t report_by; // the heartbeat counts as hung if it hasn't reported by then
-    bool is_overdue;    // `report_by` was missed once
+    uint64_t try_at;       // the next attempt to start the heartbeat, to register or to leave
+    uint64_t report_by;    // the heartbeat counts as hung if it hasn't reported by then
+    bool is_overdue;       // `report_by` was missed once
     uint64_t renews_since; // since when all renewals have succeeded; 0: the last one failed
-    int listen_error;   // the last errno that was logged
+    int listen_error;      // the last errno that was logged
     struct timespec certificate_time;
 };
 

@@ -68,7 +68,7 @@ struct heartbeat_targets {
 
 struct heartbeat_host {
     char name[NAME_LIMIT + 1];
-    uint64_t least_incarnation; // earlier incarnations get no confirmation
+    uint64_t least_incarnation;   // earlier incarnations get no confirmation
     char boot_id[UUID_TEXT_SIZE]; // of `least_incarnation`; "" if that hasn't registered yet
     // The rest is only set if the host could fence this host.
     uint64_t status_mod;
@@ -114,9 +114,9 @@ enum { HEARTBEAT_PROMISES = 8192 };
 // Memory that ferryd and the heartbeat share. Unlike messages, its contents are neither lost nor
 // delayed if one of the processes hangs or dies.
 struct heartbeat_page {
-    atomic_long clock_offset; // from ferryd: see struct record_client
+    atomic_long clock_offset;       // from ferryd: see struct record_client
     atomic_bool stalled, disk_full; // from ferryd: see struct renewal_record
-    atomic_ulong sent;        // the renewal counter, stored before each renewal is sent
+    atomic_ulong sent;              // the renewal counter, stored before each renewal is sent
     // The hosts that this host has confirmed. Entries are only added, and keep their names.
     atomic_uint promise_count;
     struct heartbeat_promise {

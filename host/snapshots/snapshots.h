@@ -104,13 +104,13 @@ int snapshot_copy_open_file(int from, const char *to, struct error *err);
 
 struct snapshot_restore {
     struct snapshot_home home;
-    int snapshots;    // the directory of all snapshots, locked
-    json_t *record;   // the marker: the "files" to replace, and the machine's next "description"
+    int snapshots;  // the directory of all snapshots, locked
+    json_t *record; // the marker: the "files" to replace, and the machine's next "description"
     struct machine_config before; // the description that was current when the restore was planned
-    json_t *notes;    // messages for the user about added and removed disks
-    int *claims;      // the machine's files, locked; 0 or below: none
-    bool was_running; // the machine was running when the snapshot was taken
-    bool has_memory;  // the machine continues from saved memory
+    json_t *notes;                // messages for the user about added and removed disks
+    int *claims;                  // the machine's files, locked; 0 or below: none
+    bool was_running;             // the machine was running when the snapshot was taken
+    bool has_memory;              // the machine continues from saved memory
     bool is_committed;
 };
 

@@ -20,12 +20,12 @@
 struct ram_sender;
 
 struct ram_sender_totals {
-    uint64_t bytes;      // on the wire, frames and disks included
+    uint64_t bytes;       // on the wire, frames and disks included
     uint64_t plain_bytes; // the same before compression
-    uint64_t pages;      // sent with their contents
-    uint64_t zero_pages; // sent as zero
-    uint32_t round;      // the current or last one; 0 before the first
-    uint64_t left;       // bytes of RAM that this round, or a later one, has yet to send
+    uint64_t pages;       // sent with their contents
+    uint64_t zero_pages;  // sent as zero
+    uint32_t round;       // the current or last one; 0 before the first
+    uint64_t left;        // bytes of RAM that this round, or a later one, has yet to send
 };
 
 struct ram_sender_options {

@@ -12,7 +12,7 @@ enum { SMBIOS_OEM_STRINGS_LIMIT = 254 };
 
 struct smbios_config {
     const struct uuid *uuid;
-    char *const *oem_strings; // not empty, and together at most 32 KiB
+    char *const *oem_strings;    // not empty, and together at most 32 KiB
     unsigned oem_string_count;   // at most SMBIOS_OEM_STRINGS_LIMIT
     const char *last_oem_string; // one more, or NULL
 };
