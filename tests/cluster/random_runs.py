@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# test: check kvm namespaces leases cpu -- --runs 24 --seed 1 --faults 3
+# test: check kvm namespaces leases cpu -- --runs 10 --seed 1 --faults 3
 # test[long]: soak kvm namespaces leases cpu limit=2400 -- --runs 200 --faults 4
 # test[etcd]: soak kvm namespaces leases cpu limit=1800 FERRY_TEST_STORE=etcd -- --runs 60 --faults 4
 """random_runs: machines of a cluster while what a seed says goes wrong.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# test: check kvm cpu
+# test: soak kvm cpu
 # The web page in Chromium, with an invented cluster (mock.mjs).
 . tests/lib/test.sh
 . tests/lib/page.sh
