@@ -25,8 +25,8 @@ waits_for_net() { on 1 vm explain web | grep -q "lan"; }
 guest web mode=echo
 check "without the network no host takes the machine" await waits_for_net
 check "one host has the network, and gives the addresses" net 1 create lan --vxlan 7 --peers 10.77.0.2
+check "the machine starts there" await machine_is web running
 check "another one joins it" net 2 create lan --vxlan 7 --peers 10.77.0.1 --no-dhcp
-check "the machine starts" await machine_is web running
 # The other hosts learn after some seconds that this one has the network.
 migrates() { on 1 vm migrate web --to h2 --wait >/dev/null 2>&1; }
 check "it migrates to the host that gives no addresses" await migrates
