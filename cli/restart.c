@@ -68,7 +68,7 @@ static int restart_in_cluster(const char *name, void *opaque, struct error *err)
     int r = vm_change(&stop, name, "vm.stop", "stopped", err);
     if (!r)
         r = vm_change_and_print(&start, name, "vm.start", "running", err);
-    // Only a cluster that keeps room is told of the restart, because older hosts would refuse that.
+    // Only a cluster that keeps room gets the restart, because older hosts would refuse that.
     start.is_restart = r && error_is(err, "no-room");
     return start.is_restart ? vm_change_and_print(&start, name, "vm.start", "running", err) : r;
 }

@@ -16,7 +16,7 @@ enum {
     RELIEVED_PERCENT = 88,  // the goal for a source, so that it doesn't suffer again at once
     RELIEVED_BONUS = 700,
     NOISE = 150,                    // what the host's own services may use beyond its CPUs
-    LEAST_DEMAND = 100,             // moving a machine that wants less helps nobody
+    LEAST_DEMAND = 100,             // moving a machine that wants less helps no guest
     SPARE_MEMORY_PERCENT = 15,      // stays available on a target, and is the goal for a source
     MOVES_PER_HOST = 4,             // in one plan; then the host is measured again
     COPY_BYTES_PER_MS = 100 * 1000, // about 1 Gbit/s

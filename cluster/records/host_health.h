@@ -25,7 +25,7 @@ enum host_condition {
 struct host_health {
     enum host_condition condition;
     bool is_up;          // it renews its lease
-    bool takes_machines; // its agent works. A drain is an operator's wish, and doesn't count here
+    bool takes_machines; // its agent works. A drain is a desired state, and doesn't count here
     bool is_last_resort; // it gets a machine only if no other host fits
     // It is the last resort for machines with disks in these pools. The names are separated by
     // spaces, and belong to the host's record.
