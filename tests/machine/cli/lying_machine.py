@@ -92,7 +92,9 @@ class Impostor:
                 *lines, rest[origin] = (rest.get(origin, b"") + data).split(b"\n")
                 if origin is client:
                     methods.update((request["id"], request["method"]) for request in map(json.loads, lines))
-                    socket.send_fds(machine, [data], fds)
+                    # A process that has ended may have left its last event in the socket.
+                    with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                        socket.send_fds(machine, [data], fds)
                 else:
                     client.sendall(b"".join(self.answer(json.loads(line), methods) for line in lines))
                 for fd in fds:
