@@ -192,17 +192,21 @@ def garbage():
     assert channel.recv(1) == b""
 
 
+def has_unread_request():
+    return any(fcntl.ioctl(channel, termios.TIOCOUTQ, bytes(4)))
+
+
 def lingers():
     """Descriptors that wait unread in a channel stay open after the end of their process."""
+    os.kill(pid, signal.SIGSTOP)  # or the process would end when it reads an answer that it hasn't asked for
     request = blob(bytes([EVENTS_READ]) + blob("") + blob(""))
     channel.sendall(request)
     # With the answers unread, ferryd's thread soon waits for room, and reads no further request.
     for _ in range(5000):
-        for _ in range(500):
-            if not (unread := any(fcntl.ioctl(channel, termios.TIOCOUTQ, bytes(4)))):
-                break
+        end = time.monotonic() + 0.5
+        while has_unread_request() and time.monotonic() < end:
             time.sleep(0.001)
-        if unread:
+        if has_unread_request():
             break
         channel.sendall(request)
     kept = [channel, *sockets(socket.AF_INET)]

@@ -65,7 +65,7 @@ class CloneOperations:
         fails = dice.chance(0.15) and "--no-start" not in options and "no machine can start"
         if self.ferry(machine.host, *self.clone_command(machine, snapshot, clone), *options, must_refuse=fails,
                       may_refuse=self.clone_doubt(machine, snapshot, clone),
-                      program=self.broken_program(machine.host) if fails else "ferry"):
+                      program=self.broken_program(machine.host) if fails else ("ferry",)):
             self.cloned(machine, snapshot, clone)
             if clone.runs == ("--no-start" in options):
                 raise Wrong(f"{clone} is in the wrong state")
@@ -76,7 +76,7 @@ class CloneOperations:
         host, words = machine.host, self.clone_command(machine, snapshot, clone)
         self.note(host, f"ferry {' '.join(words)}, killed before step {step}")
         libraries = f"{host.environment.get('LD_PRELOAD', '')} {ROOT}/build/tests/machine/disks/kill_at_step.so"
-        status, _, errors = self.call(host, f"LD_PRELOAD={libraries}", f"FERRY_DEBUG_KILL_AT_STEP={step}", "ferry", *words, program="env")
+        status, _, errors = self.call(host, f"LD_PRELOAD={libraries}", f"FERRY_DEBUG_KILL_AT_STEP={step}", "ferry", *words, program=("env",))
         if status not in (0, -signal.SIGKILL) and not self.clone_doubt(machine, snapshot, clone):
             raise Wrong(f"ferry clone is refused without a reason: {errors}")
         if loses_power and machine.saved == machine.disks:

@@ -144,8 +144,8 @@ class Hosts:
     def note(self, host, text):
         self.log.append(f"{host}$ {text}".replace(f"{host.home}/", "").replace(f"{self.work}/", ""))
 
-    def call(self, host, *words, program="ferry"):
-        process = host.spawn(program, *words)
+    def call(self, host, *words, program=("ferry",)):
+        process = host.spawn(*program, *words)
         try:
             output, errors = process.communicate(timeout=WAIT_SECONDS)
         except subprocess.TimeoutExpired as error:
@@ -159,7 +159,7 @@ class Hosts:
             path.parent.mkdir()
             shutil.copy(host.programs / "ferry", path)
         self.note(host, "hide ferry-machine during the next command")
-        return path
+        return (path,)
 
     def query(self, host, *words):
         status, output, errors = self.call(host, *words, "--format", "json")
@@ -167,9 +167,10 @@ class Hosts:
             raise Wrong(f"ferry {' '.join(words)} fails: {errors}")
         return json.loads(output)
 
-    def ferry(self, host, *words, must_refuse=None, may_refuse=None, program="ferry"):
-        """Returns whether the command has succeeded. The keywords have the reason for a refusal, if there is one."""
-        self.note(host, " ".join(["ferry", *map(str, words)]))
+    def ferry(self, host, *words, must_refuse=None, may_refuse=None, program=("ferry",)):
+        """Returns whether the command has succeeded. The keywords have the reason for a refusal, if there is one.
+        `program` has the words before the command's name."""
+        self.note(host, " ".join([os.path.basename(program[0]), *map(str, words)]))
         before = self.stored_data() if must_refuse or may_refuse else None
         status, _, errors = self.call(host, *words, program=program)
         if not status and must_refuse:

@@ -1,6 +1,7 @@
 """Operations of the model of disks (tests/machine/disks/random_commands.py) that give a disk another path or attach it
 again. The disk must keep its data, its UUID and its place among the guest's disks."""
 
+import contextlib
 import os
 import subprocess
 
@@ -9,6 +10,16 @@ from model import Inapplicable, Wrong, operation
 from single_hosts import WAIT_SECONDS
 
 FILES = ("f1", "f2", "f3", "f4", "f5")
+
+
+@contextlib.contextmanager
+def libvirt_server(host):
+    """Yields the URI. Each operation has a server of its own, so that no process outlasts the operation."""
+    with host.spawn("ferry", "libvirt", "serve") as server:
+        try:
+            yield server.stdout.readline().strip()
+        finally:
+            server.terminate()
 
 
 class PlaceOperations:
@@ -49,17 +60,18 @@ class PlaceOperations:
         if (found := self.places(machine)) != wanted:
             raise Wrong(f"the disks of {machine} have changed places or UUIDs\n{found} instead of {wanted}")
 
+    def virsh_migrate(self, machine, target, obstacles):
+        """Returns whether the machine has migrated."""
+        with libvirt_server(machine.host) as source_uri, libvirt_server(target) as target_uri:
+            return self.ferry(machine.host, "migrate", "--live", machine.name, target_uri, "tcp://127.0.0.1",
+                              "--listen-address", "127.0.0.1", program=("virsh", "-c", source_uri), **obstacles)
+
     def virsh(self, host, *commands):
-        """Each call has a server of its own, so that no process outlasts the operation."""
         self.note(host, f"virsh '{'; '.join(commands)}'")
-        with host.spawn("ferry", "libvirt", "serve") as server:
-            try:
-                uri = server.stdout.readline().strip()
-                outputs = [subprocess.run(["virsh", "-q", "-c", uri, command], capture_output=True, text=True, check=False,
-                                          timeout=WAIT_SECONDS, env={"PATH": "/usr/bin", "HOME": str(self.work)})
-                           for command in commands]
-            finally:
-                server.terminate()
+        with libvirt_server(host) as uri:
+            outputs = [subprocess.run(["virsh", "-q", "-c", uri, command], capture_output=True, text=True, check=False,
+                                      timeout=WAIT_SECONDS, env={"PATH": "/usr/bin", "HOME": str(self.work)})
+                       for command in commands]
         if errors := [done.stderr for done in outputs if done.returncode]:
             raise Wrong(f"virsh fails without a reason\n{errors}")
         return outputs[-1].stdout

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# test: check kvm namespaces -- --steps 50 --shrink 0 --without interrupt_backup,power_failure
+# test: check kvm namespaces -- --steps 50 --shrink 0 --without interrupt_backup,power_failure,migrate_by_virsh
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 9000 --runs 40 --file-system ext4
 """The model of disks (random_commands.py), with backups. More rules:
 
@@ -222,5 +222,5 @@ class World(random_commands.World):
 if __name__ == "__main__":
     PARSER = model.arguments(__doc__)
     PARSER.add_argument("--file-system", choices=("ext4", "xfs"), help="on loop devices, which need root")
-    PARSER.set_defaults(programs=ROOT / "build")
+    PARSER.add_argument("--programs", type=pathlib.Path, default=ROOT / "build", help="the directory that has ferry")
     sys.exit(model.main(World, PARSER.parse_args()))

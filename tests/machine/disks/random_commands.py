@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-# test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk
-# test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2
+# test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk,migrate_by_virsh
+# test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
 # test[clone-power]: soak kvm namespaces -- --file-system ext4 --replay run:3,write:1,snapshot:1,write:2,stop:1,each_step_of_snapshot:1,each_step_of_stopped:1
@@ -441,7 +441,7 @@ class SnapshotOperations(MachineOperations):
         self.ferry(machine.host, "snapshot", "export", machine.name, name, archive)
         fails = dice.chance(0.25) and "no machine can start"
         self.ferry(copy.host, "snapshot", "import", archive, "--no-wait", "--net", "none",
-                   *self.run_options(copy), must_refuse=fails, program=self.broken_program(copy.host) if fails else "ferry")
+                   *self.run_options(copy), must_refuse=fails, program=self.broken_program(copy.host) if fails else ("ferry",))
         archive.unlink()
         if fails:
             return
@@ -508,9 +508,21 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             self.machines.append(arrived)
         self.touched.add(arrived)
 
+    def ferry_migrate(self, machine, target, obstacles):
+        """Returns whether the machine has migrated."""
+        return self.ferry(machine.host, "migrate", machine.name, target.name,
+                          *(["--downtime", "10s"] if machine.runs else ["--offline"]), **obstacles)
+
     @operation(10)
     def migrate(self, dice):
-        machine, target = self.pick_machine(dice), self.pick_host(dice)
+        self.migrate_with(self.ferry_migrate, dice, self.pick_machine(dice))
+
+    @operation(5)
+    def migrate_by_virsh(self, dice):
+        self.migrate_with(self.virsh_migrate, dice, self.pick_machine(dice, lambda machine: machine.runs))
+
+    def migrate_with(self, command, dice, machine):
+        target = self.pick_host(dice)
         if target is machine.host:
             target = self.hosts[target is self.hosts[0]]
         there = next((old for old in self.machines_of(target) if old.name == machine.name),
@@ -520,8 +532,7 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
         if busy:
             self.note(machine.host, f"the guest of {machine.name} keeps writing to {busy}")
             machine.guest.begin_churn(busy)
-        if not self.ferry(machine.host, "migrate", machine.name, target.name,
-                          *(["--downtime", "10s"] if machine.runs else ["--offline"]), **obstacles):
+        if not command(machine, target, obstacles):
             return
         left = machine.disks.get(busy)
         self.migrated(machine, there)
