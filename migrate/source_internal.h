@@ -95,6 +95,7 @@ struct migration_source {
     uint64_t clock_read_ns; // when the guest's clock was read for the state; CLOCK_BOOTTIME
     uint64_t loaded_ns;     // when LOADED arrived; CLOCK_BOOTTIME, like the target's limit
     uint64_t bandwidth, dirty_rate;
+    uint64_t seen_bytes, seen_ns;          // what was sent, and when a status first saw that much
     _Atomic uint64_t uncompared;           // bytes of the similar disks
     uint64_t to_send[MACHINE_DISKS_LIMIT]; // bytes of each disk in the first round
     struct progress progress;

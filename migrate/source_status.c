@@ -40,6 +40,17 @@ static void source_status_set(json_t *status, const char *key, uint64_t number)
     json_object_set_new(status, key, json_integer((json_int_t)number));
 }
 
+// Returns for how long nothing was sent, as far as earlier requests for the status show. Returns 0
+// for a pause that is usual on a slow link.
+static uint64_t source_stalled_ns(struct migration_source *s, uint64_t sent, uint64_t now)
+{
+    if (sent != s->seen_bytes || !s->seen_ns || s->phase != PHASE_ROUNDS) {
+        s->seen_bytes = sent;
+        s->seen_ns = now;
+    }
+    return now - s->seen_ns >= 3 * NSEC_PER_SEC ? now - s->seen_ns : 0;
+}
+
 static void source_add_progress(struct migration_source *s, uint64_t now, json_t *status)
 {
     struct ram_sender_totals totals = {0};
@@ -50,6 +61,11 @@ static void source_add_progress(struct migration_source *s, uint64_t now, json_t
         if (bandwidth == 0)
             bandwidth = (uint64_t)((unsigned __int128)totals.plain_bytes * NSEC_PER_SEC /
                                    ((now - s->rounds_ns) | 1));
+    }
+    const uint64_t stalled_ns = source_stalled_ns(s, totals.bytes, now);
+    if (stalled_ns) {
+        source_status_set(status, "stalled_ms", stalled_ns / NSEC_PER_MSEC);
+        bandwidth = 0;
     }
     if (totals.round)
         progress_update(&s->progress,

@@ -101,6 +101,12 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
                  progress_size(status, "uncompared_bytes", text));
     if (!round || strcmp(phase, "rounds") != 0)
         return;
+    if (output_number_of(status, "stalled_ms")) {
+        snprintf(out, size, "round %" PRIu64 ", nothing sent for %" PRIu64 " s", round,
+                 output_number_of(status, "stalled_ms") / 1000);
+        progress_add(&line, ": waiting for the link, the target or a disk");
+        return;
+    }
     if (progress_is_stuck(status)) {
         snprintf(out, size, "round %" PRIu64 ", not catching up", round);
         progress_add(&line, ": guest writes %s/s, copying %s/s",

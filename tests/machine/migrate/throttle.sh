@@ -37,6 +37,10 @@ receive b
 # cancels.
 at a ferry migrate w "$place" --bandwidth 3M --downtime 1ms --throttle 20 --timeout 10m --detach >/dev/null
 check "where it may be, it is" await throttled a w
+shows_stall() { at a ferry migrate w --status | grep -q 'nothing sent for'; }
+kill -STOP "$receiver"
+check "the progress shows no rate while the target takes nothing" await shows_stall
+kill -CONT "$receiver"
 check "cancel" at a ferry migrate w --cancel
 await phase_is a w failed
 check "slowed no more after that" not_throttled a w
