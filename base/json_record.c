@@ -21,6 +21,7 @@ static json_t *record_value_of(const struct record_field *field, const void *mem
     case RECORD_CHOICE:
         return json_string(field->choices[*(const int *)member]);
     case RECORD_ARRAY:
+    case RECORD_OBJECT:
         return *(json_t *const *)member ? json_incref(*(json_t *const *)member) : json_null();
     }
     return NULL;
@@ -77,9 +78,10 @@ static bool record_read_value(const struct record_field *field, json_t *value, v
     case RECORD_CHOICE:
         return record_read_choice(field->choices, json_string_value(value), member);
     case RECORD_ARRAY:
+    case RECORD_OBJECT:
         json_decref(*(json_t **)member);
         *(json_t **)member = json_incref(value);
-        return json_is_array(value);
+        return field->type == RECORD_ARRAY ? json_is_array(value) : json_is_object(value);
     }
     return false;
 }
@@ -91,12 +93,26 @@ int json_record_read(const struct record_field *fields, const json_t *object, vo
         return error_set(err, EINVAL, "an entry is not an object");
     for (const struct record_field *field = fields; field->key; field++) {
         json_t *value = json_object_get(object, field->key);
+        if (field->may_be_empty &&
+            (json_is_null(value) || (json_is_string(value) && !json_string_length(value))))
+            continue;
         if (!value && field->is_required)
             return error_set(err, EINVAL, "the member '%s' is missing", field->key);
         if (value && !record_read_value(field, value, (char *)to + field->offset))
             return error_set(err, EINVAL, "the member '%s' has an invalid value", field->key);
     }
     return 0;
+}
+
+void json_record_free(const struct record_field *fields, void *record)
+{
+    for (const struct record_field *field = fields; field->key; field++) {
+        void *member = (char *)record + field->offset;
+        if (field->type == RECORD_TEXT)
+            free(*(char **)member);
+        else if (field->type == RECORD_ARRAY || field->type == RECORD_OBJECT)
+            json_decref(*(json_t **)member);
+    }
 }
 
 int json_record_check_version(const json_t *document, unsigned version, struct error *err)

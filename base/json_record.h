@@ -20,6 +20,7 @@ enum record_type {
     RECORD_TEXT,   // a char * that the struct owns; NULL is left out
     RECORD_CHOICE, // an enum, by its name in `choices`
     RECORD_ARRAY,  // a json_t * that the struct owns; NULL is left out
+    RECORD_OBJECT, // the same
 };
 
 struct record_field {
@@ -28,6 +29,7 @@ struct record_field {
     size_t offset;
     bool is_required; // otherwise a missing member leaves the struct as it is
     const char *const *choices;
+    bool may_be_empty; // "" and JSON's null count as a missing member
 };
 
 // Adds the fields of `from` to `object`. Fails unless it has added all of them.
@@ -37,6 +39,9 @@ int json_record_write(const struct record_field *fields, const void *from, json_
 // frees what `to` owns even after a failure.
 int json_record_read(const struct record_field *fields, const json_t *object, void *to,
                      struct error *err);
+
+// Frees the texts, arrays and objects of a struct.
+void json_record_free(const struct record_field *fields, void *record);
 
 // Fails with -EPROTONOSUPPORT if the document is newer than `version`.
 int json_record_check_version(const json_t *document, unsigned version, struct error *err);

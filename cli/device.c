@@ -55,15 +55,19 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
         created = machine_options_make_absolute(&o->config, err);
     if (!created)
         created = device_create_disks(o->common.runtime_dir, &o->config, err);
+    const bool has_id = created >= 0 && o->config.disk_count &&
+                        device_choose_former_id(client, o->common.runtime_dir, &o->config);
     r = created < 0 ? created
         : o->config.disk_count
-            ? device_call_add_disk(client, &o->config, 0, false, false, &result, err)
+            ? device_call_add_disk(client, &o->config, 0, has_id, false, &result, err)
             : device_call_add_net(client, &o->config, 0, false, &result, err);
     control_client_close(client);
     if (r && created >= 0)
         machine_files_undo_disks(&o->config, (unsigned)created);
     if (r)
         return error_prefix(err, "'%s'", name);
+    if (o->config.disk_count)
+        o->config.disks[0].number = (unsigned)disk_id_parse(output_text_of(result, "id"));
     if (device_record_disks(o->common.runtime_dir, &o->config, err) != 0)
         return error_prefix(err, "the disk was added to '%s', but `ferry disk ls` won't list it",
                             name);

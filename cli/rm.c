@@ -54,7 +54,7 @@ static bool rm_is_surprising(const struct inventory_disk *disk)
     if (!disk->made_by_ferry)
         return disk->number < 0 && !disk->read_only && disk->state != DISK_STATE_DETACHED &&
                disk->state != DISK_STATE_CURRENT;
-    if (disk->needs_consent && disk->state == DISK_STATE_CURRENT)
+    if (disk->identity.needs_consent && disk->state == DISK_STATE_CURRENT)
         return true;
     if (disk->state == DISK_STATE_UNKNOWN)
         return disk->number < 0 || disk->is_touched;

@@ -133,6 +133,12 @@ static const struct disk_config *set_find_plugged_disk(const struct change *chan
     return NULL;
 }
 
+static bool set_is_free_disk(const struct change *change, const struct machine_config *config,
+                             unsigned number)
+{
+    return !machine_config_find_disk(config, number) && !set_stays_plugged(change, "disk", number);
+}
+
 // Gives the new devices IDs that are also free in the running machine.
 static void set_choose_ids(struct change *change, struct machine_config *config)
 {
@@ -144,17 +150,19 @@ static void set_choose_ids(struct change *change, struct machine_config *config)
         disks[i].number = DEVICE_NUMBER_ANY;
     for (unsigned i = 0; i < added->disk_count; i++) {
         const struct disk_config *live = set_find_plugged_disk(change, &disks[i]);
-        unsigned number = 0;
+        const int former = saved_machine_find_former_disk(change->set->common.runtime_dir,
+                                                          change->name, disks[i].path);
         if (live && !machine_config_find_disk(config, live->number)) {
             change->kept_disks |= 1U << i;
             disks[i].number = live->number;
-            continue;
+        } else if (former >= 0 && set_is_free_disk(change, config, (unsigned)former)) {
+            disks[i].number = (unsigned)former;
         }
-        while (machine_config_find_disk(config, number) ||
-               set_stays_plugged(change, "disk", number))
-            number++;
-        disks[i].number = number;
     }
+    for (unsigned i = 0; i < added->disk_count; i++)
+        for (unsigned number = 0; disks[i].number == DEVICE_NUMBER_ANY; number++)
+            if (set_is_free_disk(change, config, number))
+                disks[i].number = number;
     for (unsigned i = 0; i < added->net_count; i++)
         nets[i].number = DEVICE_NUMBER_ANY;
     for (unsigned i = 0; i < added->net_count; i++) {
@@ -195,7 +203,7 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
             saved.removals[saved.removal_count++] = id;
     }
     int r = set_options_edit(&saved, config, err);
-    if (!r && change->client)
+    if (!r)
         set_choose_ids(change, config);
     if (change->restart != UNCHANGED) {
         config->restart = (enum restart_policy)change->restart;

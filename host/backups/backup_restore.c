@@ -117,15 +117,34 @@ static int restoring_record_step(const char *runtime_dir, const char *name,
                                     : inventory_save(&inventory, machine, err);
 }
 
-static int restoring_write_disk(struct backup *backup, const char *runtime_dir, const char *name,
-                                const struct disk_config *disk, struct error *err)
+// `number` is the disk's number in the backup.
+static int restoring_write_disk(struct backup *backup, unsigned number, const char *runtime_dir,
+                                const char *name, const struct disk_config *disk, struct error *err)
 {
     char file[BACKUP_FILE_SIZE];
     int r = restoring_record_step(runtime_dir, name, disk, RESTORING_BEGUN, err);
     if (!r)
-        r = restoring_write(&(struct restoring_file){backup, backup_disk_file(disk->number, file)},
+        r = restoring_write(&(struct restoring_file){backup, backup_disk_file(number, file)},
                             disk->path, err);
     return r ? r : restoring_record_step(runtime_dir, name, disk, RESTORING_COMPLETE, err);
+}
+
+// Returns the identity that the backup claims for a disk. It is unset if there is none.
+static struct disk_identity restoring_read_identity(const struct backup *backup, unsigned number)
+{
+    auto_offer struct machine_offer then = {0};
+    struct disk_identity identity = {0};
+    if (machine_offer_read(&then, json_object_get(backup->record, "description"), ORIGIN_BACKUP,
+                           &(struct error){0}) != 0)
+        return identity;
+    for (unsigned i = 0; i < then.hardware.disk_count; i++) {
+        if (then.hardware.disks[i].number != number)
+            continue;
+        identity = then.disks[i].identity;
+        identity.needs_consent |= !then.hardware.disks[i].read_only &&
+                                  !inventory_is_disk_path(then.disks[i].path.unchecked ?: "");
+    }
+    return identity;
 }
 
 // A restored disk is always a new one. With the identity of the original, it could replace a newer
@@ -260,6 +279,10 @@ static int restoring_describe(struct restoring *s, struct error *err)
         r = restoring_name_file(s, restoring_is_seed(s, disk) ? "seed.iso" : file, &path, err);
         if (!r)
             r = restoring_add_disk(config, disk, path, err);
+        // The original may be gone. Then this is the only copy of a user's file.
+        if (!r && !s->restore->is_trial)
+            config->disks[i].identity.needs_consent =
+                restoring_read_identity(s->backup, disk->number).needs_consent;
     }
     if (!r)
         r = restoring_describe_cards(s, err);
@@ -301,8 +324,8 @@ static int restoring_write_files(struct restoring *s, struct error *err)
                                 err);
     for (unsigned i = 0; i < s->hardware.disk_count && !r; i++) {
         if (restore->keeps_identity || !restoring_is_seed(s, &s->hardware.disks[i])) {
-            r = restoring_write_disk(s->backup, restore->runtime_dir, restore->name,
-                                     &s->config.disks[i], err);
+            r = restoring_write_disk(s->backup, s->config.disks[i].number, restore->runtime_dir,
+                                     restore->name, &s->config.disks[i], err);
         } else {
             r = restoring_renew_seed(s, directory, err);
             login = NULL;
@@ -460,6 +483,7 @@ static int restoring_hold_machine(const char *runtime_dir, const char *name, str
 // The restore of one disk.
 struct disk_restoring {
     struct backup *backup;
+    unsigned number; // in the backup
     const char *runtime_dir, *name;
     struct disk_config *spare; // the backup's disk, at an unused path of the machine's directory
     const struct disk_config *now; // the disk that it replaces, or NULL
@@ -489,16 +513,13 @@ static bool restoring_replaces_users_file(const struct disk_restoring *s)
     const struct inventory_disk *disk =
         s->now ? inventory_find_file(inventory_find_machine(&inventory, s->name), s->now->path)
                : NULL;
-    return disk && !disk->read_only && (!disk->made_by_ferry || disk->needs_consent);
+    return disk && !disk->read_only && (!disk->made_by_ferry || disk->identity.needs_consent);
 }
 
 static int restoring_to_spare(const struct disk_restoring *s, bool needs_consent, struct error *err)
 {
-    char root[PATH_MAX];
-    int r = restoring_write_disk(s->backup, s->runtime_dir, s->name, s->spare, err);
-    if (!r && needs_consent)
-        r = saved_machine_root(s->runtime_dir, root, err)
-                ?: inventory_demand_consent(root, s->name, s->spare->path, err);
+    s->spare->identity.needs_consent = needs_consent;
+    int r = restoring_write_disk(s->backup, s->number, s->runtime_dir, s->name, s->spare, err);
     if (r)
         restoring_drop_file(s, s->spare);
     if (r || (r = restoring_attach(s, s->spare, err)))
@@ -569,9 +590,8 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     restoring_drop_file(s, &restored); // left by a restore that was killed
     int r = restoring_record_step(s->runtime_dir, s->name, &restored, RESTORING_BEGUN, err);
     if (!r)
-        r = restoring_write(
-            &(struct restoring_file){s->backup, backup_disk_file(restored.number, file)}, staged,
-            err);
+        r = restoring_write(&(struct restoring_file){s->backup, backup_disk_file(s->number, file)},
+                            staged, err);
     if (!r)
         r = restoring_put_in_place(s, staged, kept, err);
     restoring_drop_file(s, &restored);
@@ -593,30 +613,6 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     return 0;
 }
 
-// A disk that was detached and attached again may have exchanged its ID with another disk.
-static int restoring_check_id(const struct backup *backup, unsigned number,
-                              const struct machine_config *config, struct error *err)
-{
-    auto_offer struct machine_offer then = {0};
-    const struct disk_config *replaced = machine_config_find_disk(config, number);
-    if (!replaced || machine_offer_read(&then, json_object_get(backup->record, "description"),
-                                        ORIGIN_BACKUP, &(struct error){0}) != 0)
-        return 0;
-    for (unsigned i = 0; i < then.hardware.disk_count; i++) {
-        const struct disk_identity *identity = &then.disks[i].identity;
-        if (then.hardware.disks[i].number != number || !disk_identity_is_set(identity) ||
-            disk_identity_same_disk(identity, &replaced->identity))
-            continue;
-        const struct disk_config *same = machine_config_find_identity(config, identity);
-        if (same)
-            return error_set(err, EINVAL,
-                             "the backup's disk%u is now the machine's disk%u, and '%s' is another "
-                             "disk: write the backup to a file (--output)",
-                             number, same->number, replaced->path);
-    }
-    return 0;
-}
-
 int backup_restore_disk(struct backup *backup, unsigned number, const char *runtime_dir,
                         const char *name, struct error *err)
 {
@@ -631,12 +627,28 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
                 ?: saved_machine_read(runtime_dir, name, &config, err);
     if (r || (r = restoring_describe_one(backup, number, runtime_dir, name, &added, err)))
         return r;
-    if (restoring_check_id(backup, number, &config, err) != 0)
-        return -err->code;
-    const struct disk_restoring s = {backup, runtime_dir, name, &added.disks[0],
-                                     machine_config_find_disk(&config, number)};
+    // A disk that was detached and attached again may have another ID than in the backup.
+    const struct disk_identity identity = restoring_read_identity(backup, number);
+    const struct disk_config *same = machine_config_find_identity(&config, &identity);
+    const struct disk_restoring s = {.backup = backup,
+                                     .number = number,
+                                     .runtime_dir = runtime_dir,
+                                     .name = name,
+                                     .spare = &added.disks[0],
+                                     .now = same ?: machine_config_find_disk(&config, number)};
+    if (same && same->number != number) {
+        backup_observer_note(&backup->observer, "the backup's disk%u is the machine's disk%u now",
+                             number, same->number);
+        s.spare->number = same->number;
+    }
     if (!restoring_replaces_users_file(&s))
-        return restoring_to_spare(&s, false, err);
+        return restoring_to_spare(&s, !s.now && identity.needs_consent, err);
+    if (!same && disk_identity_is_set(&identity)) {
+        backup_observer_note(&backup->observer,
+                             "'%s' is left as it is: it is another disk than the backup's",
+                             s.now->path);
+        return restoring_to_spare(&s, true, err);
+    }
     const struct disk_stamp stamp = disk_stamp_read(s.now->path);
     if (restoring_check_in_place(&s, &why) == 0 &&
         (!stamp.size || restoring_keep_former(&s, &why) == 0))

@@ -39,6 +39,11 @@ bool inventory_is_disk_name(const char *name)
     return !name[strspn(name, "0123456789.")];
 }
 
+bool inventory_is_disk_path(const char *path)
+{
+    return strstr(path, "machines/") && inventory_is_disk_name(basename(path));
+}
+
 static bool inventory_is_directly_in(const char *directory, const char *path)
 {
     auto_free char *parent = strndup(path, (size_t)(basename(path) - path));
@@ -121,6 +126,7 @@ struct inventory_disk *inventory_add_disk(struct inventory_machine *machine,
     if (!disk)
         return NULL;
     disk->read_only = config->read_only;
+    disk->former_number = config->number + 1;
     disk->slot = config->slot ? config->slot : disk->slot;
     disk->backing = config->is_qcow2 ? disk_config_backing_json(config) : NULL;
     return config->is_qcow2 && !disk->backing ? NULL : disk;
@@ -153,8 +159,8 @@ static const struct record_field inventory_fields[] = {
     {.key = "backing", RECORD_ARRAY, AT(backing)},
     {"state", RECORD_CHOICE, AT(state), .is_required = true, .choices = disk_state_names},
     {"made_by_ferry", RECORD_BOOL, AT(made_by_ferry), .is_required = true},
-    {.key = "needs_consent", RECORD_BOOL, AT(needs_consent)},
     {.key = "read_only", RECORD_BOOL, AT(read_only)},
+    {.key = "former_number", RECORD_U32, AT(former_number)},
     {.key = "slot", RECORD_U32, AT(slot)},
     {.key = "forgotten", RECORD_BOOL, AT(is_forgotten)},
     {.key = "outdated", RECORD_BOOL, AT(is_outdated)},
@@ -295,6 +301,7 @@ static void inventory_merge_identity(const struct inventory_machine *machine,
     } else if (relation == DISK_UNRELATED && disk_identity_is_set(described)) {
         disk->identity = *described;
     }
+    disk->identity.needs_consent |= described->needs_consent;
 }
 
 static int inventory_add_described(struct inventory_machine *machine,

@@ -30,14 +30,12 @@ struct inventory_disk {
     // The allowed backing files of a qcow2 disk, as an array. NULL: the disk is raw.
     json_t *backing;
     int number;    // the N of "diskN"; -1 if the description doesn't list the disk
+    uint32_t former_number; // 1 + the number that it has or had; 0: unknown
     uint32_t slot; // the PCI slot that it has or had; 0: unknown
     enum disk_state state;
     struct disk_stamp stamp; // taken when the machine left, or detached the disk
     bool made_by_ferry, read_only;
     uint32_t next_state; // the history state of an incoming migration's copy; 0: none
-    // ferry has made the file, but the user may count on it as on a file of their own. So it is
-    // only deleted with its machine if the user agrees.
-    bool needs_consent;
     bool is_missing;
     bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
     bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
@@ -106,6 +104,8 @@ int inventory_save(const struct inventory *inventory, const struct inventory_mac
 bool inventory_is_same_file(const char *path, const char *other);
 // Whether this is a file name that ferry uses for disks in a machine's directory.
 bool inventory_is_disk_name(const char *name);
+// Whether a path, perhaps of another host, looks like that of a disk in a machine's directory.
+bool inventory_is_disk_path(const char *path);
 // Whether a path leads into the machine's directory, or names a link there.
 bool inventory_is_inside(const struct inventory_machine *machine, const char *path);
 // Writes the temporary path for an incoming copy with this identity, which will later replace
@@ -185,15 +185,15 @@ enum inventory_admission {
 // inventory_check_usable() and inventory_check_bases() refuse.
 int inventory_admit(const char *root, struct machine_config *config, unsigned flags,
                     struct error *err);
+// Returns the number that the disk at `path` had when the machine last had it, or -1. The guest
+// sees the number as the disk's serial number, so a disk that comes back gets it if it is free.
+int inventory_find_former_number(const char *root, const char *name, const char *path);
 // Records that these disks are attached to the machine.
 int inventory_attach(const char *root, const char *name, const struct machine_config *added,
                      struct error *err);
 // Records that `disk`, from an earlier reading of the inventory, is at the path `to` now.
 int inventory_note_move(const char *root, const char *name, const struct inventory_disk *disk,
                         const char *to, struct error *err);
-// Sets needs_consent for a file that ferry has made.
-int inventory_demand_consent(const char *root, const char *name, const char *path,
-                             struct error *err);
 // Call this before `config` replaces the saved description. Records the disks that `config` no
 // longer has, and the histories of the others.
 int inventory_detach_others(const char *root, const struct machine_config *config,

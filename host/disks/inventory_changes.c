@@ -169,6 +169,18 @@ int inventory_admit(const char *root, struct machine_config *config, unsigned fl
                ?: inventory_check_bases(root, config, err);
 }
 
+int inventory_find_former_number(const char *root, const char *name, const char *path)
+{
+    auto_inventory struct inventory inventory = {0};
+    if (inventory_open(&inventory, root, name, 0, NULL) != 0)
+        return -1;
+    const struct inventory_disk *disk =
+        inventory_find_file(inventory_find_machine(&inventory, name), path);
+    return inventory_keeps_identity(disk) && disk->former_number <= MACHINE_DISKS_LIMIT
+               ? (int)disk->former_number - 1
+               : -1;
+}
+
 int inventory_attach(const char *root, const char *name, const struct machine_config *added,
                      struct error *err)
 {
@@ -211,21 +223,9 @@ int inventory_note_move(const char *root, const char *name, const struct invento
     moved->identity = disk->identity;
     moved->state = disk->state;
     moved->stamp = disk_stamp_read(to);
-    moved->made_by_ferry = moved->needs_consent = disk->made_by_ferry;
+    moved->made_by_ferry = disk->made_by_ferry;
+    moved->former_number = disk->former_number;
     moved->is_forgotten = false;
-    return inventory_save(&inventory, machine, err);
-}
-
-int inventory_demand_consent(const char *root, const char *name, const char *path,
-                             struct error *err)
-{
-    auto_inventory struct inventory inventory = {0};
-    int r = inventory_open(&inventory, root, name, INVENTORY_LOCK, err);
-    struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    struct inventory_disk *disk = inventory_find_file(machine, path);
-    if (r || !disk)
-        return r;
-    disk->needs_consent = disk->made_by_ferry;
     return inventory_save(&inventory, machine, err);
 }
 

@@ -334,7 +334,9 @@ static int inventory_check_disk(const struct inventory_machine *machine,
         return qcow2_chain_open(&chain, &described, false, err);
     struct block_files files = {{block_image_open(disk->path, &config, err), -1, -1}};
     int r = files.fds[BLOCK_IN_IMAGE] < 0 ? files.fds[BLOCK_IN_IMAGE] : 0;
-    if (!r && !disk->base && block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED)
+    const int kind = r ? r : block_overlay_find_kind(disk->path, err);
+    r = kind < 0 ? kind : 0;
+    if (!disk->base && kind == BLOCK_OVERLAY_NEEDED)
         r = error_set(err, EINVAL, "'%s' is an overlay, and its base is unknown", disk->path);
     if (!r && inventory_needs_base(disk->path, disk->base))
         r = block_overlay_open(disk->path, disk->base, &config, &files, err);

@@ -34,6 +34,21 @@ static uint32_t device_list_slots(struct control_client *client)
     return used;
 }
 
+bool device_choose_former_id(struct control_client *client, const char *runtime_dir,
+                             struct machine_config *config)
+{
+    json_auto_t *answer = NULL;
+    struct disk_config *disk = &config->disks[0];
+    const int former = saved_machine_find_former_disk(runtime_dir, config->name, disk->path);
+    if (former < 0 ||
+        control_client_call(client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer,
+                            &(struct error){0}) != 0 ||
+        json_list_find(json_object_get(answer, "devices"), "id", DISK_ID((unsigned)former)))
+        return false;
+    disk->number = (unsigned)former;
+    return true;
+}
+
 void device_choose_slots(struct control_client *client, struct machine_config *config,
                          const struct machine_config *before)
 {

@@ -34,3 +34,7 @@ int device_call_remove(struct control_client *client, const char *id, bool force
 // running machine. Call this after removing devices, and before adding the new ones.
 void device_choose_slots(struct control_client *client, struct machine_config *config,
                          const struct machine_config *before);
+// Gives the only disk of `config` the ID that it had in that machine. Returns false if there is
+// none, or if the running machine uses the ID.
+bool device_choose_former_id(struct control_client *client, const char *runtime_dir,
+                             struct machine_config *config);

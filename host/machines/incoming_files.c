@@ -143,12 +143,6 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
     return 0;
 }
 
-// Whether the source has the disk in a machine's data directory.
-static bool incoming_files_is_own_disk(struct claim path)
-{
-    return strstr(path.unchecked, "machines/") && inventory_is_disk_name(basename(path.unchecked));
-}
-
 // Whether a user's file on this host is an older copy of this disk. That file would stay outdated
 // if the machine continued with the file at `shared`, which both hosts reach.
 static bool incoming_files_is_awaited(const struct inventory_disk *copy, const char *shared)
@@ -181,13 +175,16 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
         return 0;
     if (!has_base && incoming_files_can_reuse(copy, disk, offered))
         return machine_config_set_text(&disk->path, copy->path, err);
-    // Make the machine permanent. A temporary machine's disks are deleted when it ends, and this
-    // disk will be the only current copy of a user's file.
-    if (!disk->read_only && !incoming_files_is_own_disk(claimed->path))
-        config->temporary = false;
+    const bool needs_consent =
+        !disk->read_only &&
+        (disk->identity.needs_consent || !inventory_is_disk_path(claimed->path.unchecked));
     if (!disk_identity_is_set(&disk->identity))
         disk->identity =
             incoming_disks_derive_identity(&config->uuid, disk->number, claimed->path.unchecked);
+    // This disk will be the only current copy of a user's file. So make the machine permanent,
+    // because a temporary machine's disks are deleted when it ends.
+    disk->identity.needs_consent = needs_consent;
+    config->temporary &= !needs_consent;
     int r = choose_path(incoming, c->runtime_dir, config->name, disk, path, err);
     if (!r)
         r = incoming_disks_choose(&incoming->disks, c->inventory, c->machine, config, index,

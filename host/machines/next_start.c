@@ -99,6 +99,25 @@ static int next_start_merge_cards(struct machine_config *next, const struct mach
     return r;
 }
 
+// A device that only waits for the next start gives way to a disk that was plugged into its slot.
+static void next_start_keep_disk_slots(struct machine_config *next,
+                                       const struct machine_config *arrived)
+{
+    uint32_t used = 0;
+    for (unsigned i = 0; i < next->disk_count; i++)
+        used |= UINT32_C(1) << next->disks[i].slot;
+    for (unsigned i = 0; i < BUILTIN_DEVICES; i++)
+        if (!arrived->builtin_slots[i] && used >> next->builtin_slots[i] & 1)
+            next->builtin_slots[i] = 0;
+    for (unsigned i = 0; i < next->net_count; i++)
+        if (!machine_config_find_net(arrived, next->nets[i].number) &&
+            used >> next->nets[i].slot & 1)
+            next->nets[i].slot = 0;
+    for (unsigned i = 0; i < next->share_count; i++)
+        if (used >> next->shares[i].slot & 1)
+            next->shares[i].slot = 0;
+}
+
 static int next_start_apply(struct machine_config *next, const struct machine_config *arrived,
                             const struct machine_config *running,
                             const struct machine_config *saved, struct error *err)
@@ -110,9 +129,11 @@ static int next_start_apply(struct machine_config *next, const struct machine_co
                             err);
     if (!r)
         r = next_start_merge_cards(next, arrived, running, saved, err);
-    if (!r)
-        next_start_merge_disks(next, running, saved);
-    return r;
+    if (r)
+        return r;
+    next_start_merge_disks(next, running, saved);
+    next_start_keep_disk_slots(next, arrived);
+    return 0;
 }
 
 int next_start_merge(struct machine_config *next, const struct machine_config *arrived,

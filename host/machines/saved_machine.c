@@ -377,6 +377,14 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
 
 // ---- the inventory of disks ----
 
+int saved_machine_find_former_disk(const char *runtime_dir, const char *name, const char *path)
+{
+    char root[PATH_MAX];
+    return saved_machine_root(runtime_dir, root, NULL) == 0
+               ? inventory_find_former_number(root, name, path)
+               : -1;
+}
+
 int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,
                             struct inventory *inventory, struct error *err)
 {

@@ -96,6 +96,8 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
 // Calls inventory_open() for this host's machines. Needs no claim.
 int saved_machine_inventory(const char *runtime_dir, const char *name, unsigned flags,
                             struct inventory *inventory, struct error *err);
+// Calls inventory_find_former_number().
+int saved_machine_find_former_disk(const char *runtime_dir, const char *name, const char *path);
 // Deletes the templates that have lost their last clone or their snapshot. After a failure, the
 // next call tries again. The inventory must not be locked. Needs no claim.
 void saved_machine_collect_templates(const char *runtime_dir);

@@ -72,6 +72,10 @@ static int disk_move_check_users(const struct move *move, struct error *err)
     char backing[PATH_MAX];
     if (disk_epoch_exists(from) || (move->is_there && disk_epoch_exists(move->to)))
         return error_set(err, EPERM, "the file belongs to a machine which a cluster manages");
+    if (move->is_there && !move->disk->read_only && !inventory_is_same_file(move->to, from))
+        return inventory_check_not_base(move->inventory, move->to, err)
+                   ? error_prefix(err, "the file can't become this disk")
+                   : 0;
     if (move->is_there)
         return 0;
     for (size_t i = 0; i < move->machine->disk_count; i++)
@@ -194,6 +198,7 @@ static int disk_move_edit(struct machine_config *config, void *opaque, struct er
          !r && (disk = machine_config_find_path(config, move->disk->path));) {
         if (!disk_identity_is_set(&disk->identity))
             disk->identity = move->disk->identity;
+        disk->identity.needs_consent = move->disk->identity.needs_consent;
         r = machine_config_set_text(&disk->path, move->to, err);
     }
     return r;
@@ -223,6 +228,7 @@ static int disk_move_locked(struct move *move, struct error *err)
     r = fd < 0 ? fd : block_image_claim(fd, disk->path, disk->read_only, err);
     if (!r && !disk_identity_is_set(&disk->identity))
         r = disk_identity_create(&disk->identity, err);
+    disk->identity.needs_consent |= disk->made_by_ferry;
     if (!r)
         r = snapshot_identify_disk(home, disk->path, &disk->identity, NULL, err);
     const bool had_map = block_overlay_has_map(move->to);

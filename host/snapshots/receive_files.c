@@ -114,17 +114,17 @@ static int receive_check_description(const struct receive_files *f, const json_t
 
 static json_t *receive_begin_record(const struct receive_files *f)
 {
-    return json_from_fields((const struct json_field[]){
-        {"created", json_integer((json_int_t)json_field_number(f->offer, "created"))},
-        {"created_ns", json_incref(transfer_id_of(f->offer))},
-        {"memory", json_boolean(json_is_true(json_object_get(f->offer, "memory")))},
-        {"running", json_boolean(json_is_true(json_object_get(f->offer, "running")))},
-        {"parent", json_string(f->parent ? f->parent->name : "")},
-        {"parent_created_ns",
-         f->parent ? json_incref(transfer_id_of(f->parent->record)) : json_null()},
-        {"files", json_array()},
-        {"read_only_sums", json_object()},
-        {0}});
+    json_auto_t *files = json_array(), *sums = json_object();
+    const struct snapshot_record fields = {
+        .created = json_field_number(f->offer, "created"),
+        .created_ns = json_field_number(f->offer, "created_ns"),
+        .memory = json_is_true(json_object_get(f->offer, "memory")),
+        .running = json_is_true(json_object_get(f->offer, "running")),
+        .parent = (char *)(f->parent ? f->parent->name : ""),
+        .parent_created_ns = f->parent ? json_field_number(f->parent->record, "created_ns") : 0,
+        .files = files,
+        .read_only_sums = sums};
+    return files && sums ? snapshot_record_to_json(&fields) : NULL;
 }
 
 // ---- one file ----

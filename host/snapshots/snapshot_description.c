@@ -52,6 +52,15 @@ static const struct disk_config *describe_find_read_only(const struct snapshot_s
     return source->has_own_paths || describe_was_attached(&source->home, then) ? then : NULL;
 }
 
+static bool describe_needs_consent(const struct snapshot_home *home, const struct disk_config *then)
+{
+    auto_inventory struct inventory inventory = {0};
+    saved_machine_inventory(home->runtime_dir, home->machine, 0, &inventory, NULL);
+    const struct inventory_disk *former =
+        inventory_find_file(inventory_find_machine(&inventory, home->machine), then->path);
+    return then->identity.needs_consent || (former && !former->made_by_ferry);
+}
+
 // The file of a disk that was detached may have other uses by now. So the snapshot's contents
 // become a new disk.
 static int describe_new_disk(const struct snapshot_source *source, struct disk_config *disk,
@@ -74,7 +83,9 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     free(disk->base);
     disk->base = NULL;
     disk->cache = BLOCK_CACHE_WRITEBACK; // the data directory may lack direct I/O
+    const bool needs_consent = describe_needs_consent(&source->home, disk);
     r = disk_identity_create(&disk->identity, err);
+    disk->identity.needs_consent = needs_consent;
     return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 

@@ -70,7 +70,7 @@ static int receive_relink(int snapshots)
             continue;
         json_object_set_new(record, "parent", json_string(parent));
         auto_close int dir = snapshot_tree_open_directory(snapshots, name);
-        int r = dir < 0 ? dir : snapshot_tree_write(dir, "snapshot.json", record);
+        int r = dir < 0 ? dir : snapshot_record_save(dir, "snapshot.json", record);
         if (r)
             return r;
     }
@@ -195,7 +195,7 @@ static void receive_undo(struct snapshot_receiver *s)
     }
     receive_relink(s->snapshots);
     if (s->old_notes) {
-        snapshot_tree_write(s->snapshots, TRANSFER_NOTES, s->old_notes);
+        snapshot_record_save(s->snapshots, TRANSFER_NOTES, s->old_notes);
         snapshot_tree_set_present(s->snapshots, s->old_present);
     }
     receive_remove_empty(s);
@@ -271,7 +271,7 @@ static int receive_list_end(struct snapshot_receiver *s)
         json_array_append(arrived, id);
     json_auto_t *notes = json_pack("{s:[], s:O, s:O*, s:o}", "sent", "stale", stale, "removed",
                                    s->removed, "arrived", arrived);
-    int r = snapshot_tree_write(s->snapshots, TRANSFER_NOTES, notes);
+    int r = snapshot_record_save(s->snapshots, TRANSFER_NOTES, notes);
     if (!r)
         r = snapshot_tree_set_present(s->snapshots, s->present);
     receive_remove_empty(s);
@@ -300,7 +300,7 @@ static void receive_forget_sent(const struct snapshot_home *home)
     json_auto_t *notes = snapshots < 0 ? NULL : transfer_read_notes(snapshots);
     json_t *sent = json_object_get(notes, "sent");
     if (json_array_size(sent) && json_array_clear(sent) == 0)
-        snapshot_tree_write(snapshots, TRANSFER_NOTES, notes);
+        snapshot_record_save(snapshots, TRANSFER_NOTES, notes);
 }
 
 void snapshot_receive_serve(int socket, const struct snapshot_home *home,

@@ -169,20 +169,6 @@ static int restore_save_description(const struct snapshot_home *home, const json
                                     &next, err);
 }
 
-static int restore_note_stand_ins(const struct snapshot_home *home, const json_t *marker,
-                                  struct error *err)
-{
-    const json_t *paths = json_object_get(marker, "stand_ins");
-    char root[PATH_MAX];
-    if (home->config || !json_array_size(paths))
-        return 0;
-    int r = saved_machine_root(home->runtime_dir, root, err);
-    for (size_t i = 0; i < json_array_size(paths) && !r; i++)
-        r = inventory_demand_consent(root, home->machine,
-                                     json_string_value(json_array_get(paths, i)) ?: "", err);
-    return r;
-}
-
 int snapshot_has_run_since(const struct snapshot_home *home, const json_t *record, uint64_t epoch,
                            struct error *err)
 {
@@ -244,8 +230,7 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
                                err);
     }
     if (!r)
-        r = restore_save_description(home, record, err)
-                ?: restore_note_stand_ins(home, record, err);
+        r = restore_save_description(home, record, err);
     auto_close int snapshots = r ? -1 : snapshots_open(home, false, NULL);
     const char *name = json_string_value(json_object_get(record, "snapshot"));
     if (snapshots >= 0 && name)
@@ -368,7 +353,7 @@ static int restore_write_record(const struct snapshot_restore *restore, const ch
     if (dir < 0)
         return error_set_errno(err, -dir, "'%s'", directory);
     snapshots_note_root(&restore->home, restore->record);
-    r = snapshot_tree_write(dir, name, restore->record);
+    r = snapshot_record_save(dir, name, restore->record);
     return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine) : 0;
 }
 
@@ -443,19 +428,6 @@ static int restore_write_whole_map(const char *path, struct error *err)
     return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
 }
 
-// Whether the disk gets a new file, because the machine no longer writes to the user's file.
-static bool restore_is_stand_in(const struct snapshot_source *source,
-                                const struct disk_config *then, const struct disk_config *disk)
-{
-    auto_inventory struct inventory inventory = {0};
-    if (source->home.config || machine_config_find_path(&source->present, disk->path))
-        return false;
-    saved_machine_inventory(source->home.runtime_dir, source->home.machine, 0, &inventory, NULL);
-    const struct inventory_disk *former =
-        inventory_find_file(inventory_find_machine(&inventory, source->home.machine), then->path);
-    return former && !former->made_by_ferry;
-}
-
 // An image and its map are always replaced together. The disk may be an overlay only now, or only
 // in the snapshot.
 static int restore_stage_disk(struct snapshot_restore *restore,
@@ -468,10 +440,6 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     bool has_map = then->base || disk->base || kind == BLOCK_OVERLAY_NEEDED;
     const bool made_by_ferry = restore_is_made_by_ferry(&restore->home, disk->path);
     int r = restore_add_file(restore, disk->path, made_by_ferry, image_copy, err);
-    if (!r && restore_is_stand_in(source, then, disk) &&
-        json_array_append_new(json_object_get(restore->record, "stand_ins"),
-                              json_string(disk->path)))
-        r = error_set(err, ENOMEM, "out of memory");
     if (!r && has_map && block_overlay_map_path(disk->path, map) == 0)
         r = restore_add_file(restore, map, made_by_ferry, map_copy, err);
     if (!r)
@@ -547,10 +515,9 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
     if (machine_config_copy(&restore->before, &source->present, err))
         return -ENOMEM;
     restore->notes = json_array();
-    restore->record =
-        json_pack("{s:s, s:b, s:I, s:[], s:[], s:o}", "snapshot", source->name, "planned", true,
-                  "attempt", (json_int_t)(attempt | 1u << 31), "files", "stand_ins", "description",
-                  machine_config_to_json(&restore->before));
+    restore->record = json_pack("{s:s, s:b, s:I, s:[], s:o}", "snapshot", source->name, "planned",
+                                true, "attempt", (json_int_t)(attempt | 1u << 31), "files",
+                                "description", machine_config_to_json(&restore->before));
     int r = restore->record ? restore_make_plan(&plan, source, restore->notes, err)
                             : error_set(err, ENOMEM, "out of memory");
     if (!r)

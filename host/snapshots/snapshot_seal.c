@@ -94,7 +94,7 @@ int snapshot_seal(int snapshots, const char *directory, json_t *record, struct e
         r = seal_file(snapshots, dir, record, i, err);
     if (r)
         return r;
-    r = snapshot_tree_write(dir, "snapshot.json", record);
+    r = snapshot_record_save(dir, "snapshot.json", record);
     if (!r && fsync(dir) != 0)
         r = -errno;
     return r ? error_set_errno(err, -r, "writing the record") : 0;

@@ -268,7 +268,7 @@ void snapshot_send_serve(int socket, const struct snapshot_home *home)
         transfer_report(&s->link);
     else if (s->notes && transfer_receive(&s->link) == SNAPSHOT_HELPER_MIGRATED)
         // If this write fails, the snapshots count as not sent.
-        snapshot_tree_write(s->snapshots, TRANSFER_NOTES, s->notes);
+        snapshot_record_save(s->snapshots, TRANSFER_NOTES, s->notes);
     json_decref(s->notes);
     snapshot_tree_unlock(s->snapshots);
 }

@@ -101,7 +101,7 @@ void transfer_note_removal(int snapshots, const char *name)
     if (json_array_size(removed) >= REMOVED_LIMIT)
         json_array_remove(removed, 0);
     if (json_array_append(removed, transfer_id_of(record)) == 0)
-        snapshot_tree_write(snapshots, TRANSFER_NOTES, notes);
+        snapshot_record_save(snapshots, TRANSFER_NOTES, notes);
 }
 
 // Skips snapshots that still exist. A removal is recorded before it happens, and may have been

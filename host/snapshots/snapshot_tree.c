@@ -13,7 +13,6 @@
 #include "base/files/regular_file.h"
 #include "base/files/replace_file.h"
 #include "base/json_fields.h"
-#include "base/json_record.h"
 #include "host/images/store_internal.h"
 #include "host/snapshots/snapshots.h"
 
@@ -57,41 +56,6 @@ int snapshot_tree_open_directory(int snapshots, const char *name)
     return fd < 0 ? -errno : fd;
 }
 
-enum { SNAPSHOT_RECORD_VERSION = 1 };
-
-// The members of a snapshot's record and of a restore's marker that decide about data. A wrong type
-// must not read as "no memory" or "no files".
-struct tree_record {
-    uint64_t created, created_ns, attempt, epoch;
-    bool memory, running, own_paths, planned;
-    json_t *files;
-};
-#define FIELD(name, kind)                                                                          \
-    {                                                                                              \
-        .key = #name, kind, offsetof(struct tree_record, name)                                     \
-    }
-static const struct record_field tree_record_fields[] = {
-    FIELD(created, RECORD_U64),    FIELD(created_ns, RECORD_U64),
-    FIELD(attempt, RECORD_U64),    FIELD(epoch, RECORD_U64),
-    FIELD(memory, RECORD_BOOL),    FIELD(running, RECORD_BOOL),
-    FIELD(own_paths, RECORD_BOOL), FIELD(planned, RECORD_BOOL),
-    FIELD(files, RECORD_ARRAY),    {0}};
-
-json_t *snapshot_tree_check_record(json_t *record, const char *path, struct error *err)
-{
-    struct tree_record read = {0};
-    if (!record)
-        return NULL;
-    const int r = json_record_check_version(record, SNAPSHOT_RECORD_VERSION, err)
-                      ?: json_record_read(tree_record_fields, record, &read, err);
-    json_decref(read.files);
-    if (!r)
-        return record;
-    error_prefix(err, r == -EINVAL ? "'%s' is damaged" : "'%s'", path);
-    json_decref(record);
-    return NULL;
-}
-
 json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
 {
     json_error_t why;
@@ -106,7 +70,7 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
         fclose(file);
     else if (fd >= 0)
         close(fd);
-    return snapshot_tree_check_record(record, path, err);
+    return snapshot_record_check(record, path, err);
 }
 
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
@@ -116,11 +80,6 @@ json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
         return snapshot_tree_read_file(dir, RECORD, err);
     error_set_errno(err, -dir, "reading '%s/" RECORD "'", name);
     return NULL;
-}
-
-int snapshot_tree_write(int dir, const char *file, json_t *record)
-{
-    return json_record_save(dir, file, record, SNAPSHOT_RECORD_VERSION);
 }
 
 bool snapshot_tree_is_removed(int snapshots, const char *name)
@@ -414,7 +373,7 @@ static int tree_merge_child(struct tree_merge *m, struct error *err)
     r = json_object_set_new(record, "parent", json_string(tree_parent_of(m->record))) ||
                 json_object_set(record, "parent_created_ns", created ? created : json_null())
             ? -ENOMEM
-            : snapshot_tree_write(dir, RECORD, record);
+            : snapshot_record_save(dir, RECORD, record);
     return r ? error_set_errno(err, -r, "writing the record of '%s'", m->child) : 0;
 }
 

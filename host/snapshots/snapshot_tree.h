@@ -15,6 +15,7 @@
 #include "base/error.h"
 #include "base/ids.h"
 #include "host/snapshots/snapshot_layers.h"
+#include "host/snapshots/snapshot_record.h"
 
 #define SNAPSHOT_PARTIAL ".partial"
 #define SNAPSHOT_PRESENT ".present"
@@ -30,11 +31,6 @@ int snapshot_tree_open_directory(int snapshots, const char *name);
 json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err);
 // Reads the record of a snapshot, even of a removed one.
 json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err);
-// Writes a record to the directory `dir`, atomically. Returns 0 or -errno.
-int snapshot_tree_write(int dir, const char *file, json_t *record);
-// Checks a record's version and the types of its members. Returns the record, or frees it and
-// returns NULL with a message. `record` may be NULL.
-json_t *snapshot_tree_check_record(json_t *record, const char *path, struct error *err);
 // Whether the snapshot is removed, and not merged yet.
 bool snapshot_tree_is_removed(int snapshots, const char *name);
 // Reads which snapshot the machine's disks come from. "" for none.

@@ -72,7 +72,7 @@ json_t *snapshots_read_record(const struct snapshot_home *home, const char *path
         return snapshots_read_in_pool(path, err);
     if (saved_machine_root(home->runtime_dir, root, err) == 0)
         relocation_read(root, path, &record, err);
-    return snapshot_tree_check_record(record, path, err);
+    return snapshot_record_check(record, path, err);
 }
 
 void snapshots_note_root(const struct snapshot_home *home, json_t *record)
@@ -431,12 +431,20 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
         json_object_del(file, "layer"); // not recorded, because a merge can make a layer whole
         json_object_del(file, "since");
     }
-    json_auto_t *record = json_pack(
-        "{s:I, s:I, s:b, s:b, s:s, s:O?, s:O, s:o, s:b}", "created", (json_int_t)time(NULL),
-        "created_ns", (json_int_t)clock_realtime_ns(), "memory", copy->has_state, "running",
-        copy->was_running, "parent", copy->parent, "parent_created_ns",
-        json_object_get(copy->parent_record, "created_ns"), "files", copy->files, "description",
-        machine_config_to_json(&copy->config), "own_paths", true);
+    json_auto_t *description = machine_config_to_json(&copy->config);
+    const struct snapshot_record fields = {.created = (uint64_t)time(NULL),
+                                           .created_ns = clock_realtime_ns(),
+                                           .memory = copy->has_state,
+                                           .running = copy->was_running,
+                                           .own_paths = true,
+                                           .parent = copy->parent,
+                                           .parent_created_ns =
+                                               json_field_number(copy->parent_record, "created_ns"),
+                                           .files = copy->files,
+                                           .description = description};
+    json_auto_t *record = description ? snapshot_record_to_json(&fields) : NULL;
+    if (!record)
+        return error_set(err, ENOMEM, "out of memory");
     snapshots_note_root(&copy->home, record);
     if (copy->has_state)
         snapshot_seal_read_only_disks(record, &copy->config, copy->parent_record);
@@ -602,7 +610,7 @@ static int snapshots_identify(int snapshots, const char *name, const struct iden
     json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);
     auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     r = lock < 0 ? lock : snapshots_identify_disks(record, which, err);
-    if (r > 0 && (r = snapshot_tree_write(dir, "snapshot.json", record)))
+    if (r > 0 && (r = snapshot_record_save(dir, "snapshot.json", record)))
         error_set_errno(err, -r, "writing the record of the snapshot '%s'", name);
     snapshot_tree_unlock(lock);
     return r;

@@ -210,6 +210,15 @@ static void definition_number(const struct merging *m)
 {
     struct machine_config *config = &m->result->config;
     memset(m->result->targets, 0, sizeof(m->result->targets));
+    for (struct disk_config *disk = config->disks; disk < config->disks + config->disk_count;
+         disk++) {
+        if (disk->number != DEVICE_NUMBER_ANY)
+            continue;
+        const int former =
+            saved_machine_find_former_disk(m->call->runtime_dir, m->domain->machine, disk->path);
+        if (former >= 0 && !definition_is_taken(m, TAKEN_DISK_NUMBER, (unsigned)former))
+            disk->number = (unsigned)former;
+    }
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];
         const unsigned in_xml = m->xml->described.config.disks[i].number;

@@ -59,7 +59,7 @@ for freeze in on off; do
     check "its database is consistent" wait_line db '^database ok 1 [0-9]'
     check "and has each row from before the backup" [ "$(log db | sed -n 's/^database ok 1 //p')" -ge "$(cat "$work/$freeze.rows")" ]
     passing || finish
-    ferry kill db && ferry rm db
+    ferry kill db && ferry rm --yes db
 done
 says "verify waits for the guest's agent" 0 "*is intact, and boots" ferry backup verify db --from /backup/repository --boot
 finish

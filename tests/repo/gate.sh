@@ -16,6 +16,7 @@ files_with() { grep -rlE --include='*.c' "$1" api cli cluster ferry-machine ferr
 says "only these files read claims" 0 "api/backups/restore.c
 api/methods/api_inbound.c
 ferry-machine/machine_launch.c
+host/backups/backup_restore.c
 host/machines/incoming_files.c
 host/machines/peer_request.c
 host/machines/running_machine.c

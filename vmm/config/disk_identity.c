@@ -72,6 +72,8 @@ void disk_identity_to_json(const struct disk_identity *identity, json_t *object)
     if (!disk_identity_is_set(identity))
         return;
     json_object_set_new(object, "uuid", json_string(uuid_format(&identity->uuid, text)));
+    if (identity->needs_consent)
+        json_object_set_new(object, "needs_consent", json_true());
     if (!identity->state_count)
         return;
     json_t *history = json_array();
@@ -84,7 +86,10 @@ int disk_identity_from_json(struct disk_identity *identity, const json_t *object
 {
     const json_t *uuid = json_object_get(object, "uuid");
     const json_t *history = json_object_get(object, "history");
-    *identity = (struct disk_identity){0};
+    const json_t *consent = json_object_get(object, "needs_consent");
+    *identity = (struct disk_identity){.needs_consent = json_is_true(consent)};
+    if (consent && !json_is_boolean(consent))
+        return error_set(err, EINVAL, "needs_consent: must be true or false");
     if (uuid && (!json_is_string(uuid) || uuid_parse(json_string_value(uuid), &identity->uuid)))
         return error_set(err, EINVAL, "uuid: must be a UUID (8-4-4-4-12 hexadecimal digits)");
     if (history && (!disk_identity_is_set(identity) || !json_is_array(history) ||
@@ -101,8 +106,15 @@ int disk_identity_from_json(struct disk_identity *identity, const json_t *object
     return 0;
 }
 
+bool disk_identity_has_key(const char *key)
+{
+    return strcmp(key, "uuid") == 0 || strcmp(key, "history") == 0 ||
+           strcmp(key, "needs_consent") == 0;
+}
+
 void disk_identity_strip_json(json_t *object)
 {
     json_object_del(object, "uuid");
     json_object_del(object, "history");
+    json_object_del(object, "needs_consent");
 }

@@ -17,6 +17,10 @@ struct disk_identity {
     struct uuid uuid;                    // all zero: the disk has no identity yet
     uint32_t states[DISK_HISTORY_LIMIT]; // the history: the oldest first, the present state last
     unsigned state_count;
+    // The user counts on this disk as on a file of their own: it began as such a file, has taken
+    // the place of one, or the user has moved it. Even a copy that ferry has made is then only
+    // deleted with its machine if the user agrees.
+    bool needs_consent;
 };
 
 enum disk_relation { DISK_UNRELATED, DISK_SAME, DISK_OLDER, DISK_NEWER, DISK_DIVERGED };
@@ -37,10 +41,11 @@ int disk_identity_create(struct disk_identity *identity, struct error *err);
 // else its oldest state. Returns 0 or -errno with a message.
 int disk_identity_advance(struct disk_identity *identity, uint32_t spare, struct error *err);
 
-// Sets the keys "uuid" and "history" of an object, as far as the disk has them.
+// Sets the keys "uuid", "history" and "needs_consent" of an object, as far as the disk has them.
 void disk_identity_to_json(const struct disk_identity *identity, json_t *object);
 // Reads these keys, which may be missing. Returns 0 or -EINVAL with a message.
 int disk_identity_from_json(struct disk_identity *identity, const json_t *object,
                             struct error *err);
+bool disk_identity_has_key(const char *key);
 // Removes these keys from a disk of a description. ferry 0.2.0 refuses them.
 void disk_identity_strip_json(json_t *object);

@@ -35,7 +35,7 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
     int r = read_id_or_slot("disk", key, value, &disk->number, &disk->slot, err);
     if (r)
         return r < 0 ? r : 0;
-    if (strcmp(key, "uuid") == 0 || strcmp(key, "history") == 0)
+    if (disk_identity_has_key(key))
         return 0; // disk_identity_from_json() has read them
     if (strcmp(key, "limits") == 0)
         return machine_limits_from_json(&disk->limits, value, err);

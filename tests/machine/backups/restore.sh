@@ -46,9 +46,17 @@ check "the next backup reads the new disk" json_is '.disks[1].why_everything != 
 
 run pair idle --disk "$work/left,size=1M" --disk "$work/right,size=1M" >/dev/null
 ferry backup pair --to "$repository" >/dev/null && ferry kill pair >/dev/null && await is_state pair ended
-ferry set pair --remove disk0 --remove disk1 >/dev/null && ferry set pair --disk "$work/right" --disk "$work/left" >/dev/null
-says "disks that have exchanged their IDs aren't mixed up" 1 "*disk0 is now the machine's disk1*" ferry backup restore pair --disk disk0
-ferry rm pair >/dev/null
+ferry set pair --remove disk0 >/dev/null && ferry set pair --disk "$work/new,size=2M" >/dev/null && ferry set pair --disk "$work/left" >/dev/null
+echo later | dd of="$work/left" conv=notrunc status=none
+says "a disk is found by its UUID" 0 "*disk0 is the machine's disk2*" ferry backup restore pair --disk disk0
+check "and restored" cmp "$work/left" "$work/right"
+ferry set pair --remove disk2 >/dev/null
+says "another file with the disk's ID" 0 "*new' is left as it is*" ferry backup restore pair --disk disk0
+says "isn't overwritten" 0 2097152 stat -c %s "$work/new"
+ferry rm --yes pair >/dev/null 2>&1
+ferry backup restore pair --from "$repository" >/dev/null 2>&1
+says "the restored copy of a user's file isn't deleted unasked" 1 "*latest data*--yes*" ferry rm pair
+ferry rm --yes pair >/dev/null 2>&1
 
 says "another host makes a copy" 0 "*may still run elsewhere*" elsewhere backup restore web --from "$repository"
 check "also under the same name" is_copy "$work/elsewhere/.machines/web"

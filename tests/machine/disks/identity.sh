@@ -22,6 +22,11 @@ ferry set web --no-screen --remove disk0 >/dev/null && ferry set web --disk "$wo
 ferry start web >/dev/null
 says "a disk returns to its place, and a new one comes last" 0 "* disk0@3 disk1@4 net0@5 disk2@10 disk3@11" slots web
 says "with its UUID" 0 "$uuid" field web '.disks[0].uuid'
+stop web >/dev/null && ferry set web --remove disk1 --remove disk2 >/dev/null
+says "and with its ID, although a lower one is free" 0 "*disk2 added*" ferry set web --disk "$work/more"
+ferry start web >/dev/null && ferry device remove web disk0 --force >/dev/null
+says "also by hot plug" 0 disk1 ferry device add web --disk "$work/log"
+ferry set web --disk "$work/log" >/dev/null
 
 # ---- ferry disk move ----
 says "a running machine's disk doesn't move" 1 "*stop it first*" ferry disk move web/disk0 "$work/moved"
@@ -31,6 +36,9 @@ says "no file is replaced" 1 "*another disk*" ferry disk move web/disk0 "$work/l
 says "not even a foreign one" 1 "*exists*" ferry disk move web/disk0 "$work/base"
 echo notes >"$work/moved.map"
 says "nor is one taken for a map" 1 "*moved.map*" ferry disk move web/disk0 "$work/moved"
+mv "$work/moved.map" "$work/log.map"
+says "a check finds such a file" 1 "*log.map*" ferry disk check
+rm "$work/log.map"
 other=$(mktemp -d /dev/shm/ferry-test.XXXXXX) && at_exit "rm -r $other"
 says "a disk moves to another file system" 0 "$other/system" ferry disk move web/disk0 "$other"
 check "and is gone here" [ ! -e "$work/system" ]
@@ -73,6 +81,9 @@ fi
 check "an overlay is detached, moved and attached without its base" sh -c \
     "ferry set thin --remove disk0 && ferry disk move $work/a $work/c && ferry set thin --disk $work/c && ferry disk check"
 says "and has its base again" 0 "$work/base" field thin '.disks[0].base'
+mv "$work/ssd" "$work/aside"
+says "a base can't become another disk" 1 "*'thin' needs*" ferry disk move web/disk0 "$work/base"
+mv "$work/aside" "$work/ssd"
 cp "$work/c" "$work/copy"
 says "a copy without its map doesn't run" 1 "*copy of an overlay*" run copy idle --disk "$work/copy,format=raw"
 says "and is no image" 1 "*only the changes*" ferry image import "$work/copy"

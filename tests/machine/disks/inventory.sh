@@ -139,7 +139,8 @@ tar -C "$work/b" -c .machines | tar -C "$work/c" -x
 check "a machine starts from a copy of the data directory" at c ferry start db
 says "with the disks there" 0 "*\"$work/c/.machines/db/disk\"*" at c ferry inspect db
 ends c db
-says "ferry rm says what it deletes" 0 "db: deleting the disk $work/c/.machines/db/disk (1 MiB, current)*" at c ferry rm db
+says "a disk that has migrated from a user's file doesn't go unasked" 1 "*latest data*--yes*" at c ferry rm db
+says "ferry rm says what it deletes" 0 "db: deleting the disk $work/c/.machines/db/disk (1 MiB, current)*" at c ferry rm db --yes
 check "and leaves the original" [ -e "$b/db/disk" ]
 
 # ---- a number that is used again ----
@@ -161,7 +162,7 @@ cp "$b/db/description.json" "$work/description.json"
 says "nothing is pruned while a description is damaged" 1 "*isn't known*" at b ferry disk prune --old
 cp "$work/description.json" "$b/db/description.json"
 says "the old copy is pruned when nobody needs it" 0 "db/disk" at b ferry disk prune
-says "ferry's disks are removed wherever they are" 0 "*deleting*new/db-disk.img*keeping your file*scratch.img*" at a ferry rm db
+says "ferry's disks are removed wherever they are" 0 "*deleting*new/db-disk.img*keeping your file*scratch.img*" at a ferry rm db --yes
 check "so nothing is left" rmdir "$work/new"
 
 # ---- a file that both hosts reach ----

@@ -25,7 +25,7 @@ import model
 from backup_model import BLOB, Repository, check_one_moment, reasons, result_of
 from disk_guest import SECTOR, read_disk
 from disk_model import Attachment, Disk, Machine, UserFile
-from model import Wrong, operation
+from model import Inapplicable, Wrong, operation
 from single_hosts import ROOT, wait_until
 
 # The lines of the log after which the maps of changes must still count.
@@ -186,6 +186,7 @@ class World(random_commands.World):
             if disk_id not in described:
                 raise Wrong(f"the restored machine {copy} lacks {disk_id}")
             copy.saved[disk_id] = Attachment(Disk(data), described[disk_id]["read_only"])
+        copy.has_doubtful_copies = True
         self.created(copy)
 
     @operation(6)
@@ -193,26 +194,29 @@ class World(random_commands.World):
         backup = self.pick_backup(dice)
         name, identity, contents = self.backups[backup]
         machine = self.pick_machine(dice, lambda machine: machine.identity is identity and not machine.runs)
-        disk_id = dice.pick(set(machine.writable()) & set(contents))
-        disk, path = machine.saved[disk_id].disk, self.described_disks(machine)[disk_id]["path"]
-        before = {entry["path"] for entry in self.query(machine.host, "disk", "ls")}
+        then_id, described = dice.pick(set(machine.writable()) & set(contents)), self.described_disks(machine)
         then = json.loads(self.repository.restic("dump", "--no-lock", backup, "/machine.json"))["description"]["disks"]
-        uuid = next(entry.get("uuid") for entry in then if entry["id"] == disk_id)
-        has_new_id = uuid and any(now.get("uuid") == uuid for other, now in self.described_disks(machine).items() if other != disk_id)
-        if not self.ferry(machine.host, *self.repository.restore_command(name, backup), "--disk", disk_id,
-                          must_refuse="the backup's disk has another ID now" if has_new_id else None):
-            return
+        uuid = next(entry.get("uuid") for entry in then if entry["id"] == then_id)
+        disk_id = next((key for key, now in described.items() if now.get("uuid") == uuid), then_id)
+        if disk_id not in machine.writable():
+            raise Inapplicable
+        disk, path, data = machine.saved[disk_id].disk, described[disk_id]["path"], contents[then_id]
+        is_same = described[disk_id].get("uuid") == uuid
+        before = {entry["path"] for entry in self.query(machine.host, "disk", "ls")}
+        self.ferry(machine.host, *self.repository.restore_command(name, backup), "--disk", then_id)
         if self.described_disks(machine)[disk_id]["path"] == path:
+            if not is_same:
+                raise Wrong(f"the restore has overwritten {disk}, which is another disk")
             former = Disk(disk.data)
             former.path = min({entry["path"] for entry in self.query(machine.host, "disk", "ls")} - before)
             machine.detached.append(former)
-            disk.data[:] = contents[disk_id]
+            disk.data[:] = data
             return
-        if isinstance(disk, UserFile) and not disk.away and not self.others_with(disk, machine):
+        if is_same and isinstance(disk, UserFile) and not disk.away and not self.others_with(disk, machine):
             raise Wrong(f"the restore has left the user's file {disk} behind")
         machine.has_doubtful_copies = True
         with machine.changing_disks():
-            machine.saved[disk_id] = Attachment(Disk(contents[disk_id]), False)
+            machine.saved[disk_id] = Attachment(Disk(data), False)
 
     def finish(self):
         super().finish()

@@ -183,7 +183,9 @@ class MachineOperations(Qcow2Operations, Hosts):
     def remove(self, machine):
         self.kill(machine)
         self.touched.add(machine)
-        if not self.ferry(machine.host, "rm", machine.name, must_refuse=machine.detached and "a detached disk would be lost",
+        is_only_copy = not machine.has_left and any(machine.saved[key].disk.former_files and not isinstance(machine.saved[key].disk, UserFile)
+                                                    for key in machine.saved if not machine.saved[key].read_only)
+        if not self.ferry(machine.host, "rm", machine.name, must_refuse=(machine.detached or is_only_copy) and "an only copy would be lost",
                           may_refuse=self.removal_doubt(machine)):
             self.ferry(machine.host, "rm", machine.name, "--yes")
         self.machines.remove(machine)
@@ -499,6 +501,7 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             disks[disk_id] = Attachment(copy, read_only)
         arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
         arrived.snapshots = dict(machine.snapshots)
+        arrived.has_doubtful_copies |= machine.has_doubtful_copies or any(disk.former_files for disk, _ in disks.values())
         arrived.slots = [(disks[disk_id], slot) for attachment, slot in machine.slots
                          for disk_id, there in machine.disks.items() if there is attachment]
         with machine.changing_disks():

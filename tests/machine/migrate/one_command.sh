@@ -48,7 +48,7 @@ require "it gets settings for its next start" ferry set all --memory 96M --cpus 
 require "and others for this run" sh -ec 'ferry device set all disk0 iops=800; ferry device set all net1 iops=60; ferry cpu all --cpu-weight 40'
 describe() { # HOST: both descriptions, without the files that each host chooses
     { on "$1" ferry inspect all && on "$1" ferry inspect --next all; } 2>/dev/null |
-        jq 'del(.kernel, .disks[].path, .disks[].no_links, .disks[].history)'
+        jq 'del(.kernel, .disks[].path, .disks[].no_links, .disks[].history, .disks[].needs_consent)'
 }
 is_same_on() { describe "$1" | diff "$work/settings" - && grep -q '"cpus": 3' "$work/settings"; }
 counters() { on "$1" ferry stats all --format json | jq -c '[.vcpus[].exits, (.devices[] | select(.id == "disk0") | .queues[0].bytes, .latency)]'; }
