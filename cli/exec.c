@@ -219,7 +219,8 @@ static int exec_by_agent(const struct subcommand *command, const struct exec_opt
     struct error err = {0};
     json_int_t pid = 0;
     json_auto_t *status = NULL;
-    if (exec_start_command(common, arguments, wanted->interactive, &pid, &err) != 0 ||
+    if (guest_access_confine(common, GUEST_ACCESS_CALLS, &err) != 0 ||
+        exec_start_command(common, arguments, wanted->interactive, &pid, &err) != 0 ||
         stop_signals_begin(wanted->timeout_ns, &err) != 0 ||
         exec_await_end(common, arguments[0], pid, &status, &err) != 0)
         return exec_fail(command, common, &err, arguments[0]);
@@ -250,6 +251,9 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
         r = guest_access_open(&access, &o->common, name, &err);
     if (r == -ENOTSUP)
         error_prefix(&err, "QEMU's agent has only --interactive and --timeout: use `ferry ssh`");
+    const bool uses_files = o->command.report || o->inputs.count || o->outputs.count;
+    if (!r)
+        r = guest_access_confine(&o->common, uses_files ? CALLS_FILES : 0, &err);
     if (!r && (r = guest_client_await_program(access.client, PROGRAM_START_MS, &err)) == -ETIMEDOUT)
         error_set(&err, ENOTCONN,
                   "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "

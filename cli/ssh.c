@@ -252,6 +252,8 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
                                     .guest_path = *path ? path : "."};
     int r = stop_signals_begin(0, err) ?: guest_access_open(&access, &o->common, name, err);
     if (!r)
+        r = guest_access_confine(&o->common, from_machine ? CALLS_FILES : CALLS_READ_FILES, err);
+    if (!r)
         r = (from_machine ? guest_copy_out : guest_copy_in)(access.client, &copy, err);
     guest_access_close(&access);
     return r == -EINTR ? stop_signals_status() : r;

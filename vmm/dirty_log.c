@@ -71,7 +71,7 @@ static int set_logging(const struct dirty_log *log, unsigned slot, bool on)
 // then reports every page as dirty, which is correct.
 static bool enable_manual(const struct kvm *kvm)
 {
-    int offered = ioctl(kvm->fd, KVM_CHECK_EXTENSION, KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2);
+    int offered = ioctl(kvm->vm_fd, KVM_CHECK_EXTENSION, KVM_CAP_MANUAL_DIRTY_LOG_PROTECT2);
     if (offered <= 0)
         return false;
     struct kvm_enable_cap cap = {

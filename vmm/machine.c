@@ -8,6 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "devices/generation_id.h"
@@ -375,6 +376,9 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
         rc = machine_boot(m, err);
     if (rc < 0)
         goto destroy_vcpus;
+    // With this descriptor, an attacker in the process could create other VMs.
+    cleanup_close(&m->files.kvm_fd);
+    m->kvm.fd = -1;
     return open_statistics(m);
 
 destroy_vcpus:
@@ -429,6 +433,7 @@ close_wake_up:
     *files = m->files; // without files that a partly created device has taken over and closed
 free_machine:
     free(m->cpuid);
+    free(m->host_cpuid);
     machine_config_free(&m->config);
     pthread_mutex_destroy(&m->slots_lock);
     free(m);
@@ -479,6 +484,7 @@ void machine_destroy(struct machine *m)
     free(m->crash_report);
     json_decref(m->earlier_counters);
     free(m->cpuid);
+    free(m->host_cpuid);
     pthread_mutex_destroy(&m->slots_lock);
     free(m);
 }

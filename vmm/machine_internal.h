@@ -79,7 +79,8 @@ struct machine {
     struct bus ports, mmio;
     struct machine_bus bus;
     struct pci_bus pci;
-    struct cpuid_table *cpuid; // the table of the vCPUs, without APIC IDs
+    struct cpuid_table *cpuid;      // the table of the vCPUs, without APIC IDs
+    struct cpuid_table *host_cpuid; // what KVM supports; only for an incoming machine
     struct vcpus vcpus;
     struct cpu_time cpu_time;
     struct cpu_control cpu;

@@ -24,11 +24,8 @@ static struct cpuid_table *machine_processor_of_host(const struct machine *m, st
 
 static int machine_processor_check(const struct machine *m, struct error *err)
 {
-    auto_free struct cpuid_table *supported = machine_processor_of_host(m, err);
-    if (!supported)
-        return -err->code;
-    return cpu_host_compare(m->cpuid, m->config.cpu_model, supported, m->kvm.abilities.tsc_deadline,
-                            err);
+    return cpu_host_compare(m->cpuid, m->config.cpu_model, m->host_cpuid,
+                            m->kvm.abilities.tsc_deadline, err);
 }
 
 static uint64_t machine_processor_ram_end(const struct machine *m)
@@ -58,6 +55,12 @@ int machine_processor_choose(struct machine *m, const struct cpuid_table *given,
         return error_set_errno(err, ENOMEM, "building the CPUID table");
     if (given)
         *m->cpuid = *given;
+    if (m->incoming) {
+        // The guest's state is checked with it, too, when /dev/kvm is closed.
+        m->host_cpuid = machine_processor_of_host(m, err);
+        if (!m->host_cpuid)
+            return -err->code;
+    }
     int r = given ? machine_processor_check(m, err) : machine_processor_build(m, err);
     return r ? r : cpuid_check_ram(m->cpuid, machine_processor_ram_end(m), err);
 }

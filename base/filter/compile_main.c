@@ -188,8 +188,6 @@ struct argument_rule {
 #define EXACT UINT64_C(0xffffffff) // for arguments of 32 bits
 
 static const struct argument_rule argument_rules[] = {
-    // All ioctls of KVM. The process only has the descriptors of its own machine.
-    {ALL, "ioctl", 1, 0xff00, 0xae00},
     {ALL, "ioctl", 1, EXACT, FIONBIO},
     {ALL, "ioctl", 1, EXACT, FIONREAD},
     {ALL, "ioctl", 1, EXACT, FIOCLEX},
@@ -329,23 +327,89 @@ static scmp_filter_ctx compile(int kind)
     return context;
 }
 
-// Puts KVM_RUN in front of all other rules, because it is the only call whose duration matters. The
-// kernel has a bitmap for calls that are allowed with any arguments, but KVM_RUN is not one of
-// them. Jumps are relative, so the compiled filter follows unchanged.
-static const struct sock_filter fast_path[] = {
-    BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, arch)),
-    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, AUDIT_ARCH_X86_64, 0, 5),
-    BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
-    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_ioctl, 0, 3),
-    BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[1])),
-    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, KVM_RUN, 0, 1),
-    BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+// The ioctls of a VM and of its vCPUs that ferry's source names, also those that only some hosts
+// need. tests/repo/kvm_ioctls.py compares this list with the source. KVM_RUN comes first, because
+// it is the only call whose duration matters.
+static const uint32_t kvm_ioctls[] = {
+    KVM_RUN,
+    KVM_CHECK_EXTENSION,
+    KVM_CLEAR_DIRTY_LOG,
+    KVM_CREATE_IRQCHIP,
+    KVM_CREATE_PIT2,
+    KVM_CREATE_VCPU,
+    KVM_ENABLE_CAP,
+    KVM_GET_CLOCK,
+    KVM_GET_DEBUGREGS,
+    KVM_GET_DEVICE_ATTR,
+    KVM_GET_DIRTY_LOG,
+    KVM_GET_IRQCHIP,
+    KVM_GET_LAPIC,
+    KVM_GET_MP_STATE,
+    KVM_GET_MSRS,
+    KVM_GET_PIT2,
+    KVM_GET_REGS,
+    KVM_GET_SREGS,
+    KVM_GET_STATS_FD,
+    KVM_GET_TSC_KHZ,
+    KVM_GET_VCPU_EVENTS,
+    KVM_GET_XCRS,
+    KVM_GET_XSAVE,
+    KVM_GET_XSAVE2,
+    KVM_IOEVENTFD,
+    KVM_IRQFD,
+    KVM_IRQ_LINE,
+    KVM_KVMCLOCK_CTRL,
+    KVM_REINJECT_CONTROL,
+    KVM_SET_CLOCK,
+    KVM_SET_CPUID2,
+    KVM_SET_DEBUGREGS,
+    KVM_SET_DEVICE_ATTR,
+    KVM_SET_GSI_ROUTING,
+    KVM_SET_IDENTITY_MAP_ADDR,
+    KVM_SET_IRQCHIP,
+    KVM_SET_LAPIC,
+    KVM_SET_MP_STATE,
+    KVM_SET_MSRS,
+    KVM_SET_PIT2,
+    KVM_SET_REGS,
+    KVM_SET_SREGS,
+    KVM_SET_TSC_KHZ,
+    KVM_SET_TSS_ADDR,
+    KVM_SET_USER_MEMORY_REGION,
+    KVM_SET_VCPU_EVENTS,
+    KVM_SET_XCRS,
+    KVM_SET_XSAVE,
+    KVM_TRANSLATE,
 };
-enum { FAST_PATH = sizeof(fast_path) / sizeof(fast_path[0]) };
+enum { KVM_IOCTLS = sizeof(kvm_ioctls) / sizeof(kvm_ioctls[0]) };
 
 static void print_statement(struct sock_filter s)
 {
     printf("    {0x%02x, %u, %u, 0x%08x},\n", s.code, s.jt, s.jf, s.k);
+}
+
+// Prints the start of each filter, and returns its length. It allows KVM's ioctls with one
+// instruction for each. Jumps are relative, so the compiled filter follows unchanged.
+static size_t compile_main_print_kvm_ioctls(void)
+{
+    const struct sock_filter start[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, arch)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, AUDIT_ARCH_X86_64, 0, KVM_IOCTLS + 4),
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_ioctl, 0, KVM_IOCTLS + 2),
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[1])),
+    };
+    const size_t length = sizeof(start) / sizeof(start[0]);
+    for (size_t i = 0; i < length; i++)
+        print_statement(start[i]);
+    // Each match jumps to the permission, and the last mismatch jumps over it.
+    for (unsigned i = 0; i < KVM_IOCTLS; i++) {
+        const uint8_t left = (uint8_t)(KVM_IOCTLS - 1 - i);
+        print_statement(
+            (struct sock_filter)BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, kvm_ioctls[i], left, !left));
+    }
+    print_statement((struct sock_filter)BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW));
+    return length + KVM_IOCTLS + 1;
 }
 
 // Uses a temporary file, because libseccomp can export a program only to a file.
@@ -357,11 +421,9 @@ static size_t compile_main_print_code(int kind)
     if (r < 0)
         compile_main_fail("exporting", kind_names[kind], r);
     struct sock_filter instruction;
-    size_t count = FAST_PATH;
     lseek(fileno(file), 0, SEEK_SET);
     printf("static const struct sock_filter filter_%d[] = {\n", kind);
-    for (size_t i = 0; i < FAST_PATH; i++)
-        print_statement(fast_path[i]);
+    size_t count = compile_main_print_kvm_ioctls();
     for (; fread(&instruction, sizeof(instruction), 1, file) == 1; count++)
         print_statement(instruction);
     printf("};\n");

@@ -12,8 +12,11 @@
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+
+#include "base/filter/thread_filter.h"
 
 // Calls that are newer than the headers of some supported distributions.
 enum {
@@ -93,25 +96,18 @@ static const unsigned short program_calls[] = {SYS_fork,
 static const unsigned short exec_calls[] = {SYS_execve, SYS_execveat, 0};
 static const unsigned short socket_calls[] = {SYS_socket, SYS_connect, SYS_bind, SYS_listen, 0};
 static const unsigned short open_calls[] = {SYS_open, SYS_openat, 0};
-static const unsigned short change_calls[] = {SYS_creat,         SYS_truncate,
-                                              SYS_unlink,        SYS_unlinkat,
-                                              SYS_rename,        SYS_renameat,
-                                              SYS_renameat2,     SYS_mkdir,
-                                              SYS_mkdirat,       SYS_rmdir,
-                                              SYS_link,          SYS_linkat,
-                                              SYS_symlink,       SYS_symlinkat,
-                                              SYS_mknod,         SYS_mknodat,
-                                              SYS_chmod,         SYS_fchmod,
-                                              SYS_fchmodat,      CALL_FCHMODAT2,
-                                              SYS_chown,         SYS_fchown,
-                                              SYS_lchown,        SYS_fchownat,
-                                              SYS_utime,         SYS_utimes,
-                                              SYS_futimesat,     SYS_utimensat,
-                                              SYS_setxattr,      SYS_lsetxattr,
-                                              SYS_fsetxattr,     CALL_SETXATTRAT,
-                                              SYS_removexattr,   SYS_lremovexattr,
-                                              SYS_fremovexattr,  CALL_REMOVEXATTRAT,
-                                              CALL_FILE_SETATTR, 0};
+static const unsigned short write_calls[] = {
+    SYS_truncate, SYS_unlink, SYS_unlinkat, SYS_rename, SYS_renameat,  SYS_renameat2, SYS_mkdir,
+    SYS_mkdirat,  SYS_rmdir,  SYS_utime,    SYS_utimes, SYS_futimesat, SYS_utimensat, 0};
+static const unsigned short mode_calls[] = {SYS_chmod, SYS_fchmod, SYS_fchmodat, CALL_FCHMODAT2, 0};
+static const unsigned short change_calls[] = {
+    SYS_creat,          SYS_link,          SYS_linkat,
+    SYS_symlink,        SYS_symlinkat,     SYS_mknod,
+    SYS_mknodat,        SYS_chown,         SYS_fchown,
+    SYS_lchown,         SYS_fchownat,      SYS_setxattr,
+    SYS_lsetxattr,      SYS_fsetxattr,     CALL_SETXATTRAT,
+    SYS_removexattr,    SYS_lremovexattr,  SYS_fremovexattr,
+    CALL_REMOVEXATTRAT, CALL_FILE_SETATTR, 0};
 
 static const struct refused_group {
     unsigned unless; // enum allowed_calls
@@ -123,6 +119,8 @@ static const struct refused_group {
     {CALLS_EXEC, EPERM, exec_calls},
     {CALLS_INTERNET, EPERM, socket_calls},
     {CALLS_READ_FILES, EACCES, open_calls}, // libraries expect this error for optional files
+    {CALLS_WRITE_FILES, EPERM, write_calls},
+    {CALLS_PROTECT_FILES, EPERM, mode_calls},
     {CALLS_FILES, EPERM, change_calls},
     // A filter can't read the flags of these two. Libraries then use the older calls.
     {CALLS_PROGRAMS, ENOSYS, (const unsigned short[]){SYS_clone3, 0}},
@@ -158,7 +156,7 @@ static void refused_calls_add_argument(struct sock_fprog *filter,
 {
     const unsigned char negated = rule->test == IS_NOT || rule->test == HAS_NONE;
     const unsigned short test = rule->test == IS || rule->test == IS_NOT ? BPF_JEQ : BPF_JSET;
-    const unsigned code = rule->unless == CALLS_FILES ? EACCES : EPERM;
+    const unsigned code = rule->unless == CALLS_WRITE_FILES ? EACCES : EPERM;
     refused_calls_add(filter, BPF_JMP | BPF_JEQ | BPF_K, rule->call, 0, 4);
     refused_calls_add(filter, BPF_LD | BPF_W | BPF_ABS,
                       offsetof(struct seccomp_data, args) + 8 * rule->argument, 0, 0);
@@ -170,6 +168,7 @@ static void refused_calls_add_argument(struct sock_fprog *filter,
 static void refused_calls_add_arguments(struct sock_fprog *filter, unsigned allowed)
 {
     const unsigned self = (unsigned)getpid(), writes = O_WRONLY | O_RDWR | O_CREAT | O_TRUNC;
+    const unsigned set_id = S_ISUID | S_ISGID, beyond_reading = ALLPERMS & ~(S_IRUSR | S_IRGRP);
     const struct refused_argument rules[] = {
         // New threads, but no new processes. And it can't outlive its parent.
         {CALLS_PROGRAMS, SYS_clone, 0, HAS_NONE, CLONE_THREAD},
@@ -184,8 +183,14 @@ static void refused_calls_add_arguments(struct sock_fprog *filter, unsigned allo
         {CALLS_PROGRAMS, SYS_ioctl, 1, IS, FIOSETOWN},
         {CALLS_PROGRAMS, SYS_ioctl, 1, IS, SIOCSPGRP},
         {NEVER, SYS_ioctl, 1, IS, TIOCSTI},
-        {CALLS_FILES, SYS_open, 1, HAS_ANY, writes},
-        {CALLS_FILES, SYS_openat, 2, HAS_ANY, writes},
+        {CALLS_WRITE_FILES, SYS_open, 1, HAS_ANY, writes},
+        {CALLS_WRITE_FILES, SYS_openat, 2, HAS_ANY, writes},
+        {CALLS_FILES, SYS_open, 2, HAS_ANY, set_id},
+        {CALLS_FILES, SYS_openat, 3, HAS_ANY, set_id},
+        {CALLS_FILES, SYS_chmod, 1, HAS_ANY, beyond_reading},
+        {CALLS_FILES, SYS_fchmod, 1, HAS_ANY, beyond_reading},
+        {CALLS_FILES, SYS_fchmodat, 2, HAS_ANY, beyond_reading},
+        {CALLS_FILES, CALL_FCHMODAT2, 2, HAS_ANY, beyond_reading},
         {CALLS_SOCKETS, SYS_socket, 0, IS, AF_UNIX},
         // A pair of datagram sockets can send to any address.
         {CALLS_SOCKETS, SYS_socketpair, 0, IS_NOT, AF_UNIX},
@@ -216,7 +221,13 @@ int refused_calls_enter(unsigned allowed)
             refused_calls_add_group(&filter, &groups[i]);
     refused_calls_add_arguments(&filter, allowed);
     refused_calls_add(&filter, BPF_RET | BPF_K, SECCOMP_RET_ALLOW, 0, 0);
+    if (!thread_filter_is_available())
+        return -ENOSYS;
     if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0)
         return -errno;
-    return syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, 0, &filter) != 0 ? -errno : 0;
+    const long r =
+        syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_TSYNC, &filter);
+    if (r > 0) // the ID of a thread that has a filter of its own
+        return -EBUSY;
+    return r < 0 ? -errno : 0;
 }

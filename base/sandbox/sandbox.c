@@ -25,6 +25,8 @@
 #define ACCESS_TRUNCATE  (1u << 14) // 3
 #define ACCESS_IOCTL_DEV (1u << 15) // 5
 #define NET_BIND_TCP     (1u << 0)  // 4
+#define NET_CONNECT_TCP  (1u << 1)  // 4
+#define RULE_NET_PORT    2          // 4
 #define SCOPE_ABSTRACT   (1u << 0)  // 6
 #define SCOPE_SIGNAL     (1u << 1)  // 6
 
@@ -79,12 +81,22 @@ static int allow_name(int ruleset, int dir, const char *name, uint64_t access,
     return allow(ruleset, fd, access, handled);
 }
 
+static int allow_port(int ruleset, uint16_t port)
+{
+    const struct {
+        uint64_t access, port;
+    } rule = {NET_CONNECT_TCP, port};
+    return syscall(SYS_landlock_add_rule, ruleset, RULE_NET_PORT, &rule, 0) < 0 ? -errno : 0;
+}
+
 static int add_rules(int ruleset, const struct sandbox_access *allowed,
                      const struct ruleset *handled)
 {
     const struct sandbox_readable *readable =
         allowed->readable ? allowed->readable : sandbox_readable;
-    int r = (allowed->keeps_network && !allowed->is_peer) || allowed->machine_dir < 0
+    const bool has_directory =
+        !allowed->keeps_network || allowed->is_peer || allowed->has_file_tree;
+    int r = !has_directory || allowed->machine_dir < 0
                 ? 0
                 : allow(ruleset, allowed->machine_dir,
                         OWN | (allowed->has_file_tree ? LANDLOCK_ACCESS_FS_MAKE_DIR : 0), handled);
@@ -97,6 +109,9 @@ static int add_rules(int ruleset, const struct sandbox_access *allowed,
     }
     for (; readable->path && r == 0; readable++)
         r = allow_name(ruleset, AT_FDCWD, readable->path, readable->access, handled);
+    if (handled->handled_network & NET_CONNECT_TCP)
+        for (const uint16_t *port = allowed->tcp_ports; *port && r == 0; port++)
+            r = allow_port(ruleset, *port);
     return r;
 }
 
@@ -108,8 +123,11 @@ static int shut_paths(const struct sandbox_access *allowed, int version, struct 
         handled.handled_files |= LANDLOCK_ACCESS_FS_REFER;
     if (version >= 3)
         handled.handled_files |= ACCESS_TRUNCATE;
-    if (version >= 4 && !allowed->is_peer) {
-        handled.handled_network = NET_BIND_TCP; // listening sockets were bound before
+    if (version >= 4) {
+        if (!allowed->is_peer)
+            handled.handled_network = NET_BIND_TCP; // listening sockets were bound before
+        if (allowed->tcp_ports)
+            handled.handled_network |= NET_CONNECT_TCP;
         size = offsetof(struct ruleset, scoped);
     }
     if (version >= 5)
@@ -131,10 +149,11 @@ static int shut_paths(const struct sandbox_access *allowed, int version, struct 
 
 int sandbox_drop_capabilities(uint64_t kept, struct error *err)
 {
-    // Also drops them from the bounding set, which only root may do. Nothing executes programs
-    // here, so a failure does no harm.
+    // Also drops them from the bounding set, which only root may do. A failure does no harm,
+    // because with no_new_privs an executed program gains nothing. It keeps what stays in the set.
     for (int c = 0; prctl(PR_CAPBSET_READ, c, 0, 0, 0) >= 0; c++)
-        prctl(PR_CAPBSET_DROP, c, 0, 0, 0);
+        if (!(kept >> c & 1))
+            prctl(PR_CAPBSET_DROP, c, 0, 0, 0);
     prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0);
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     struct __user_cap_data_struct data[_LINUX_CAPABILITY_U32S_3] = {{0}};
@@ -193,6 +212,8 @@ int sandbox_shut(const struct sandbox_access *allowed, struct error *err)
             "sandbox: this kernel has no seccomp filters (--sandbox off disables all protection)");
     // Namespaces come before landlock, which forbids every mount.
     bool namespaces = !allowed->keeps_network && sandbox_enter_namespaces(allowed, &why) == 0;
+    if (allowed->has_own_root)
+        *allowed->has_own_root = namespaces;
     if (allowed->user) {
         r = sandbox_user_become(allowed->user, err);
         if (r < 0)

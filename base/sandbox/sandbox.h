@@ -29,13 +29,17 @@ struct sandbox_access {
     // sandbox_enter_namespaces() opens this descriptor anew. -1: the process has none.
     int machine_dir;
     // It also makes directories there, and root's `capabilities` apply to files of other users.
+    // In its namespaces, the kernel follows no symbolic link there (since Linux 5.14).
     bool has_file_tree;
     // The paths that stay readable, and a last entry without a path. NULL: sandbox_readable.
     const struct sandbox_readable *readable;
-    // Without own namespaces, and without an own directory: for a process that only downloads.
+    // Without own namespaces. It has its own directory only with has_file_tree or is_peer.
     bool keeps_network;
     // With keeps_network: it may bind TCP ports, and has its own directory, as a BitTorrent peer.
     bool is_peer;
+    // The only TCP ports to which it may connect, and a last 0 (since Linux 6.7). NULL: all.
+    const uint16_t *tcp_ports;
+    bool *has_own_root;    // result: whether its namespaces hide all other files. May be NULL
     uid_t user;            // the user that the process becomes; 0 if it keeps its own
     uint64_t capabilities; // those that it keeps if it has them: 1 << CAP_...
     // The machine's control groups, whose files are written, and the parent directories from which

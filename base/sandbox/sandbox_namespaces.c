@@ -165,6 +165,11 @@ static int clone_trees(struct staging *staging, const struct sandbox_access *all
         r = clone_tree(staging, machine, MACHINE_DIR, false);
     if (r < 0)
         return r;
+    // An older kernel refuses the attribute. Links then lead to nothing outside the new root.
+    const struct mount_attr no_links = {.attr_set = MOUNT_ATTR_NOSYMFOLLOW};
+    if (allowed->has_file_tree && staging->count)
+        syscall(SYS_mount_setattr, staging->trees[0].fd, "", AT_EMPTY_PATH | AT_RECURSIVE,
+                &no_links, sizeof(no_links));
     // Clones only this process's part of /proc, which hides other processes.
     snprintf(own, sizeof(own), "/proc/%d", (int)getpid());
     r = clone_tree(staging, own, "proc/self", false);

@@ -53,6 +53,18 @@ int guest_access_open(struct guest_access *access, const struct common_options *
     return r;
 }
 
+int guest_access_confine(const struct common_options *common, unsigned calls, struct error *err)
+{
+    // After a migration, the client finds the machine anew, by ferryd or the cluster's
+    // certificates.
+    if (common->in_cluster)
+        calls |= GUEST_ACCESS_CALLS;
+    int r = refused_calls_enter(calls);
+    if (r == -ENOSYS) // such a kernel runs machines only with --sandbox off
+        return 0;
+    return r ? error_set_errno(err, -r, "filtering the command's system calls") : 0;
+}
+
 void guest_access_close(struct guest_access *access)
 {
     guest_client_close(access->client);

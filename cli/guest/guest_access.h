@@ -2,6 +2,7 @@
 // host of the cluster.
 #pragma once
 
+#include "base/sandbox/refused_calls.h"
 #include "cli/access/machine_link.h"
 #include "host/guest/guest_requests.h"
 
@@ -18,6 +19,11 @@ struct guest_access {
 int guest_access_open(struct guest_access *access, const struct common_options *common,
                       const char *name, struct error *err);
 // Does nothing if it isn't open.
+// What a command needs to connect to a machine: it also creates the runtime directory, and locks.
+enum { GUEST_ACCESS_CALLS = CALLS_WRITE_FILES | CALLS_SOCKETS };
+// Puts the whole command behind a system call filter, before it decodes what a guest sends. It
+// keeps its descriptors, and `calls` (enum allowed_calls). Returns 0, or -errno with a message.
+int guest_access_confine(const struct common_options *common, unsigned calls, struct error *err);
 void guest_access_close(struct guest_access *access);
 // Returns the machine's answer to "query" as a new object, or NULL.
 json_t *guest_access_query(const struct common_options *common, const char *name);

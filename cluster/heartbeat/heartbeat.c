@@ -1,5 +1,6 @@
 #include "cluster/heartbeat/heartbeat.h"
 
+#include <linux/capability.h>
 #include <linux/sockios.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,6 +15,8 @@
 #include "base/control/descriptor_message.h"
 #include "base/files/bounded_read.h"
 #include "base/process/run_program.h"
+#include "base/sandbox/refused_calls.h"
+#include "base/sandbox/sandbox.h"
 #include "cluster/heartbeat/heartbeat_internal.h"
 
 enum { INPUT_LIMIT = 64 << 20 };
@@ -290,6 +293,17 @@ static int heartbeat_serve(struct heartbeat *heartbeat, int link)
     if (heartbeat->link >= 0)
         close(heartbeat->link);
     return r;
+}
+
+int heartbeat_confine(void)
+{
+    const uint64_t kept = UINT64_C(1) << CAP_DAC_OVERRIDE | UINT64_C(1) << CAP_NET_BIND_SERVICE |
+                          UINT64_C(1) << CAP_IPC_LOCK;
+    unsigned calls = CALLS_READ_FILES | CALLS_SOCKETS;
+    int r = sandbox_drop_capabilities(kept, NULL);
+    if (!r)
+        r = refused_calls_enter(calls);
+    return r == -ENOSYS ? 0 : r; // such a kernel runs machines only with --sandbox off
 }
 
 int heartbeat_run(int link, int listener, int identity)

@@ -9,3 +9,7 @@
 // function closes. Later processes of ferryd connect to `listener`, and `identity` is the open
 // HOST_IDENTITY_FILE. If both are -1, the heartbeat ends with `link`. Returns 0 or -errno.
 int heartbeat_run(int link, int listener, int identity);
+// Enters a system call filter, because other hosts' datagrams and the store's answers may be
+// hostile. Root's process keeps only the capabilities to reach the sockets of machines, to listen
+// at a low port, and to lock memory. Returns 0 or -errno.
+int heartbeat_confine(void);

@@ -40,5 +40,6 @@ int main(int argc, char **argv)
     if (identity < 0 || fcntl(identity, F_SETLK, &lock))
         return errno;
     heartbeat_protect_memory();
-    return -heartbeat_run(STDIN_FILENO, STDOUT_FILENO, identity);
+    int r = heartbeat_confine();
+    return r ? -r : -heartbeat_run(STDIN_FILENO, STDOUT_FILENO, identity);
 }

@@ -77,6 +77,9 @@ check "the machine has got its deadlines meanwhile" test "$(states)" = "$before"
 
 # ---- the heartbeat fails, or is upgraded ----
 heartbeat=$(heartbeat_pid 1)
+filters() { sed -n 's/^Seccomp_filters:.//p' "/proc/$1/status"; }
+check "the heartbeat has a system call filter" [ "$(filters "$heartbeat")" -gt "$(filters $$)" ]
+check "and only three capabilities" grep -q '^CapPrm:.000000000000[04][04]0[02]$' "/proc/$heartbeat/status"
 kill -STOP "$heartbeat"
 check "a heartbeat that hangs is replaced" await has_other_heartbeat 1 "$heartbeat"
 heartbeat=$(heartbeat_pid 2)

@@ -20,11 +20,16 @@ static const struct attempt {
     long call, arguments[4];
 } attempts[] = {
     {CALLS_READ_FILES, SYS_openat, {AT_FDCWD, 0, O_RDONLY}},
-    {CALLS_FILES, SYS_openat, {AT_FDCWD, 0, O_RDWR}},
-    {CALLS_FILES, SYS_open, {0, O_TRUNC}},
+    {CALLS_WRITE_FILES, SYS_openat, {AT_FDCWD, 0, O_RDWR}},
+    {CALLS_WRITE_FILES, SYS_open, {0, O_TRUNC}},
+    {CALLS_FILES, SYS_openat, {AT_FDCWD, 0, O_CREAT, 04755}},
     {CALLS_FILES, SYS_creat, {0}},
-    {CALLS_FILES, SYS_fchmod, {-1}},
-    {CALLS_FILES, SYS_unlinkat, {-1}},
+    {CALLS_PROTECT_FILES, SYS_fchmod, {-1, 0440}},
+    {CALLS_FILES, SYS_fchmod, {-1, 0600}},
+    {CALLS_FILES, SYS_fchmodat, {-1, 0, 0444}},
+    {CALLS_FILES, SYS_fchown, {-1}},
+    {CALLS_FILES, SYS_symlinkat, {0}},
+    {CALLS_WRITE_FILES, SYS_unlinkat, {-1}},
     {CALLS_INTERNET, SYS_socket, {AF_INET, SOCK_STREAM}},
     {CALLS_INTERNET, SYS_connect, {-1}},
     {CALLS_INTERNET, SYS_sendto, {-1, 0, 0, MSG_FASTOPEN}},
@@ -41,9 +46,15 @@ static const struct attempt {
 
 START_TEST(a_filter_allows_exactly_its_groups)
 {
-    static const unsigned groups[] = {
-        0,          CALLS_READ_FILES, CALLS_FILES, CALLS_INTERNET, CALLS_SOCKETS,
-        CALLS_EXEC, CALLS_PROGRAMS};
+    static const unsigned groups[] = {0,
+                                      CALLS_READ_FILES,
+                                      CALLS_WRITE_FILES,
+                                      CALLS_PROTECT_FILES,
+                                      CALLS_FILES,
+                                      CALLS_INTERNET,
+                                      CALLS_SOCKETS,
+                                      CALLS_EXEC,
+                                      CALLS_PROGRAMS};
     const struct attempt *attempt = &attempts[_i];
     const long *a = attempt->arguments;
     for (size_t i = 0; i < sizeof(groups) / sizeof(groups[0]); i++) {

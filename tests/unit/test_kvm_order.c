@@ -25,8 +25,6 @@ int ioctl(int fd, unsigned long request, ...)
     calls[call_count++] = request;
     if (request == KVM_GET_TSC_KHZ)
         return HOST_KHZ;
-    if (request == KVM_GET_MSR_INDEX_LIST)
-        ((struct kvm_msr_list *)argument)->nmsrs = 0;
     if (request == KVM_GET_MSRS || request == KVM_SET_MSRS)
         return refuses_msrs ? 0 : (int)((struct kvm_msrs *)argument)->nmsrs;
     return 0;

@@ -8,6 +8,7 @@
 #include <linux/capability.h>
 #include <linux/if_tun.h>
 #include <linux/io_uring.h>
+#include <linux/kvm.h>
 #include <malloc.h>
 #include <netinet/in.h>
 #include <poll.h>
@@ -146,6 +147,14 @@ static int try_type_for_user(void)
 static int try_scsi_command(void)
 {
     return result(ioctl(-1, SG_IO, NULL));
+}
+static int try_unused_kvm_ioctl(void)
+{
+    return result(ioctl(-1, KVM_SET_NESTED_STATE, NULL));
+}
+static int try_other_vm(void)
+{
+    return result(ioctl(-1, KVM_CREATE_VM, 0));
 }
 static int try_other_tap(void)
 {
@@ -344,6 +353,8 @@ static const struct expectation {
     {"the clock's alarm", ALL, try_clock_alarm, -EBADF, 0, NULL},
     {"typing for the user", ALL, try_type_for_user, DIES, 0, "ioctl"},
     {"a SCSI command", ALL, try_scsi_command, DIES, 0, "ioctl"},
+    {"an ioctl of KVM that ferry doesn't use", ALL, try_unused_kvm_ioctl, DIES, 0, "ioctl"},
+    {"another VM", ALL, try_other_vm, DIES, 0, "ioctl"},
     {"another tap", ALL, try_other_tap, DIES, 0, "ioctl"},
     {"a signal to a client", ALL, try_signal_client, DIES, 0, "pidfd_send_signal"},
     {"memory", ALL, try_data, 0, 0, NULL},

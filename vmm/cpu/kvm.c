@@ -60,6 +60,9 @@ int kvm_check(struct kvm *kvm, int kvm_fd, struct error *err)
         return error_set(err, ENOTSUP, "KVM reports a vCPU page of %d bytes, which is too small",
                          run_size);
     kvm->run_size = (size_t)run_size;
+    kvm->msrs.count = KVM_MSRS_LIMIT;
+    if (ioctl(kvm_fd, KVM_GET_MSR_INDEX_LIST, &kvm->msrs) < 0)
+        return error_set_errno(err, errno, "asking KVM for its list of MSRs");
     int vcpus = check_extension(kvm_fd, KVM_CAP_MAX_VCPUS);
     int slots = check_extension(kvm_fd, KVM_CAP_NR_MEMSLOTS);
     kvm->abilities = (struct kvm_abilities){

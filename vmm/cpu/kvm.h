@@ -21,11 +21,16 @@ struct kvm_abilities {
     uint32_t xsave_size; // bytes of struct kvm_xsave with the host's features
 };
 
+enum { KVM_MSRS_LIMIT = 1024 };
+
 struct kvm {
-    int fd;          // /dev/kvm; belongs to the caller
+    int fd;          // /dev/kvm; belongs to the caller. -1 once a machine is built
     int vm_fd;       // -1 before kvm_create_vm()
     size_t run_size; // size of a vCPU's shared page
     struct kvm_abilities abilities;
+    struct {
+        uint32_t count, indices[KVM_MSRS_LIMIT];
+    } msrs; // those that KVM lists as a vCPU's state, in the layout of struct kvm_msr_list
 };
 
 // Checks the API version and every capability that ferry needs. The message names a missing one.

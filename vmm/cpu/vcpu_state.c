@@ -5,8 +5,6 @@
 #include <string.h>
 #include <sys/ioctl.h>
 
-enum { MSRS_LIMIT = 1024 };
-
 static int vcpu_ioctl(int fd, unsigned long request, const void *argument)
 {
     int r;
@@ -59,24 +57,14 @@ static size_t count_unlisted(void)
 // Lists the MSRs that are part of the state, as a kvm_msrs with empty values.
 static int list_msrs(const struct kvm *kvm, struct kvm_msrs **out)
 {
-    struct kvm_msr_list *list = calloc(1, sizeof(*list) + MSRS_LIMIT * sizeof(list->indices[0]));
-    if (!list)
-        return -ENOMEM;
-    list->nmsrs = MSRS_LIMIT;
-    int r = vcpu_ioctl(kvm->fd, KVM_GET_MSR_INDEX_LIST, list);
-    if (r < 0) {
-        free(list);
-        return r;
-    }
     struct kvm_msrs *msrs =
-        calloc(1, sizeof(*msrs) + (list->nmsrs + count_unlisted()) * sizeof(msrs->entries[0]));
+        calloc(1, sizeof(*msrs) + (kvm->msrs.count + count_unlisted()) * sizeof(msrs->entries[0]));
     if (msrs) {
-        msrs->nmsrs = list->nmsrs;
-        for (uint32_t i = 0; i < list->nmsrs; i++)
-            msrs->entries[i].index = list->indices[i];
+        msrs->nmsrs = kvm->msrs.count;
+        for (uint32_t i = 0; i < kvm->msrs.count; i++)
+            msrs->entries[i].index = kvm->msrs.indices[i];
         add_unlisted(msrs);
     }
-    free(list);
     *out = msrs;
     return msrs ? 0 : -ENOMEM;
 }

@@ -36,7 +36,8 @@ static struct {
 // Each is a file in memory: something that can be closed, inherited and, for a vCPU, mapped.
 static int new_descriptor(int kind, void *object, size_t size)
 {
-    int fd = (int)syscall(SYS_memfd_create, "stand-in for KVM", MFD_CLOEXEC);
+    const char *name = kind == SYSTEM ? "stand-in for /dev/kvm" : "stand-in for KVM";
+    int fd = (int)syscall(SYS_memfd_create, name, MFD_CLOEXEC);
     if (fd < 0)
         return -1;
     if (fd >= DESCRIPTORS || ftruncate(fd, (off_t)size) < 0) {
@@ -776,6 +777,9 @@ EXPORTED int ioctl(int fd, unsigned long request, ...)
     va_end(list);
     if ((request & 0xff00) != KVMIO << 8 || fd < 0 || fd >= DESCRIPTORS || !descriptors[fd].kind)
         return (int)syscall(SYS_ioctl, fd, request, argument);
+    // The thread's system call filter must see the request, as with a real KVM.
+    if (request != KVM_RUN)
+        syscall(SYS_ioctl, -1, request, NULL);
     void *object = descriptors[fd].object;
     if (request == KVM_CREATE_VM)
         return create_vm();

@@ -38,6 +38,7 @@ if ferry doctor --format json | jq -e '.findings[] | select(.subject == "namespa
 else
     skip "namespaces" "$(ferry doctor | sed -n 's/^[a-z]* *namespaces *//p')"
 fi
+check "it has closed /dev/kvm" sh -c 'ls -l /proc/$0/fd | grep -i kvm && ! ls -l /proc/$0/fd | grep /dev/kvm' "$pid"
 check "it would leave no core file" sh -c 'grep -q "^Max core file size  *0  *0 " /proc/$0/limits' "$pid"
 check "the log says how it is sandboxed" grep -q "info sandbox: system call filters" "$FERRY_RUNTIME_DIR/shut/log"
 

@@ -24,6 +24,8 @@ mkfifo stalled
 ferry exec web flock lock yes 1<>stalled &
 await is_locked
 says "a stalled client doesn't block others" 0 "hello" ferry exec web echo hello
+filters() { sed -n 's/^Seccomp_filters:.//p' "/proc/$1"/task/*/status | sort -u; }
+check "each thread of the client has a system call filter" [ "$(filters $!)" -gt "$(filters $$)" ]
 kill -KILL $!
 check "a command ends with its client" await not is_locked
 says "the timeout beats a stalled reader and ignored signals" 124 "*timeout has expired" \
