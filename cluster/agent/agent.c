@@ -4,9 +4,9 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/agent/agent_step.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/agent/failed_starts.h"
-#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/usage.h"
@@ -14,18 +14,6 @@
 enum { BACKOFF_DOUBLINGS = 7 };
 #define BACKOFF_FIRST (NSEC_PER_SEC / 2)
 #define STABLE_AFTER  (600 * NSEC_PER_SEC) // earlier failures don't count after a run of this length
-
-// The arguments of agent_machine_step(), for the functions below.
-struct step {
-    const struct agent_self *self;
-    const struct record_view *view;
-    const struct machine_entry *entry;
-    const struct owner_record *owner;
-    const struct local_view *local;
-    struct agent_machine *machine;
-    uint64_t now;
-    struct change *change;
-};
 
 // A new process can't get its deadline extended until it listens on its control socket. So it is
 // only started while at least half of the deadline period is left. That is true after the next
@@ -42,16 +30,14 @@ static bool is_mine(const struct agent_self *self, const struct owner_record *ow
            owner->incarnation == self->incarnation;
 }
 
-// Whether the machine needs a process.
-static bool should_run(const struct machine_entry *entry)
+bool agent_should_run(const struct machine_entry *entry)
 {
     if (entry->owner.offline)
         return migration_is_under_way(&entry->owner);
     return entry->machine.mod && !entry->tombstone.mod && entry->machine.desired == DESIRED_RUNNING;
 }
 
-// This host shuts down, so its machines end here and start elsewhere.
-static bool host_is_stopping(const struct step *s)
+bool agent_host_is_stopping(const struct step *s)
 {
     const struct host_entry *host = record_view_host(s->view, s->self->host);
     return host && host->host.mod && host->host.stop_incarnation == s->self->incarnation;
@@ -59,7 +45,8 @@ static bool host_is_stopping(const struct step *s)
 
 static bool agent_stops_with_cluster(const struct step *s)
 {
-    return host_is_stopping(s) && record_view_host(s->view, s->self->host)->host.stop_boot_id[0];
+    return agent_host_is_stopping(s) &&
+           record_view_host(s->view, s->self->host)->host.stop_boot_id[0];
 }
 
 // A machine that keeps failing can't migrate, so a drained host releases it instead.
@@ -68,14 +55,6 @@ static bool fails_on_drained_host(const struct step *s)
     const struct host_entry *host = record_view_host(s->view, s->self->host);
     return host && host->host.mod && host->host.draining && s->machine->failures > 1 &&
            s->local->process == LOCAL_NONE && !s->owner->offline;
-}
-
-static bool is_target(const struct agent_self *self, const struct owner_record *owner)
-{
-    const struct migration_record *migration = &owner->migration;
-    return !self->over && owner->stage == OWNER_STARTED && migration_is_under_way(owner) &&
-           strcmp(migration->target, self->host) == 0 &&
-           migration->target_incarnation == self->incarnation;
 }
 
 // Whether the machine has no deadline, and belongs to an earlier incarnation of this host. No other
@@ -105,7 +84,7 @@ bool agent_machine_is_renewed(const struct agent_self *self, const struct machin
         return false;
     const struct owner_record *owner = &entry->owner;
     // The target of a migration needs a valid deadline at the moment of its COMMIT.
-    if (local->process == LOCAL_INCOMING && is_target(self, owner))
+    if (local->process == LOCAL_INCOMING && agent_is_target(self, owner))
         return local->epoch == owner->epoch + 1;
     return is_mine(self, owner) && owner->stage == OWNER_STARTED && owner->epoch == local->epoch;
 }
@@ -149,8 +128,7 @@ static bool may_run_out_of_sight(const struct step *s)
 
 // ---- changes of the owner record ----
 
-// Begins a change. It is refused if the record has changed, or if this incarnation is over.
-static struct owner_record *agent_change_owner(struct step *s)
+struct owner_record *agent_change_owner(struct step *s)
 {
     change_clear(s->change);
     change_compare(s->change, RECORD_OWNER, s->entry->uuid, s->entry->owner.mod);
@@ -160,15 +138,13 @@ static struct owner_record *agent_change_owner(struct step *s)
     return owner;
 }
 
-// Clears the migration. Its other host may still have a copy of the machine, so that host is listed
-// for cleanup.
-static void forget_migration(const struct step *s, struct owner_record *owner)
+void agent_forget_migration(const struct step *s, struct owner_record *owner)
 {
     cleanup_hosts_add_migration(s->view, &owner->pending_cleanup, &owner->migration);
     owner->migration = (struct migration_record){0};
 }
 
-static enum agent_action agent_commit(struct step *s)
+enum agent_action agent_commit(struct step *s)
 {
     s->machine->committing = true;
     return AGENT_COMMIT;
@@ -213,7 +189,7 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
     snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
     owner->unseen = false;
     if (!owner->offline)
-        forget_migration(s, owner);
+        agent_forget_migration(s, owner);
     if (!continues)
         change_machine(s, owner, false);
     s->machine->committing_epoch = owner->epoch;
@@ -225,7 +201,7 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
 {
     s->machine->committing_release = true;
     struct owner_record *owner = agent_change_owner(s);
-    forget_migration(s, owner);
+    agent_forget_migration(s, owner);
     // The process has ended, so nothing is left on this host, except stale disks: a copy, or the
     // disks of a machine that never ran and will get new disks on its next host. The host is only
     // listed so that deleting the machine also removes them.
@@ -240,9 +216,9 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
                                    .copied = s->owner->copied,
                                    .restored = s->owner->restored,
                                    .pending_cleanup = owner->pending_cleanup};
-    owner->disks.is_forced &= should_run(s->entry) && !stop_desired;
+    owner->disks.is_forced &= agent_should_run(s->entry) && !stop_desired;
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
-    owner->stopped_with_cluster = should_run(s->entry) && agent_stops_with_cluster(s);
+    owner->stopped_with_cluster = agent_should_run(s->entry) && agent_stops_with_cluster(s);
     // An offline migration that has failed stays in the record, for clients and for the next try.
     enum migration_stage stage = s->owner->migration.stage;
     if (s->owner->offline && stage != MIGRATION_NONE && stage != MIGRATION_DONE) {
@@ -297,22 +273,6 @@ static enum agent_action commit_cleanup(struct step *s)
         &change_put(s->change, RECORD_TOMBSTONE, s->entry->uuid)->tombstone;
     *new = *old;
     new->pending_cleanup = pending_cleanup;
-    return agent_commit(s);
-}
-
-static enum agent_action commit_migration(struct step *s, enum migration_stage stage)
-{
-    struct owner_record *owner = agent_change_owner(s);
-    if (stage == MIGRATION_NONE)
-        forget_migration(s, owner);
-    else
-        owner->migration.stage = stage;
-    return agent_commit(s);
-}
-
-static enum agent_action commit_abort(struct step *s, const char *reason)
-{
-    migration_abort(&agent_change_owner(s)->migration, reason);
     return agent_commit(s);
 }
 
@@ -420,7 +380,7 @@ static enum agent_action step_assigned(struct step *s)
         return AGENT_WAIT;
     if (holder_is_implied(s))
         return commit_implied_holder(s);
-    if (!should_run(s->entry) || fails_on_drained_host(s))
+    if (!agent_should_run(s->entry) || fails_on_drained_host(s))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
     if (agent_starts_keep_failing(s))
         return commit_failed_starts(s);
@@ -452,7 +412,7 @@ static enum agent_action return_to_source(struct step *s)
     owner->incarnation = migration->source_incarnation;
     owner->epoch++;
     owner->unbounded = false; // no process of this epoch exists
-    forget_migration(s, owner);
+    agent_forget_migration(s, owner);
     return agent_commit(s);
 }
 
@@ -486,7 +446,7 @@ static enum agent_action step_without_process(struct step *s)
     if (s->local->end == END_CLEAN && s->local->epoch == s->owner->epoch &&
         s->owner->disks.is_forced)
         return commit_ran(s); // record that the forced start took place
-    if (!should_run(s->entry) || host_is_stopping(s) || s->owner->offline)
+    if (!agent_should_run(s->entry) || agent_host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
     if (s->machine->not_started && s->owner->epoch >= s->machine->not_started)
         return commit_start(s, 0); // no process was started
@@ -504,70 +464,6 @@ static enum agent_action step_without_process(struct step *s)
     // places it.
     bool is_placed = s->entry->machine.next || fails_on_drained_host(s);
     return is_placed ? commit_release(s, false) : commit_start(s, 0);
-}
-
-static bool target_is_over(const struct step *s)
-{
-    const struct migration_record *migration = &s->owner->migration;
-    const struct host_entry *target = record_view_host(s->view, migration->target);
-    if (host_is_cluster(migration->target))
-        return false; // the other cluster tracks its own hosts
-    return !target || !target->status.mod ||
-           incarnation_is_over(&target->status, migration->target_incarnation);
-}
-
-// Returns why the source has to cancel its migration, or NULL.
-static const char *reason_to_cancel(const struct step *s)
-{
-    const struct migration_record *migration = &s->owner->migration;
-    const struct host_entry *target = record_view_host(s->view, migration->target);
-    if (strcmp(s->entry->machine.cancel_migration, migration->id) == 0)
-        return "it was cancelled";
-    if (!should_run(s->entry))
-        return "the machine is being stopped";
-    // Copying disks can take hours, and the guest has to shut down before its host does.
-    if (migration->copies && host_is_stopping(s))
-        return "the source's host is shutting down";
-    if (target && target->host.draining)
-        return "the target is drained";
-    // Such a target starts no receiver. It isn't fenced either, so the source would wait forever.
-    const enum host_condition condition = target ? host_health_of(target).condition : HOST_UNKNOWN;
-    if (condition == HOST_UNMANAGED && migration->stage == MIGRATION_RESERVED)
-        return "ferryd isn't running on the target";
-    if (condition == HOST_SILENT && migration->stage == MIGRATION_RESERVED)
-        return "the target doesn't answer";
-    return NULL;
-}
-
-// This host is the source of a migration, and the process is alive.
-static enum agent_action step_source(struct step *s)
-{
-    const struct migration_record *migration = &s->owner->migration;
-    bool started = strcmp(s->local->migration_id, migration->id) == 0;
-    const char *cancelled = reason_to_cancel(s);
-    const char *obstacle = !cancelled && target_is_over(s) ? "the target was lost" : cancelled;
-    switch (migration->stage) {
-    case MIGRATION_RESERVED:
-    case MIGRATION_INCOMING:
-        if (obstacle)
-            return commit_abort(s, obstacle);
-        if (migration->awaits_source && s->local->ran) {
-            agent_change_owner(s)->migration.awaits_source = false;
-            return agent_commit(s);
-        }
-        return migration->stage == MIGRATION_INCOMING && s->owner->ran
-                   ? commit_migration(s, MIGRATION_SWITCHING)
-                   : AGENT_WAIT;
-    case MIGRATION_SWITCHING:
-        if (s->local->migrating && started)
-            return cancelled ? AGENT_CANCEL_MIGRATION
-                             : AGENT_WAIT; // the machine asks the arbiter at the end
-        if (!started && !obstacle)
-            return AGENT_MIGRATE;
-        return commit_abort(s, obstacle ? obstacle : s->local->failure);
-    default:
-        return AGENT_WAIT;
-    }
 }
 
 static enum agent_action step_deadline(struct step *s)
@@ -603,7 +499,7 @@ static enum agent_action step_started(struct step *s)
         if (!same)
             return AGENT_DESTROY;
         if (s->owner->migration.stage == MIGRATION_DONE)
-            return commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
+            return agent_commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
         // Record this before a migration, too. Otherwise another start would create new disks.
         if (s->local->ran &&
             (!s->owner->ran || s->owner->restored || s->owner->new_disks ||
@@ -611,73 +507,25 @@ static enum agent_action step_started(struct step *s)
             return commit_ran(s);
         if (s->owner->migration.stage != MIGRATION_NONE &&
             s->owner->migration.stage != MIGRATION_ABORTED)
-            return step_source(s);
+            return agent_step_source(s);
         if (s->owner->offline)
             return AGENT_DESTROY; // its migration is over
         if (s->local->ran && (s->entry->machine.restore[0] || disks_have_another_size(s) ||
                               s->owner->unseen || strcmp(s->owner->pid_ns, s->self->pid_ns) != 0))
             return commit_ran(s);
-        return should_run(s->entry) && !host_is_stopping(s) ? step_deadline(s) : AGENT_SHUT_DOWN;
+        return agent_should_run(s->entry) && !agent_host_is_stopping(s) ? step_deadline(s)
+                                                                        : AGENT_SHUT_DOWN;
     case LOCAL_LOST:
         break;
     }
     if (s->machine->to_start == s->owner->epoch && s->machine->to_continue == s->local->epoch)
         return AGENT_CONTINUE;
-    if (!should_run(s->entry) || !memory_is_current(s) || s->owner->offline)
+    if (!agent_should_run(s->entry) || !memory_is_current(s) || s->owner->offline)
         return AGENT_DESTROY;
     return commit_start(s, s->local->epoch);
 }
 
 // ---- machines that another host owns ----
-
-// A receiver whose deadline has passed is left from an earlier migration, or it has the guest and
-// the view is outdated. Only in the first case does the store accept the unchanged record.
-static enum agent_action step_expired_receiver(struct step *s)
-{
-    if (s->machine->never_switched)
-        return AGENT_DESTROY;
-    agent_change_owner(s);
-    s->machine->committing_check = true;
-    return agent_commit(s);
-}
-
-static enum agent_action step_target(struct step *s)
-{
-    const struct migration_record *migration = &s->owner->migration;
-    const struct local_view *local = s->local;
-    bool ours = strcmp(local->migration_id, migration->id) == 0;
-    if (local->process == LOCAL_STARTING || local->is_tidying)
-        return AGENT_WAIT;
-    // The guest only runs here after the switch, so if it has run, the view is outdated. A process
-    // whose deadline has passed doesn't report whether it ran. If it didn't, the source aborts the
-    // migration.
-    const bool may_have_run =
-        (local->process == LOCAL_LIVE && local->ran) || local->process == LOCAL_IN_DOUBT ||
-        (local->process == LOCAL_LOST && migration->stage != MIGRATION_RESERVED);
-    if (may_have_run && local->epoch == s->owner->epoch + 1)
-        return AGENT_WAIT;
-    if (local->process == LOCAL_LOST && local->epoch == s->owner->epoch + 1)
-        return step_expired_receiver(s);
-    // A source in another cluster would ask this cluster to take a machine whose memory is gone.
-    if (local->process == LOCAL_NONE &&
-        (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
-        return owner_is_arriving(s->owner) ? commit_abort(s, s->local->failure) : AGENT_WAIT;
-    // If the receiver has failed to start, abort the migration. The source would wait for ever.
-    if (local->process == LOCAL_NONE)
-        return ours ? commit_abort(s, s->local->failure) : AGENT_SPAWN_INCOMING;
-    if (local->process != LOCAL_INCOMING || !ours)
-        return AGENT_DESTROY;
-    if (migration->stage != MIGRATION_RESERVED || !local->address[0])
-        return AGENT_WAIT;
-    struct owner_record *owner = agent_change_owner(s);
-    owner->migration.stage = MIGRATION_INCOMING;
-    snprintf(owner->migration.address, sizeof(owner->migration.address), "%s", local->address);
-    snprintf(owner->migration.token, sizeof(owner->migration.token), "%s", local->token);
-    snprintf(owner->migration.pid_ns, sizeof(owner->migration.pid_ns), "%s", s->self->pid_ns);
-    owner->migration.copies = local->copies;
-    owner->copied |= local->copies; // the copies stay here if the source keeps the machine
-    return agent_commit(s);
-}
 
 // The source keeps its copy until the target runs the machine.
 static bool is_kept_for_target(const struct step *s)
@@ -690,8 +538,8 @@ static bool is_kept_for_target(const struct step *s)
 
 static enum agent_action step_foreign(struct step *s)
 {
-    if (is_target(s->self, s->owner))
-        return step_target(s);
+    if (agent_is_target(s->self, s->owner))
+        return agent_step_target(s);
     if (s->local->process == LOCAL_NONE || s->local->process == LOCAL_STARTING)
         return AGENT_WAIT;
     if (s->local->process == LOCAL_INCOMING)
@@ -729,7 +577,7 @@ static enum agent_action end_local(const struct step *s, uint64_t epoch)
 static enum agent_action step_tombstone(struct step *s, bool mine)
 {
     if (s->local->process != LOCAL_NONE) // a migration may have switched since this view
-        return end_local(s, s->owner->epoch + is_target(s->self, s->owner));
+        return end_local(s, s->owner->epoch + agent_is_target(s->self, s->owner));
     if (mine && s->local->has_files)
         return AGENT_REMOVE_FILES;
     return mine ? commit_removal(s) : AGENT_WAIT;
@@ -872,67 +720,4 @@ void agent_machine_failed(struct agent_machine *machine, uint64_t now)
     machine->failures++;
     machine->failed_starts++;
     machine->not_before = now + (BACKOFF_FIRST << doublings);
-}
-
-// ---- the arbiter ----
-
-enum switch_decision arbiter_step(const struct record_view *view, const struct machine_entry *entry,
-                                  uint64_t epoch, const char *migration_id, enum arbiter_role role,
-                                  enum arbiter_ask ask, struct change *change)
-{
-    if (!entry || !entry->owner.mod)
-        return SWITCH_UNKNOWN;
-    const struct owner_record *owner = &entry->owner;
-    const struct migration_record *migration = &owner->migration;
-    uint64_t source_epoch = role == ARBITER_SOURCE ? epoch : epoch - 1;
-    bool named = owner->stage == OWNER_STARTED && migration->stage != MIGRATION_NONE &&
-                 strcmp(migration->id, migration_id) == 0;
-    if (named && migration->stage == MIGRATION_DONE && owner->epoch == source_epoch + 1)
-        return SWITCH_TO_TARGET;
-    // The record doesn't wait for this migration any more. Then the target can never become the
-    // owner. The source may only continue if it still is the owner. Otherwise it stays paused until
-    // its agent decides.
-    if (!named || owner->epoch != source_epoch || migration->stage == MIGRATION_ABORTED) {
-        bool still_source = owner->stage == OWNER_STARTED && owner->epoch == source_epoch;
-        return role == ARBITER_TARGET || still_source ? SWITCH_TO_SOURCE : SWITCH_UNKNOWN;
-    }
-    const struct host_entry *source = record_view_host(view, owner->host);
-    if (role == ARBITER_TARGET || ask == ASK_OUTCOME || migration->stage != MIGRATION_SWITCHING ||
-        !source || incarnation_is_over(&source->status, owner->incarnation))
-        return SWITCH_UNKNOWN;
-    change_clear(change);
-    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    change_compare(change, RECORD_HOST_STATUS, owner->host, source->status.mod);
-    struct owner_record *new = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
-    *new = *owner;
-    if (ask == ASK_ABORT) {
-        bool cancelled = strcmp(entry->machine.cancel_migration, migration->id) == 0;
-        migration_abort(&new->migration, cancelled ? "it was cancelled"
-                                                   : "the switch to the target was interrupted");
-        return SWITCH_NEEDS_COMMIT;
-    }
-    const struct host_entry *target = record_view_host(view, migration->target);
-    if (!target || !target->status.mod ||
-        incarnation_is_over(&target->status, migration->target_incarnation))
-        return SWITCH_UNKNOWN; // the source will then ask for an abort
-    change_compare(change, RECORD_HOST_STATUS, migration->target, target->status.mod);
-    new->migration.stage = MIGRATION_DONE;
-    snprintf(new->migration.source, sizeof(new->migration.source), "%s", owner->host);
-    new->migration.source_incarnation = owner->incarnation;
-    snprintf(new->host, sizeof(new->host), "%s", migration->target);
-    new->incarnation = migration->target_incarnation;
-    new->epoch = owner->epoch + 1;
-    memcpy(new->pid_ns, migration->pid_ns, sizeof(new->pid_ns));
-    new->kept_epoch = owner->epoch; // the source's copy is current until the target has run
-    new->copied = migration->copies;
-    own_disks_set_holder(new, migration->copies ? target : NULL);
-    usage_follow(view, change, NULL);
-    return SWITCH_NEEDS_COMMIT;
-}
-
-enum switch_decision arbiter_outcome(enum arbiter_ask ask, enum change_outcome outcome)
-{
-    if (outcome != CHANGE_COMMITTED)
-        return SWITCH_UNKNOWN;
-    return ask == ASK_ABORT ? SWITCH_TO_SOURCE : SWITCH_TO_TARGET;
 }

@@ -1,0 +1,41 @@
+// What agent.c and agent_migration.c share. All of it is pure code, as agent.h describes.
+#pragma once
+
+#include "cluster/agent/agent.h"
+
+// The arguments of agent_machine_step().
+struct step {
+    const struct agent_self *self;
+    const struct record_view *view;
+    const struct machine_entry *entry;
+    const struct owner_record *owner;
+    const struct local_view *local;
+    struct agent_machine *machine;
+    uint64_t now;
+    struct change *change;
+};
+
+// ---- agent.c ----
+
+// Whether the machine needs a process.
+bool agent_should_run(const struct machine_entry *entry);
+// This host shuts down, so its machines end here and start elsewhere.
+bool agent_host_is_stopping(const struct step *s);
+// Begins a change, and returns the new owner record. The change is refused if the record has
+// changed, or if this incarnation is over.
+struct owner_record *agent_change_owner(struct step *s);
+// Clears the migration. Its other host may still have a copy of the machine, so that host is listed
+// for cleanup.
+void agent_forget_migration(const struct step *s, struct owner_record *owner);
+// Ends a step that has filled in its change.
+enum agent_action agent_commit(struct step *s);
+
+// ---- agent_migration.c ----
+
+// Whether a migration to this incarnation of the host is under way.
+bool agent_is_target(const struct agent_self *self, const struct owner_record *owner);
+enum agent_action agent_commit_migration(struct step *s, enum migration_stage stage);
+// The step of a migration's source, whose process is alive.
+enum agent_action agent_step_source(struct step *s);
+// The step of a host for which agent_is_target() holds.
+enum agent_action agent_step_target(struct step *s);
