@@ -585,7 +585,7 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     uint64_t forward_ns = draining ? host->host.drain_forward_ns : 0;
     if (json_object_get(call->params, "forward_ns")) // in the record, 0 means the default
         forward_ns = MAX(json_field_number(call->params, "forward_ns"), 1);
-    const bool is_forgiven = !draining && host->host.failed_start.uuid[0];
+    const bool is_forgiven = !draining && host->host.failed_starts.count;
     if (!is_forgiven && host->host.draining == draining &&
         host->host.drain_forward_ns == forward_ns && host->host.stop_incarnation == stopping &&
         (until_boot || lasts || !draining))
@@ -601,7 +601,7 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     if (!stopping)
         new->stop_boot_id[0] = 0;
     if (is_forgiven)
-        new->failed_start = (struct failed_start){0};
+        new->failed_starts.count = 0;
     json_decref(call->result);
     call->result =
         draining ? json_pack("{s:I}", "disk_bytes",

@@ -103,7 +103,7 @@ static json_t *api_lease_describe_health(const struct record_view *view,
     char problem[HOST_PROBLEM_SIZE];
     if (!host_health_describe(host, problem)[0])
         return NULL;
-    if (health.condition == HOST_DEGRADED && host->host.failed_start.is_confirmed)
+    if (health.condition == HOST_DEGRADED && host_health_failed_start(&host->host))
         return json_sprintf("host '%s' is degraded, so other hosts are preferred: %s. After the "
                             "repair: `ferry cluster undrain %s`",
                             name, problem, name);

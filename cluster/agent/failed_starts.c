@@ -31,7 +31,9 @@ bool failed_starts_are_enough(const struct agent_self *self, const struct record
                               const struct agent_machine *machine)
 {
     const struct owner_record *owner = &entry->owner;
-    const bool is_bound = entry->machine.host[0] || (local->has_own_disks && owner->ran);
+    // An operator may have bound the machine to another host after it was assigned to this one.
+    const bool is_bound =
+        strcmp(entry->machine.host, self->host) == 0 || (local->has_own_disks && owner->ran);
     const bool is_later = owner->fails_everywhere || failed_starts_end_round(self, owner);
     // The backoff grows with all failures here, also those of an earlier turn. So these count, too,
     // or a machine that has come straight back would stay for many minutes.
@@ -39,6 +41,15 @@ bool failed_starts_are_enough(const struct agent_self *self, const struct record
                                     : machine->failed_starts >= STARTS_AT_FIRST;
     return local->process == LOCAL_NONE && !owner->offline && !is_bound && is_enough &&
            failed_starts_have_other_host(self, view);
+}
+
+// A full list keeps its entries: those machines were released first, so they get other hosts first.
+static bool failed_starts_have_room(const struct failed_starts *failed, const char *uuid)
+{
+    for (unsigned i = 0; i < failed->count; i++)
+        if (strcmp(failed->list[i].uuid, uuid) == 0)
+            return false;
+    return failed->count < FAILED_STARTS_LIMIT;
 }
 
 void failed_starts_record(const struct agent_self *self, const struct record_view *view,
@@ -52,12 +63,12 @@ void failed_starts_record(const struct agent_self *self, const struct record_vie
         memcpy(released->failed_hosts, entry->owner.failed_hosts, sizeof(released->failed_hosts));
     text_list_add(released->failed_hosts, sizeof(released->failed_hosts), " ", "%s", self->host);
     if (released->fails_everywhere || !host || !host->host.mod ||
-        host->host.failed_start.is_confirmed)
+        !failed_starts_have_room(&host->host.failed_starts, entry->uuid))
         return;
     change_compare(change, RECORD_HOST, self->host, host->host.mod);
     struct host_record *about = &change_put(change, RECORD_HOST, self->host)->host;
     *about = host->host;
-    struct failed_start *failed = &about->failed_start;
+    struct failed_start *failed = &about->failed_starts.list[about->failed_starts.count++];
     *failed = (struct failed_start){.incarnation = self->incarnation, .time_ms = view->time_ms};
     memcpy(failed->uuid, entry->uuid, sizeof(failed->uuid));
     memcpy(failed->name, entry->machine.name, sizeof(failed->name));

@@ -370,7 +370,8 @@ static void host_lease_report_health(struct host_lease *lease)
         log_warning("the agent hangs or can't read the store, so this host gets no new machines");
     lease->registration.is_stalled = is_stalled;
     atomic_store(&lease->link.page->stalled, is_stalled);
-    atomic_store(&lease->link.page->disk_full, atomic_load(&lease->disk_full));
+    atomic_store(&lease->link.page->disk_full,
+                 atomic_load(&lease->disk_full) || atomic_load(&lease->data_full));
 }
 
 static void host_lease_take_report(struct host_lease *lease)

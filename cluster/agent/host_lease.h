@@ -39,6 +39,7 @@ struct host_lease {
     // Signs of the host's health, which the renewals report.
     atomic_ulong agent_busy_since; // the agent's last progress (CLOCK_BOOTTIME); 0: it has no work
     atomic_bool disk_full;         // the disk of this host's member of the store is full
+    atomic_bool data_full;         // the file system of `data` has no space left
     struct heartbeat_link link;
     pthread_mutex_t lock;
     // Guarded by the lock.

@@ -3,6 +3,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+#include <sys/statvfs.h>
 
 #include "base/clock.h"
 #include "base/text/hex.h"
@@ -61,12 +63,25 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
         host->stops_with_cluster = entry->host.stops_with_cluster;
         memcpy(host->stop_boot_id, entry->host.stop_boot_id, sizeof(host->stop_boot_id));
         host->disk_full = entry->host.disk_full;
-        host->failed_start = entry->host.failed_start;
+        host->failed_starts = entry->host.failed_starts;
     }
     if (stays_stopped)
         host->drain_incarnation = host->stop_incarnation = self->incarnation;
     if (record_client_commit(&driver->records, &change, &revision, &err) == CHANGE_COMMITTED)
         record_view_apply(&driver->view, &change, revision);
+}
+
+// The store's log has space reserved, so it can go on for a long time on a disk that is too full
+// for logs, images and certificates. A client host has no such log at all.
+static bool host_report_disk_is_full(const char *path)
+{
+    enum { ENOUGH_BYTES = 64 << 20 };
+    struct statvfs disk;
+    if (statvfs(path, &disk) != 0)
+        return false;
+    const uint64_t size = disk.f_blocks * disk.f_frsize;
+    return disk.f_bavail * disk.f_frsize < MIN(size / 100, ENOUGH_BYTES) ||
+           (disk.f_files && !disk.f_favail);
 }
 
 void host_report_prepare(struct agent_driver *driver)
@@ -80,6 +95,7 @@ void host_report_prepare(struct agent_driver *driver)
     if (driver->facts_at && now - driver->facts_at < HOST_REPORT_NS)
         return;
     driver->facts_at = now;
+    atomic_store(&driver->lease->data_full, host_report_disk_is_full(driver->lease->data));
     host_pools_list_failed(&driver->pools, driver->options->facts,
                            driver->options->about.failed_pools);
     json_t *with_pools = host_pools_add(&driver->pools, driver->options->facts);

@@ -25,13 +25,14 @@ const char *restart_former_host(const struct record_view *view, const struct mac
 
 void restart_observe(struct restart *restart, const struct record_view *view, uint64_t now)
 {
-    bool misses = false, one_is_back = false;
+    bool misses = false, one_is_back = false, one_is_stopped = false;
     for (size_t i = 0; i < view->host_count; i++) {
         const struct host_entry *host = &view->hosts[i];
         misses |= restart_misses_host(host);
+        one_is_stopped |= restart_misses_host(host) && host_health_of(host).is_up;
         one_is_back |= restart_host_is_back(host);
     }
-    if (!misses || !one_is_back)
+    if (!misses || !one_is_back || one_is_stopped)
         restart->began_at = 0;
     else if (!restart->began_at)
         restart->began_at = now;

@@ -2,6 +2,9 @@
 // machines at once, they would all start on the first host. So it waits for the other hosts, but
 // only for a limited time after the first one is back.
 //
+// That time doesn't run while a stopped host is still on. A host that boots then was only late for
+// the stop, and is about to be switched off, too.
+//
 // This code has no clock and no I/O.
 #pragma once
 
@@ -11,7 +14,7 @@ enum { RESTART_LEASES = 6 }; // the limit
 
 // Initialise with zeros.
 struct restart {
-    uint64_t began_at; // when this manager first saw that a host is back; 0: it hasn't
+    uint64_t began_at; // when the limited time began; 0: it hasn't
     bool waits;        // no machine may be placed yet
     bool is_overdue;   // the time is over, and the missing hosts' `stops_with_cluster` must go
 };

@@ -2,9 +2,17 @@
 
 #include "base/text/text_list.h"
 
+const struct failed_start *host_health_failed_start(const struct host_record *about)
+{
+    for (unsigned i = 0; i < about->failed_starts.count; i++)
+        if (about->failed_starts.list[i].is_confirmed)
+            return &about->failed_starts.list[i];
+    return NULL;
+}
+
 static bool host_health_is_last_resort(const struct host_record *about)
 {
-    return about->disk_full || about->failed_start.is_confirmed;
+    return about->disk_full || host_health_failed_start(about);
 }
 
 static enum host_condition host_health_condition(const struct host_entry *host)
@@ -62,9 +70,10 @@ const char *host_health_describe(const struct host_entry *host, char text[HOST_P
         text_list_add(text, size, "; ", "the disk of ferryd's data directory is full");
     if (about->failed_pools[0])
         text_list_add(text, size, "; ", "pools that fail or are full: %s", about->failed_pools);
-    if (about->failed_start.is_confirmed)
+    const struct failed_start *failed = host_health_failed_start(about);
+    if (failed)
         text_list_add(text, size, "; ", "'%s' started on another host, but not there: %s",
-                      about->failed_start.name, about->failed_start.reason);
+                      failed->name, failed->reason);
     return text;
 }
 
@@ -72,9 +81,9 @@ const char *host_health_describe(const struct host_entry *host, char text[HOST_P
 
 // Whether a failed start may still say something about the host.
 static bool failed_start_is_current(const struct record_view *view, const struct host_entry *host,
+                                    const struct failed_start *failed,
                                     const struct machine_entry *entry)
 {
-    const struct failed_start *failed = &host->host.failed_start;
     if (!entry || !entry->machine.mod || failed->incarnation != host->status.incarnation ||
         view->time_ms > failed->time_ms + FAILED_START_MINUTES * 60 * 1000)
         return false;
@@ -88,14 +97,23 @@ static bool failed_start_is_current(const struct record_view *view, const struct
     return entry->machine.desired == DESIRED_RUNNING && !owner->fails_everywhere && !is_back;
 }
 
-static void failed_start_follow(const struct record_view *view, const struct host_entry *host,
-                                struct failed_start *failed)
+// Sets *next to the host's failed starts that are current, and returns whether it differs.
+static bool failed_starts_follow(const struct record_view *view, const struct host_entry *host,
+                                 struct failed_starts *next)
 {
-    const struct machine_entry *entry = record_view_machine(view, failed->uuid);
-    if (!failed_start_is_current(view, host, entry))
-        *failed = (struct failed_start){0};
-    else if (entry->owner.stage == OWNER_STARTED && !entry->owner.failed_hosts[0])
-        failed->is_confirmed = true;
+    const struct failed_starts *old = &host->host.failed_starts;
+    bool confirms = false;
+    next->count = 0;
+    for (unsigned i = 0; i < old->count; i++) {
+        struct failed_start failed = old->list[i];
+        const struct machine_entry *entry = record_view_machine(view, failed.uuid);
+        if (!failed_start_is_current(view, host, &failed, entry))
+            continue;
+        failed.is_confirmed |= entry->owner.stage == OWNER_STARTED && !entry->owner.failed_hosts[0];
+        confirms |= failed.is_confirmed != old->list[i].is_confirmed;
+        next->list[next->count++] = failed;
+    }
+    return confirms || next->count != old->count;
 }
 
 bool host_health_follow(const struct record_view *view, const struct host_entry *host,
@@ -109,10 +127,7 @@ bool host_health_follow(const struct record_view *view, const struct host_entry 
     next->unattended = has_renewed && host->renewal.unattended;
     next->stalled = has_renewed && host->renewal.stalled;
     next->disk_full = has_renewed && host->renewal.disk_full;
-    if (old->failed_start.uuid[0])
-        failed_start_follow(view, host, &next->failed_start);
-    return next->silent != old->silent || next->unattended != old->unattended ||
-           next->stalled != old->stalled || next->disk_full != old->disk_full ||
-           next->failed_start.uuid[0] != old->failed_start.uuid[0] ||
-           next->failed_start.is_confirmed != old->failed_start.is_confirmed;
+    return failed_starts_follow(view, host, &next->failed_starts) || next->silent != old->silent ||
+           next->unattended != old->unattended || next->stalled != old->stalled ||
+           next->disk_full != old->disk_full;
 }

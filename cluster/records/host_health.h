@@ -35,6 +35,8 @@ struct host_health {
 enum { HOST_PROBLEM_SIZE = 1024, FAILED_START_MINUTES = 60 };
 
 struct host_health host_health_of(const struct host_entry *host);
+// Returns a start that has failed on the host and then succeeded on another one, or NULL.
+const struct failed_start *host_health_failed_start(const struct host_record *about);
 // Returns "healthy", "degraded", "unmanaged", "silent", "dead" or "unknown".
 const char *host_condition_name(enum host_condition condition);
 // Writes what is wrong with a degraded, unmanaged or silent host, and otherwise "". Returns `text`.

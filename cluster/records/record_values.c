@@ -172,12 +172,6 @@ static const struct field host_fields[] = {
     FIELD("disk_full", host_record, disk_full, FIELD_BOOL, true),
     FIELD("silent", host_record, silent, FIELD_BOOL, true),
     FIELD("failed_pools", host_record, failed_pools, FIELD_TEXT, true),
-    FIELD("failed_uuid", host_record, failed_start.uuid, FIELD_TEXT, true),
-    FIELD("failed_name", host_record, failed_start.name, FIELD_TEXT, true),
-    FIELD("failed_reason", host_record, failed_start.reason, FIELD_TEXT, true),
-    FIELD("failed_incarnation", host_record, failed_start.incarnation, FIELD_NUMBER, true),
-    FIELD("failed_ms", host_record, failed_start.time_ms, FIELD_NUMBER, true),
-    FIELD("failed_confirmed", host_record, failed_start.is_confirmed, FIELD_BOOL, true),
     FIELD("heartbeat_key", host_record, heartbeat_key, FIELD_TEXT, true),
     FIELD("booted_after", host_record, booted_after, FIELD_NUMBER, true),
     {0},
@@ -472,6 +466,16 @@ static const struct field audit_fields[] = {
     {0},
 };
 
+static const struct field failed_start_fields[] = {
+    FIELD("uuid", failed_start, uuid, FIELD_TEXT, false),
+    FIELD("name", failed_start, name, FIELD_TEXT, false),
+    FIELD("reason", failed_start, reason, FIELD_TEXT, false),
+    FIELD("incarnation", failed_start, incarnation, FIELD_NUMBER, false),
+    FIELD("time_ms", failed_start, time_ms, FIELD_NUMBER, false),
+    FIELD("confirmed", failed_start, is_confirmed, FIELD_BOOL, false),
+    {0},
+};
+
 static const struct field cleanup_host_fields[] = {
     FIELD("host", cleanup_host, host, FIELD_TEXT, false),
     FIELD("incarnation", cleanup_host, incarnation, FIELD_NUMBER, false),
@@ -659,13 +663,6 @@ static struct disk_record *disks_of(enum record_kind kind, union record_value *v
                                       : NULL;
 }
 
-static struct cleanup_hosts *pending_cleanup_of(enum record_kind kind, union record_value *value)
-{
-    return kind == RECORD_OWNER       ? &value->owner.pending_cleanup
-           : kind == RECORD_TOMBSTONE ? &value->tombstone.pending_cleanup
-                                      : NULL;
-}
-
 static struct usage *usage_of(enum record_kind kind, union record_value *value)
 {
     return kind == RECORD_OWNER   ? &value->owner.usage
@@ -673,37 +670,59 @@ static struct usage *usage_of(enum record_kind kind, union record_value *value)
                                   : NULL;
 }
 
-static int encode_pending_cleanup(const struct cleanup_hosts *pending_cleanup, json_t *object)
+// A field that is a list of objects. It is left out if it is empty.
+struct list_field {
+    const char *name; // NULL: the record has no list
+    const struct field *fields;
+    void *items;
+    size_t item_size;
+    unsigned *count, limit;
+};
+
+static struct list_field list_field_of(enum record_kind kind, union record_value *value)
 {
-    json_t *list = json_array();
-    int r = list ? 0 : -ENOMEM;
-    for (unsigned i = 0; i < pending_cleanup->count && !r; i++)
-        r = json_array_append_new(list,
-                                  encode_fields(cleanup_host_fields, &pending_cleanup->hosts[i]));
-    if (!r)
-        return json_object_set_new(object, "left", list);
-    json_decref(list);
-    return r;
+    struct failed_starts *failed = &value->host.failed_starts;
+    if (kind == RECORD_HOST)
+        return (struct list_field){"failed_starts", failed_start_fields,
+                                   failed->list,    sizeof(failed->list[0]),
+                                   &failed->count,  FAILED_STARTS_LIMIT};
+    if (kind != RECORD_OWNER && kind != RECORD_TOMBSTONE)
+        return (struct list_field){0};
+    struct cleanup_hosts *left =
+        kind == RECORD_OWNER ? &value->owner.pending_cleanup : &value->tombstone.pending_cleanup;
+    return (struct list_field){"left",       cleanup_host_fields,
+                               left->hosts,  sizeof(left->hosts[0]),
+                               &left->count, CLEANUP_HOSTS_LIMIT};
 }
 
-static int decode_pending_cleanup(const json_t *list, struct cleanup_hosts *pending_cleanup,
-                                  struct error *err)
+static int encode_list(struct list_field list, json_t *object)
 {
-    const json_t *one;
+    if (!list.name || !*list.count)
+        return 0;
+    json_auto_t *array = json_array();
+    int r = 0;
+    for (unsigned i = 0; i < *list.count && !r; i++)
+        r = json_array_append_new(
+            array, encode_fields(list.fields, (char *)list.items + i * list.item_size));
+    return r ? r : json_object_set(object, list.name, array);
+}
+
+static int decode_list(struct list_field list, const json_t *object, struct error *err)
+{
+    const json_t *array = list.name ? json_object_get(object, list.name) : NULL, *one;
     size_t i;
-    if (!json_is_array(list) || json_array_size(list) > CLEANUP_HOSTS_LIMIT)
-        return error_set(err, EBADMSG, "the field 'left' is invalid");
-    json_array_foreach (list, i, one) {
-        int r = decode_fields(cleanup_host_fields, one,
-                              &pending_cleanup->hosts[pending_cleanup->count], err);
+    if (array && (!json_is_array(array) || json_array_size(array) > list.limit))
+        return error_set(err, EBADMSG, "the field '%s' is invalid", list.name);
+    json_array_foreach (array, i, one) {
+        int r = decode_fields(list.fields, one, (char *)list.items + i * list.item_size, err);
         if (r)
             return r;
-        pending_cleanup->count++;
+        ++*list.count;
     }
     return 0;
 }
 
-// Adds what the tables of fields can't describe: the migration, the list of hosts, and owned texts.
+// Adds what the tables of fields can't describe: the migration, lists, and owned texts.
 static int encode_rest(enum record_kind kind, const union record_value *value, json_t *object)
 {
     int r = 0;
@@ -713,10 +732,8 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
     const struct disk_record *disks = disks_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && disks && !disk_record_is_empty(disks))
         r = json_object_set_new(object, "disks", disk_record_to_json(disks));
-    const struct cleanup_hosts *pending_cleanup =
-        pending_cleanup_of(kind, (union record_value *)(uintptr_t)value);
-    if (!r && pending_cleanup && pending_cleanup->count)
-        r = encode_pending_cleanup(pending_cleanup, object);
+    if (!r)
+        r = encode_list(list_field_of(kind, (union record_value *)(uintptr_t)value), object);
     const struct usage *usage = usage_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && usage && usage->since_ms)
         r = json_object_set_new(object, "usage", encode_fields(usage_fields, usage));
@@ -731,10 +748,8 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
 static int decode_rest(enum record_kind kind, const json_t *object, union record_value *value,
                        struct error *err)
 {
-    const json_t *part = json_object_get(object, "left");
-    struct cleanup_hosts *pending_cleanup = pending_cleanup_of(kind, value);
-    int r = pending_cleanup && part ? decode_pending_cleanup(part, pending_cleanup, err) : 0;
-    part = json_object_get(object, "migration");
+    int r = decode_list(list_field_of(kind, value), object, err);
+    const json_t *part = json_object_get(object, "migration");
     if (!r && kind == RECORD_OWNER && part)
         r = decode_fields(migration_fields, part, &value->owner.migration, err);
     if (disks_of(kind, value))

@@ -130,15 +130,22 @@ struct manager_record {
 
 enum { HEARTBEAT_KEY_SIZE = 64, HOST_LOCK_ID_SIZE = 34 };
 
-// The last machine that a host has given up because its starts failed there. The host's agent
-// writes this, and the manager confirms or clears it (host_health.h).
+// A machine that a host has given up because its starts failed there. The host's agent writes this,
+// and the manager confirms or removes it (host_health.h).
 struct failed_start {
-    char uuid[UUID_TEXT_SIZE]; // "": none
+    char uuid[UUID_TEXT_SIZE];
     char name[NAME_LIMIT + 1];
     char reason[RECORD_TEXT_SIZE];
     uint64_t incarnation; // of the host
     uint64_t time_ms;     // the common time (common_clock.h)
     bool is_confirmed;    // the machine has started on another host, so the fault is this host's
+};
+
+// Some machines fail by their own fault, or find no other host. They must not hide the others.
+enum { FAILED_STARTS_LIMIT = 4 };
+struct failed_starts {
+    unsigned count;
+    struct failed_start list[FAILED_STARTS_LIMIT];
 };
 
 struct host_record {
@@ -173,7 +180,7 @@ struct host_record {
     bool unattended, stalled, disk_full; // as in struct renewal_record
     bool silent;                         // no renewal has arrived for the length of a lease
     char failed_pools[RECORD_TEXT_SIZE]; // names of pools that don't work, separated by spaces
-    struct failed_start failed_start;
+    struct failed_starts failed_starts;
     // The HMAC key for confirmation requests to the host's heartbeat: "INCARNATION:RANDOM". "" from
     // older versions.
     char heartbeat_key[HEARTBEAT_KEY_SIZE];
@@ -232,7 +239,7 @@ struct renewal_record {
     uint64_t settings_mod; // revision of the settings that the host uses; 0 from older versions
     bool unattended;       // ferryd is dead or hangs
     bool stalled;          // ferryd runs, but its agent hangs or can't read the store
-    bool disk_full;        // the disk of the host's member of the store is full
+    bool disk_full;        // the disk of ferryd's data directory is full
     char unreached[NAME_LIMIT + 1]; // a host whose heartbeat doesn't answer this host, or ""
     uint64_t previous;              // revision of the previous renewal; 0 if its outcome is unknown
     bool confirms; // the host may have confirmed another host during the last lease

@@ -1,9 +1,11 @@
 // The health of hosts: its signs, what the manager makes of them, and machines that don't start.
 #include <check.h>
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "base/clock.h"
 #include "cluster/agent/agent.h"
+#include "cluster/agent/failed_starts.h"
 #include "cluster/heartbeat/renewal.h"
 #include "cluster/manager/manager.h"
 #include "cluster/manager/placer.h"
@@ -254,6 +256,49 @@ START_TEST(test_a_machine_leaves_hosts_on_which_it_does_not_start)
 }
 END_TEST
 
+START_TEST(test_a_machine_leaves_for_the_host_to_which_it_is_bound_later)
+{
+    cluster.hosts[0].fails = true;
+    create_machine(NULL);
+    run_for(1);
+    union record_value value = {.machine = machine()->machine};
+    strcpy(value.machine.host, "c");
+    put(RECORD_MACHINE, UUID, value);
+    run_for(20);
+    check_runs_on(2);
+}
+END_TEST
+
+// Further machines fail on "a" just after the first one, and are never seen to run elsewhere.
+START_TEST(test_later_failures_do_not_hide_a_sick_host)
+{
+    const struct agent_self self = {.host = "a", .incarnation = 1};
+    struct machine_entry other = {0};
+    struct change change;
+    union record_value stored;
+    cluster.hosts[0].fails = true;
+    create_machine(NULL);
+    while (!machine()->owner.failed_hosts[0])
+        run_for(1);
+    for (unsigned i = 0; i < 2 * FAILED_STARTS_LIMIT; i++) {
+        snprintf(other.uuid, sizeof(other.uuid), "other-%u", i);
+        change_clear(&change);
+        failed_starts_record(&self, &cluster.view, &other, &cluster.hosts[0].local,
+                             &(struct owner_record){0}, &change);
+        commit(&change);
+    }
+    char *text = record_encode(RECORD_HOST, &(union record_value){.host = host_of(0)->host}, 0);
+    const struct store_bytes bytes = {(const uint8_t *)text, strlen(text)};
+    ck_assert_int_eq(record_decode(RECORD_HOST, bytes, &stored, NULL), 0);
+    free(text);
+    ck_assert_uint_eq(stored.host.failed_starts.count, FAILED_STARTS_LIMIT);
+    put(RECORD_HOST, "a", stored);
+    run_for(20);
+    ck_assert_int_eq(condition_of(0), HOST_DEGRADED);
+    ck_assert_str_eq(host_health_failed_start(&host_of(0)->host)->name, "web");
+}
+END_TEST
+
 // Whichever host is repaired, the machine gets there.
 START_TEST(test_a_machine_that_fails_everywhere_makes_no_host_sick)
 {
@@ -294,8 +339,11 @@ START_TEST(test_machines_wait_for_the_hosts_of_a_stopped_cluster)
     value.host.drain_incarnation = value.host.stop_incarnation = 1;
     put(RECORD_HOST, "a", value);
     create_machine(NULL);
-    run_for(30);
+    run_for(600); // "c" has only missed the stop, as long as "a" is on
+    cluster.hosts[0].is_cut_off = true;
+    run_for(40);
     ck_assert_int_eq(machine()->owner.stage, OWNER_NONE);
+    cluster.hosts[0].is_cut_off = !_i;
     if (_i)
         put(RECORD_HOST, "a", booted);
     run_for(_i ? 3 : 35);
@@ -349,6 +397,8 @@ int main(void)
     tcase_add_test(tc, test_a_silent_host_keeps_its_machines);
     tcase_add_loop_test(tc, test_a_failed_pool_makes_a_host_the_last_resort, 0, 3);
     tcase_add_test(tc, test_a_machine_leaves_hosts_on_which_it_does_not_start);
+    tcase_add_test(tc, test_a_machine_leaves_for_the_host_to_which_it_is_bound_later);
+    tcase_add_test(tc, test_later_failures_do_not_hide_a_sick_host);
     tcase_add_loop_test(tc, test_a_machine_that_fails_everywhere_makes_no_host_sick, 0, HOSTS);
     tcase_add_test(tc, test_a_guest_that_crashes_stays_on_its_host);
     tcase_add_loop_test(tc, test_machines_wait_for_the_hosts_of_a_stopped_cluster, 0, 2);

@@ -8,6 +8,7 @@
 
 // never_twice: runs seeds or mutants, and prints TAP, or shows one run as text.
 #include <getopt.h>
+#include <malloc.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -220,6 +221,7 @@ int main(int argc, char **argv)
     }
     if (between)
         return between_play(single ? one : from, single ? 1 : seeds, all_mutants);
+    mallopt(M_TRIM_THRESHOLD, 64 << 20); // or the heap would shrink and grow with most requests
     struct world *world = sim_allocate(sizeof(*world));
     memset(world, 0, sizeof(*world));
     world->old_reads = old_reads;
