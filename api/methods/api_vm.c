@@ -358,7 +358,8 @@ int api_vm_show(struct api_call *call)
     const struct migration_record *migration = &entry->owner.migration;
     if (migration->stage != MIGRATION_NONE)
         json_object_set_new(call->result, "migration",
-                            json_pack("{s:s, s:s, s:s}", "stage",
+                            json_pack("{s:s, s:s, s:s, s:s}", "message",
+                                      migration_stage_describe(migration->stage), "stage",
                                       migration_stage_name(migration->stage), "id", migration->id,
                                       "target", migration->target));
     // A stopped machine's logs stay on its last host, so clients need that host's address.

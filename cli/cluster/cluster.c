@@ -344,6 +344,18 @@ static int await_empty(const struct drain_options *o, const char *host, struct e
     return r == -ETIMEDOUT ? error_prefix(err, "host '%s' isn't known to be empty", host) : r;
 }
 
+// The drain's operation names the machines that have left the host by a reboot.
+static void cluster_print_reboots(const struct drain_options *o, const json_t *result)
+{
+    json_auto_t *operation = NULL;
+    daemon_call(&o->common, "operation.show",
+                json_pack("{s:s}", "id", output_text_of(result, "operation")), &operation,
+                &(struct error){0});
+    if (strcmp(output_text_of(operation, "state"), "done") == 0 &&
+        output_text_of(operation, "message")[0])
+        fprintf(stderr, "warning: %s\n", output_text_of(operation, "message"));
+}
+
 // No rate is measured before a copy has begun. Holes aren't sent, so this is an upper limit.
 static void cluster_print_copies(uint64_t bytes)
 {
@@ -372,6 +384,8 @@ static int drain(const struct subcommand *command, void *values, struct error *e
         cluster_print_copies(disks);
     if (!r && o->wait)
         r = await_empty(o, host, err);
+    if (!r && o->wait)
+        cluster_print_reboots(o, result);
     if (!r)
         cluster_await_handover(&o->common, host);
     return r;

@@ -7,6 +7,7 @@
 
 #include "base/array.h"
 #include "base/clock.h"
+#include "base/text/text_list.h"
 #include "cluster/records/machine_counts.h"
 
 enum {
@@ -97,8 +98,8 @@ static struct operation_status operations_check_migration(const struct record_vi
                    ? done()
                    : operations_say(OPERATION_RUNNING, "the machine continues on '%s'", to);
     if (migration_is_under_way(owner) && strcmp(migration->target, to) == 0)
-        return operations_say(OPERATION_RUNNING, "the migration is %s%s%.150s",
-                              migration_stage_name(migration->stage),
+        return operations_say(OPERATION_RUNNING, "%s%s%.150s",
+                              migration_stage_describe(migration->stage),
                               entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
         return operations_say(OPERATION_RUNNING, "the machine waits for its migration to '%s'", to);
@@ -123,6 +124,37 @@ static struct operation_status operations_check_outbound(const struct record_vie
     return operations_check_migration(view, entry, operation);
 }
 
+// Whether the machine has left the drained host without its memory.
+static bool operations_drain_has_rebooted(const struct machine_entry *entry,
+                                          const struct operation_record *drain)
+{
+    const struct owner_record *owner = &entry->owner;
+    bool was_there = strcmp(owner->home, drain->name) == 0;
+    for (unsigned i = 0; i < owner->pending_cleanup.count; i++)
+        was_there |= strcmp(owner->pending_cleanup.hosts[i].host, drain->name) == 0;
+    if (!was_there || owner->mod < drain->mod || owner->offline || entry->tombstone.mod ||
+        entry->machine.desired != DESIRED_RUNNING)
+        return false;
+    return owner->stage != OWNER_STARTED ||
+           (owner->kept_epoch == owner->epoch && owner->usage.since_ms >= drain->begun_ms);
+}
+
+// The host is empty, which is what a drain is for. But not each machine may have migrated.
+static struct operation_status operations_end_drain(const struct record_view *view,
+                                                    const struct operation_record *drain)
+{
+    struct operation_status status = done();
+    char names[RECORD_TEXT_SIZE / 2] = "";
+    for (size_t i = 0; i < view->machine_count; i++)
+        if (operations_drain_has_rebooted(&view->machines[i], drain))
+            text_list_add(names, sizeof(names), ", ", "%s", view->machines[i].machine.name);
+    if (names[0])
+        snprintf(status.text, sizeof(status.text),
+                 "the host is empty, but these machines have lost their memory, and boot again: %s",
+                 names);
+    return status;
+}
+
 static struct operation_status check_drain(const struct record_view *view,
                                            const struct operation_record *operation)
 {
@@ -131,7 +163,7 @@ static struct operation_status check_drain(const struct record_view *view,
     for (size_t i = 0; i < view->machine_count; i++)
         left += machine_occupies_host(view, &view->machines[i], operation->name);
     if (!left)
-        return done();
+        return operations_end_drain(view, operation);
     if (!host || !host->host.draining)
         return operations_say(OPERATION_CANCELLED, "the host isn't drained any more");
     struct operation_status status = operations_say(OPERATION_RUNNING, "%u of %u machines are left",

@@ -27,6 +27,19 @@ const char *migration_stage_name(enum migration_stage stage)
     return migration_stages[stage];
 }
 
+const char *migration_stage_describe(enum migration_stage stage)
+{
+    static const char *const texts[] = {
+        [MIGRATION_NONE] = "",
+        [MIGRATION_RESERVED] = "the target gets ready",
+        [MIGRATION_INCOMING] = "the target waits for the machine",
+        [MIGRATION_SWITCHING] = "the machine is being copied",
+        [MIGRATION_DONE] = "the target takes over",
+        [MIGRATION_ABORTED] = "the machine stays on its host",
+    };
+    return texts[stage];
+}
+
 void migration_abort(struct migration_record *migration, const char *reason)
 {
     migration->stage = MIGRATION_ABORTED;

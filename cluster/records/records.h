@@ -736,6 +736,8 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
 
 const char *owner_stage_name(enum owner_stage stage);
 const char *migration_stage_name(enum migration_stage stage);
+// Says what happens in the stage. Its stored name would mislead: "switching" includes the copy.
+const char *migration_stage_describe(enum migration_stage stage);
 const char *desired_state_name(enum desired_state state);
 const char *cluster_restart_name(enum cluster_restart policy);
 const char *operation_state_name(enum operation_state state);

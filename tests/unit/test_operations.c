@@ -33,6 +33,7 @@ static void make_view(struct record_view *view, const struct situation *s)
                   .incarnation = 1,
                   .epoch = 2,
                   .kept_epoch = s->kept_epoch,
+                  .pending_cleanup = {.count = 1, .hosts = {{.host = "a"}}},
                   .migration = {.stage = s->migration, .reason = "refused"}}};
     union record_value state = {.state = {.reason = "why"}};
     snprintf(machine.machine.migrate_to, NAME_LIMIT, "%s", s->migrate_to ? s->migrate_to : "");
@@ -72,7 +73,11 @@ static const struct {
      "is now running"},
     {"vm.delete", {RUNS, ON_A}, OPERATION_RUNNING, "deleting"},
     {"vm.migrate", {RUNS, ON_A, .migrate_to = "b"}, OPERATION_RUNNING, "waits"},
-    {"vm.migrate", {RUNS, ON_A, .migration = MIGRATION_INCOMING}, OPERATION_RUNNING, "incoming"},
+    {"vm.migrate",
+     {RUNS, ON_A, .migration = MIGRATION_INCOMING},
+     OPERATION_RUNNING,
+     "target waits"},
+    {"vm.migrate", {RUNS, ON_A, .migration = MIGRATION_SWITCHING}, OPERATION_RUNNING, "copied"},
     {"vm.migrate", {RUNS, ON_B, .migration = MIGRATION_DONE}, OPERATION_DONE, NULL},
     {"vm.migrate", {RUNS, ON_B, .kept_epoch = 1}, OPERATION_DONE, NULL},
     {"vm.migrate", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_FAILED, "boots again"},
@@ -87,6 +92,9 @@ static const struct {
      "withdrawn"},
     {"cluster.drain", {RUNS, ON_A}, OPERATION_RUNNING, "1 of 4 machines"},
     {"cluster.drain", {RUNS, ON_B}, OPERATION_DONE, NULL},
+    {"cluster.drain", {RUNS, ON_B, .kept_epoch = 1}, OPERATION_DONE, NULL},
+    {"cluster.drain", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_DONE, "boot again: web"},
+    {"cluster.drain", {RUNS, .host = "", .state = "pending"}, OPERATION_DONE, "boot again: web"},
     {"vm.set", {RUNS, ON_A}, OPERATION_DONE, NULL},
 };
 
