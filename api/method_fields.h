@@ -56,7 +56,7 @@ enum { OPTIONAL = true };
 #define USE_ROOM                                                                                   \
     {                                                                                              \
         "use_room", API_BOOLEAN,                                                                   \
-            "start even if that uses up the room for a failure; not for tenants", OPTIONAL         \
+            "go on even if that uses up the room for a failure; not for tenants", OPTIONAL         \
     }
 #define REFILL                                                                                     \
     {                                                                                              \
@@ -136,7 +136,9 @@ enum { OPTIONAL = true };
 static const struct api_field machine_fields[] = {MACHINE_BASICS, MACHINE_DETAILS, {0}};
 
 static const struct api_field migration_fields[] = {
-    {"stage", API_STRING, "", .values = "reserved|incoming|switching|done|aborted"},
+    {"message", API_STRING, "what happens now, in words", OPTIONAL},
+    {"stage", API_STRING, "the whole copy is part of `switching`",
+     .values = "reserved|incoming|switching|done|aborted"},
     {"id", API_STRING, ""},
     {"target", API_STRING, "the host"},
     {0},
@@ -204,6 +206,8 @@ static const struct api_field room_fields[] = {
     {"machines", API_INTEGER, "that would have to start again"},
     {"unplaced", API_INTEGER, "how many of them would find no place"},
     {"bound", API_INTEGER, "how many others can't leave the host by themselves"},
+    {"is_needed", API_BOOLEAN, "the store needs its vote, so no machine would start anywhere",
+     OPTIONAL},
     {"stranded", API_OBJECTS, "up to 20 of each kind", .fields = stranded_fields},
     {0},
 };
@@ -471,7 +475,7 @@ static const struct api_field event_fields[] = {
         {"state", API_STRING,                                                                      \
          "`cancelled` includes operations that a later change has superseded",                     \
          .values = OPERATION_STATES},                                                              \
-        {"message", API_STRING, "what the operation is doing, or why it failed or was cancelled"}, \
+        {"message", API_STRING, "what the operation is doing, or what has gone wrong"},            \
         {"percent", API_INTEGER, "progress, if known", OPTIONAL},                                  \
         {"begun_ms", API_INTEGER, "since 1970"}, {"ended_ms", API_INTEGER, "since 1970, or 0"},    \
     {                                                                                              \

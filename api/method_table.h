@@ -319,7 +319,7 @@ const struct api_method_entry api_methods[] = {
           "fields of the description that change in a running machine: `cpu_time`, the `limits` of "
           "devices, and devices that an earlier `next` has added or removed; null removes a field",
           OPTIONAL},
-         {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL}),
+         {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL}, USE_ROOM),
      RESULT({"running", API_BOOLEAN, "the machine has a host"})},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .verb = "PATCH",
      .path = "/v1/machines/{name}/rules",

@@ -7,8 +7,10 @@
 #include "api/balance/survey.h"
 #include "api/methods.h"
 #include "base/json_fields.h"
+#include "cluster/records/constraints.h"
 #include "cluster/records/tombstones.h"
 #include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_slots.h"
 
 static bool record_rules_same_text(const char *a, const char *b)
 {
@@ -56,6 +58,9 @@ static int record_rules_check_difference(struct api_call *call, struct cluster_d
     char keys[80];
     record_rules_drop_ports(&before->config);
     record_rules_drop_ports(&after->config);
+    // ferryd stores the slots of all devices when a tenant adds a balloon, for example.
+    machine_slots_forget(&before->config);
+    machine_slots_forget(&after->config);
     const config_members refused =
         machine_config_differences(&before->config, &after->config) & ~CONFIG_TENANT_SETTINGS;
     if (refused)
@@ -133,7 +138,51 @@ static int record_rules_check_bases(struct api_call *call, const char *known,
     return 0;
 }
 
+// ---- hosts of older versions ----
+
+static bool record_rules_has_builtin_slots(const char *text)
+{
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, text, NULL);
+    return description.given & CONFIG_SLOTS;
+}
+
+// Returns what the change begins to use, and ferry 0.2.0 would ignore or refuse; or NULL.
+static const char *record_rules_find_new_feature(const struct machine_record *before,
+                                                 const struct machine_record *after)
+{
+    const int32_t priority = constraints_priority(after->placement);
+    if (priority && priority != constraints_priority(before->placement))
+        return "priorities";
+    if (before->mod && record_rules_has_builtin_slots(record_rules_next(after)) &&
+        !record_rules_has_builtin_slots(record_rules_next(before)))
+        return "way to keep the other devices in their PCI slots after this change";
+    return NULL;
+}
+
+static int record_rules_check_versions(struct api_call *call, const struct machine_record *before,
+                                       const struct machine_record *after)
+{
+    const char *feature = record_rules_find_new_feature(before, after);
+    struct record_view own;
+    if (!feature)
+        return 0;
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = api_check_format(call, FORMAT_BACKUPS, feature);
+    api_all_end(call, &own);
+    return r;
+}
+
 // ---- one record ----
+
+// Whether the machine's next start needs more CPUs or memory than before.
+static bool record_rules_enlarges(struct machine_record before, struct machine_record after)
+{
+    machine_record_advance(&before);
+    machine_record_advance(&after);
+    return after.cpus > before.cpus || after.memory > before.memory;
+}
 
 // `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
 // description itself.
@@ -188,11 +237,14 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
+    if (!r && is_edited)
+        r = record_rules_check_versions(call, before, after);
     if (!r && (is_edited || starts))
         r = record_rules_check_bases(call, starts ? NULL : record_rules_next(before), after);
     if (!r && is_edited)
         r = addressing_follow(call, before, put, change);
-    if (!r && starts && call->view.settings.keep_room)
+    const bool grows = after->desired == DESIRED_RUNNING && record_rules_enlarges(*before, *after);
+    if (!r && (starts || grows) && call->view.settings.keep_room)
         r = survey_admit(call, entry, put->key.name, change);
     if (r || !after->tenant[0] || (!is_edited && !starts))
         return r;

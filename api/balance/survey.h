@@ -27,7 +27,8 @@ json_t *survey_cluster(struct api_call *call);
 // Adds the warning of a cluster that should keep room for a failure, but has none.
 void survey_add_warning(const json_t *survey, json_t *warnings);
 
-// For record_rules_check() in a cluster that keeps room: refuses the change if it starts the
-// machine `uuid`, and that would use up the room. `before` has the machine's present records.
+// For record_rules_check() in a cluster that keeps room: refuses the change if it starts or
+// enlarges the machine `uuid`, and that would use up the room. `before` has the machine's present
+// records.
 int survey_admit(struct api_call *call, const struct machine_entry *before, const char *uuid,
                  struct change *change);

@@ -12,6 +12,7 @@
 #include "cluster/placement/placement.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/networks.h"
+#include "vmm/config/machine_slots.h"
 
 // Whether a description has the device with this index of `from`, in which the cards follow the
 // disks. Limits don't count, because they can change at run time.
@@ -77,7 +78,11 @@ static int check_now(struct api_call *call, const struct machine_entry *entry,
     if (api_set_read(machine, &before, &next, &call->err))
         return -call->err.code;
     const bool has_same_image = before.image == now->image || json_equal(before.image, now->image);
-    if (!may_become(&before.config, &now->config, &next.config, &devices) || !has_same_image)
+    struct machine_config wanted = now->config; // shares its strings
+    machine_slots_assign(&before.config);
+    machine_slots_assign(&wanted);
+    machine_slots_assign(&next.config);
+    if (!may_become(&before.config, &wanted, &next.config, &devices) || !has_same_image)
         return error_set(
             &call->err, EINVAL,
             "\"now\" can change only CPU time, the limits of devices, and devices that "
@@ -229,6 +234,48 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     return 0;
 }
 
+// A device that is plugged into the running machine has the slot that it got for the next start.
+static void api_set_take_slots(struct machine_config *now, const struct machine_config *before,
+                               const struct machine_config *next)
+{
+    for (unsigned i = 0; i < now->disk_count; i++) {
+        struct disk_config *disk = &now->disks[i];
+        const struct disk_config *planned = machine_config_find_disk(next, disk->number);
+        if (planned && !machine_config_find_disk(before, disk->number))
+            disk->slot = planned->slot;
+    }
+    for (unsigned i = 0; i < now->net_count; i++) {
+        struct net_config *net = &now->nets[i];
+        const struct net_config *planned = machine_config_find_net(next, net->number);
+        const struct net_config *old = machine_config_find_net(before, net->number);
+        if (planned && (!old || old->kind == NET_NONE))
+            net->slot = planned->slot;
+    }
+}
+
+// Keeps all devices of the changed descriptions `now` and `next` in their PCI slots.
+static int api_set_keep_slots(struct api_call *call, const struct machine_entry *entry,
+                              struct cluster_description *now, struct cluster_description *next)
+{
+    auto_description struct cluster_description old_now = {0}, old_next = {0};
+    if (api_set_read(&entry->machine, &old_now, &old_next, &call->err))
+        return -call->err.code;
+    machine_slots_assign(&old_now.config);
+    machine_slots_assign(&old_next.config);
+    api_set_take_slots(&now->config, &old_now.config, &old_next.config);
+    cluster_description_keep_slots(now, &old_now.config, 0);
+    // A new device may be plugged into the running machine next.
+    const uint32_t reserved =
+        entry->owner.stage == OWNER_NONE ? 0 : machine_slots_used(&old_now.config);
+    cluster_description_keep_slots(next, &old_next.config, reserved);
+    if (!(config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS))
+        return 0;
+    // A disk that replaces another one also takes its place in the boot order.
+    machine_slots_sort_disks(&next->config);
+    cluster_description_keep_slots(next, &old_next.config, reserved);
+    return 0;
+}
+
 static int api_set_fill_set(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);
@@ -245,7 +292,8 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
         cluster_description_change(&now, json_object_get(call->params, "now"), origin,
                                    &call->err) ||
         cluster_description_change(&next, later, origin, &call->err) ||
-        (config_members_in(later) & CONFIG_CPU_MODEL && api_cpu_model_resolve(call, &next)))
+        (config_members_in(later) & CONFIG_CPU_MODEL && api_cpu_model_resolve(call, &next)) ||
+        api_set_keep_slots(call, entry, &now, &next))
         return -call->err.code;
     int r = change_record(call, entry, &now, &next, change);
     json_decref(call->result);

@@ -17,6 +17,7 @@
 #include "host/networks/network_cluster.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
+#include "vmm/config/machine_slots.h"
 #include "vmm/machine.h"
 
 const json_t *record_next_description(const json_t *machine)
@@ -107,6 +108,7 @@ static int record_device_pick(const json_t *machine, const char *id,
     if (cluster_description_read(&next, record_next_description(machine), err) ||
         cluster_description_read(device, NULL, err))
         return -err->code;
+    machine_slots_assign(&next.config);
     cluster_description_identify(device, json_field_text(machine, "uuid"));
     snprintf(config->network_name, sizeof(config->network_name), "%s",
              json_field_text(machine, "name"));

@@ -43,8 +43,21 @@ static void balance_print_stranded(const json_t *host, bool bound)
         printf(named ? " and %" PRIu64 " more" : "%" PRIu64 " of its machines", all - named);
 }
 
+static bool balance_is_needed(const json_t *host)
+{
+    return json_is_true(json_object_get(host, "is_needed"));
+}
+
 static void balance_print_loss(const json_t *host)
 {
+    if (balance_is_needed(host)) {
+        printf("if %s fails, the store has no majority: no machine starts elsewhere, and those "
+               "with a deadline are paused\n",
+               output_text_of(host, "host"));
+        if (!output_number_of(host, "unplaced"))
+            return;
+        printf("%-10s", "");
+    }
     const bool lacks_room = output_number_of(host, "unplaced");
     const enum style style = lacks_room ? STYLE_BAD : STYLE_PLAIN;
     printf("%sif %s fails, these stay down: ", style_begin(style, stdout),
@@ -67,7 +80,7 @@ void cluster_print_room(const json_t *status)
         json_array_foreach (hosts, i, host) {
             if ((output_number_of(host, "unplaced") > 0) != lacks_room)
                 continue;
-            if (!lacks_room && !output_number_of(host, "bound")) {
+            if (!lacks_room && !output_number_of(host, "bound") && !balance_is_needed(host)) {
                 if (fine++ < HOSTS_SHOWN)
                     text_list_add(names, sizeof(names), ", ", "%s", output_text_of(host, "host"));
             } else if (shown++ < HOSTS_SHOWN) {

@@ -31,7 +31,7 @@ struct vm_options {
     FLAG_OPTION("wait", struct vm_options, wait, until, .letter = 'w'), VM_OPTION_TIMEOUT
 #define OPTION_USE_ROOM(type, member)                                                              \
     FLAG_OPTION("use-room", type, member,                                                          \
-                "start even if that uses up the room that the cluster keeps for a failure",        \
+                "go on even if that uses up the room that the cluster keeps for a failure",        \
                 .scope = OPTION_IN_CLUSTER)
 #define VM_OPTION_TIMEOUT                                                                          \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",        \

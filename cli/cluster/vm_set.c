@@ -46,8 +46,9 @@ static int change_once(const struct set_options *o, const char *name, json_t **r
     json_t *changes = make_changes(o, output_text_of(machine, "name"), next ? next : present, err);
     if (changes)
         r = daemon_call(&o->common, "vm.set",
-                        json_pack("{s:s, s:O, s:o}", "name", name, "revision",
-                                  json_object_get(machine, "revision"), "next", changes),
+                        json_pack("{s:s, s:O, s:o, s:o*}", "name", name, "revision",
+                                  json_object_get(machine, "revision"), "next", changes, "use_room",
+                                  o->use_room ? json_true() : NULL),
                         result, err);
     else
         r = error_prefix(err, "'%s'", name);

@@ -5,7 +5,8 @@
 . tests/lib/hosts.sh
 lease_times="--lease 6s --deadline 5s --stop 500ms --renew 500ms"
 
-mkdir "$work/all" "$work/unmounted"
+mkdir "$work/all" "$work/unmounted" "$work/data3"
+mount -t tmpfs -o size=64m,mode=700 small "$work/data3" || skip_all "the whole script" "no right to mount"
 facts 1 --host-pool "all=$work/all" --metrics 127.0.0.1:7002
 facts 2 --host-pool "all=$work/all"
 facts 3 --host-pool "all=$work/unmounted"
@@ -16,6 +17,16 @@ host_field() { on 1 cluster hosts --format json | jq -r ".[] | select(.name == \
 health_is() { [ "$(host_field "$1" health)" = "$2" ]; }
 metric_is() { ip netns exec "$net-1" curl -s --noproxy '*' http://127.0.0.1:7002/metrics | grep -qxF "$1"; }
 h1_leads() { "$ferry" store move-leader h1 --store "unix:$work/run1/.store.sock" >/dev/null 2>&1; [ "$(leading_host 1)" = 1 ]; }
+
+# ---- a full disk, on which the store's log still has its reserved space ----
+
+dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
+truncate --size=-256K "$work/data3/filler"
+quiet on 1 cluster drain h3 # which wakes its agent
+quiet on 1 cluster undrain h3
+check "a full data directory degrades its host" await status_warns "h3.*degraded.*data directory is full"
+rm "$work/data3/filler"
+check "until there is space again" await health_is 3 healthy
 
 # ---- a missing mount ----
 

@@ -18,6 +18,7 @@ quiet on 1 vm set web --any-host
 
 # ---- the voter reboots ----
 
+says "the status knows that room doesn't help without the voter" 0 "*if h1 fails, the store has no majority*" on 1 cluster status
 says "a drain of the only voter needs no warning" 0 "" on 1 cluster drain h1 --wait
 check "because the other host has the vote" has_the_vote 2
 await machine_runs_with web '.deadline and .host == "h2"' 2

@@ -43,6 +43,9 @@ wait $racers
 check "of simultaneous starts, only one gets the last room" test "$(cat "$work"/racer? | wc -l)" = 1
 quiet on 1 vm delete "$(cat "$work"/racer?)" --wait
 check "a start that leaves room is accepted" create_on h3 db 256M --priority 10
+check "more memory for a running machine is refused" refuses "room that the cluster keeps.*--use-room" on 1 set a --memory 400M
+check "unless the operator insists" quiet on 1 set a --memory 400M --use-room
+check "less memory is no problem" quiet on 1 set a --memory 192M
 check "the option overrides the check" create_on h3 batch 224M --use-room
 check "the status names the machine that wouldn't fit" status_has "if h3 fails, these stay down: batch (no host fits: 2 lack memory)"
 check "and warns" status_warns "should keep room for a failure"

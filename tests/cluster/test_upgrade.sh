@@ -48,6 +48,16 @@ says "and so are backups" 1 "*older version*upgrade all hosts*" \
 says "and schedules" 1 "*older version*upgrade all hosts*" \
     "$new_ferry" backup schedule --all --to "$work/nas" --runtime-dir "$work/run4"
 check "before a repository is made" test ! -e "$work/nas"
+with_new() { "$new_ferry" "$@" --runtime-dir "$work/run4"; }
+check "and priorities, which an old manager would ignore" refuses "no priorities" with_new vm set still1 --priority 5
+check "and a change that would move built-in devices" refuses "PCI slots.*upgrade" with_new vm set still1 --balloon
+check "a machine with two disks starts on an old host" create slots --host h1 --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M"
+slot_of_disk() { with_new vm device list slots --format json | jq -e '.[] | select(.id == "disk1").slot'; }
+slot=$(slot_of_disk)
+check "the new version removes the first one" quiet with_new vm set slots --remove disk0
+check "the old host starts the machine again" quiet with_new restart slots
+check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
+quiet with_new vm delete slots --wait
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
 }

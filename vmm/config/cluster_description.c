@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "vmm/config/machine_config_internal.h"
+#include "vmm/config/machine_slots.h"
 
 void cluster_description_free(struct cluster_description *description)
 {
@@ -137,6 +138,24 @@ int cluster_description_omit(struct cluster_description *description, config_mem
     description->given &= ~members;
     return omitted ? machine_config_reset(&description->config, members, err)
                    : error_set(err, ENOMEM, "out of memory");
+}
+
+void cluster_description_keep_slots(struct cluster_description *description,
+                                    const struct machine_config *before, uint32_t reserved)
+{
+    struct machine_config *config = &description->config;
+    // Writing the devices again would drop the members that this version doesn't know.
+    if (description->faulty & (CONFIG_DEVICES | CONFIG_SLOTS))
+        return;
+    for (unsigned i = 0; i < BUILTIN_DEVICES; i++)
+        if (!config->builtin_slots[i])
+            config->builtin_slots[i] = before->builtin_slots[i];
+    machine_slots_update(config, before, reserved & ~machine_slots_used(before));
+    struct machine_config usual = *config; // shares its strings
+    machine_slots_forget(&usual);
+    machine_slots_assign(&usual);
+    if (!machine_config_differences(&usual, config))
+        machine_slots_forget(config);
 }
 
 json_t *cluster_description_changes(const struct machine_config *config, config_members members)

@@ -40,6 +40,13 @@ int cluster_description_change(struct cluster_description *description, const js
 // Removes these members, which then have their defaults.
 int cluster_description_omit(struct cluster_description *description, config_members members,
                              struct error *err);
+// Keeps the PCI slots after a change of `before`, in which all devices have theirs. New devices
+// avoid those slots of `reserved` that `before` doesn't use.
+//
+// The description then has the slots of all devices, or none if a start would choose the same ones:
+// ferry 0.2.0 can't place a device without a slot around the others.
+void cluster_description_keep_slots(struct cluster_description *description,
+                                    const struct machine_config *before, uint32_t reserved);
 // Returns the `changes` for these members of `config`: a new object, or NULL.
 json_t *cluster_description_changes(const struct machine_config *config, config_members members);
 // Returns these members as a new object or NULL, also flags that are false.

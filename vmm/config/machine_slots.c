@@ -152,6 +152,17 @@ void machine_slots_update(struct machine_config *config, const struct machine_co
     slots_assign_all(config, reserved);
 }
 
+void machine_slots_forget(struct machine_config *config)
+{
+    memset(config->builtin_slots, 0, sizeof(config->builtin_slots));
+    for (unsigned i = 0; i < config->disk_count; i++)
+        config->disks[i].slot = 0;
+    for (unsigned i = 0; i < config->net_count; i++)
+        config->nets[i].slot = 0;
+    for (unsigned i = 0; i < config->share_count; i++)
+        config->shares[i].slot = 0;
+}
+
 void machine_slots_sort_disks(struct machine_config *config)
 {
     for (unsigned i = 1; i < config->disk_count; i++) {

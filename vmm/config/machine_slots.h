@@ -21,6 +21,8 @@ void machine_slots_sort_disks(struct machine_config *config);
 // The opposite, for a user who has put the disks in another order: the first `count` disks
 // exchange their slots.
 void machine_slots_follow_order(struct machine_config *config, unsigned count);
+// Takes the slots away from all devices.
+void machine_slots_forget(struct machine_config *config);
 // Returns the set of slots that the description uses.
 uint32_t machine_slots_used(const struct machine_config *config);
 

@@ -12,12 +12,13 @@ import { useRepeated } from './use.js';
 const SHOWN = 20; // hosts
 const PLAN_MS = 15_000; // the load changes without events
 
-function Loss({ loss: { host, unplaced, bound, stranded } }) {
+function Loss({ loss: { host, unplaced, bound, stranded, is_needed: isNeeded } }) {
     const more = unplaced + bound - stranded.length;
+    const outcome = isNeeded ? 'the store has no majority, and no machine starts elsewhere' : `${many(unplaced + bound, 'machine stays', 'machines stay')} down`;
     return html`<li>
         <${Icon} name=${unplaced ? 'alert' : 'wait'} />
         <div>
-            If <a href=${to('hosts', host)}>${host}</a> fails, ${many(unplaced + bound, 'machine stays', 'machines stay')} down.
+            If <a href=${to('hosts', host)}>${host}</a> fails, ${outcome}.
             ${stranded.map(({ name, reason }) => html`<p key=${name} class="muted">${name}: ${reason}</p>`)}
             ${more > 0 && html`<p class="muted">and ${more} more</p>`}
         </div>
@@ -25,7 +26,7 @@ function Loss({ loss: { host, unplaced, bound, stranded } }) {
 }
 
 export function Room({ state: { room = [], settings } }) {
-    const losses = room.filter(({ unplaced, bound }) => unplaced || bound).sort((a, b) => b.unplaced - a.unplaced);
+    const losses = room.filter((loss) => loss.unplaced || loss.bound || loss.is_needed).sort((a, b) => b.unplaced - a.unplaced);
     return html`<${Card} title="Room for a failure">
         ${losses.length > 0 && html`<ul class="reasons">${losses.slice(0, SHOWN).map((loss) => html`<${Loss} key=${loss.host} loss=${loss} />`)}</ul>`}
         ${losses.length > SHOWN && html`<p class="muted">The same holds for ${many(losses.length - SHOWN, 'more host')}.</p>`}

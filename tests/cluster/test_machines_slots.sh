@@ -1,0 +1,34 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# The devices of a cluster's machine keep their PCI slots when others come and go, so the guest's disks and cards keep their names.
+. tests/lib/hosts.sh
+
+require "a cluster starts" hosts_start 1
+require "with a machine" quiet on 1 vm create web --kernel "$guest" --append test=power --memory 32M --wait \
+    --disk "$work/a.img,size=1M" --disk "$work/b.img,size=1M" --net user
+uuid=$(machine_field web uuid)
+slots() { on 1 vm device list web --format json | jq -r 'map(select(.id | test("^(disk|net)")) | "\(.id)=\(.slot)") | sort | join(" ")'; }
+slots_are() { [ "$(slots)" = "$1" ] || { slots; false; }; }
+restarts_with() {
+    await grep -qs "power ready" "$work/run1/$uuid/console.log" && quiet on 1 restart web && slots_are "$1"
+}
+record_is() { on 1 vm show web --format json | jq -e "$1" >/dev/null; }
+require "its card comes after its disks" slots_are "disk0=3 disk1=4 net0=5"
+quiet on 1 set web --memory 48M
+check "the usual slots aren't stored" record_is '[.description, .next | .. | .slot? // empty] == []'
+check "and outlast a restart" restarts_with "disk0=3 disk1=4 net0=5"
+
+check "a disk is plugged in" quiet on 1 vm device add web --disk "$work/c.img,size=1M"
+check "after the card" slots_are "disk0=3 disk1=4 disk2=6 net0=5"
+check "and no change waits for the next start" record_is '.next == null'
+check "which moves nothing" restarts_with "disk0=3 disk1=4 disk2=6 net0=5"
+
+check "a disk is unplugged" quiet on 1 vm device remove web disk1 --force
+quiet on 1 set web --balloon
+check "a balloon gets a slot that is free" restarts_with "disk0=3 disk2=6 net0=5"
+quiet on 1 set web --remove disk0 --disk "$work/d.img,size=1M"
+check "a disk that replaces another gets its slot" restarts_with "disk0=3 disk2=6 net0=5"
+check "and its place in the list" record_is '.description.disks[0].path | endswith("/d.img")'
+quiet on 1 set web --remove disk0 --remove disk2
+check "the card stays even without any disk" restarts_with "net0=5"
+finish
