@@ -87,8 +87,9 @@ class Machine:
         """A disk that drops out of the machine meanwhile is detached, and has to stay."""
         before = self.attached() | set(self.detached)
         yield
-        # An imported read-only disk is a file of the image store, which decides about it.
-        self.detached = [disk for disk in before - self.attached() if not isinstance(disk, UserFile) and "/images/" not in (disk.path or "")]
+        # An imported read-only disk is a file of the image store, and a clone's is one of its template. These decide about it.
+        self.detached = [disk for disk in before - self.attached()
+                         if not isinstance(disk, UserFile) and not re.search(r"/images/|/\.templates/", disk.path or "")]
 
     def end(self):
         with self.changing_disks():
