@@ -38,6 +38,7 @@ class UserFile(Disk):
         super().__init__(data)
         self.path, self.links, self.owner = path, [], None
         self.away = None  # the machine that has taken the disk to another host
+        self.takers = set()  # all machines that have done so, and haven't brought the disk back
         self.diverged = False  # or it was renamed, which looks the same
 
 
@@ -210,6 +211,8 @@ class Hosts:
             if getattr(disk, "away", None):
                 may = "the disk has migrated to another host"
                 must = must if read_only or disk.away is machine or not disk.away.has_left else may
+            if any(other is not machine and other.has_left and other in self.machines for other in getattr(disk, "takers", ())):
+                may = "another machine has taken the disk to another host, too"
             if any(held is disk and not (read_only and shared) for other in self.machines
                    if other is not machine and other.runs for held, shared in other.live.values()):
                 must = may = "another machine has the disk open"

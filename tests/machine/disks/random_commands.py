@@ -494,10 +494,12 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             copy = files.get(disk_id) or same or Disk(disk.data, disk.image, disk.lineage)
             if disk_id in files:
                 copy.data[:], copy.away = disk.data, None
+                copy.takers.discard(arrived)
             compare(f"the file {copy.path} that {arrived} uses", copy.data, disk.data)
             copy.former_files = dict(disk.former_files)
             if isinstance(disk, UserFile) and not read_only:
                 disk.away, disk.diverged, copy.former_files[machine.host] = machine, False, disk
+                disk.takers.add(machine)
             disks[disk_id] = Attachment(copy, read_only)
         arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
         arrived.snapshots = dict(machine.snapshots)
