@@ -64,7 +64,7 @@ pid_t process_fork(const struct process_spawn *spawn)
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before); // the caller's handlers must not run in the child
     // After fork(), libuv's handler would make new pipes in the child.
-    const pid_t parent = getpid(), child = _Fork();
+    const pid_t parent = getpid(), child = spawn->allocates ? fork() : _Fork();
     const int code = errno;
     if (child == 0) {
         process_prepare_child(spawn, parent);

@@ -1,6 +1,7 @@
 // Starts a program that inherits only what the caller lists.
 #pragma once
 
+#include <stdbool.h>
 #include <sys/types.h>
 
 enum { PROCESS_SPAWN_FDS_LIMIT = 16 };
@@ -13,6 +14,8 @@ struct process_spawn {
     unsigned fd_count;                // at least 3
     // The signal that it gets when the calling thread ends. 0: it isn't the caller's child.
     int death_signal;
+    // For process_fork(): the new process may call malloc(), although the caller has threads.
+    bool allocates;
 };
 
 // The program has a session of its own, and the default action for all signals. If it can't be

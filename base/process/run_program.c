@@ -23,17 +23,23 @@ static int refuse_missing(const char *name, const char *package, struct error *e
     return error_set(err, ENOENT, "%s isn't installed (Debian: apt-get install %s)", name, package);
 }
 
+bool program_find(const char *name, char file[PATH_MAX])
+{
+    const char *search = getenv("PATH");
+    for (const char *folder = search ? search : "/usr/bin:/bin"; folder;) {
+        const char *end = strchrnul(folder, ':');
+        if (snprintf(file, PATH_MAX, "%.*s/%s", (int)(end - folder), folder, name) < PATH_MAX &&
+            access(file, X_OK) == 0)
+            return true;
+        folder = *end ? end + 1 : NULL;
+    }
+    return false;
+}
+
 int program_check_installed(const char *name, const char *package, struct error *err)
 {
-    char path[4096], *rest = path, *folder, file[4200];
-    const char *search = getenv("PATH");
-    snprintf(path, sizeof(path), "%s", search ? search : "/usr/bin:/bin");
-    while ((folder = strsep(&rest, ":"))) {
-        snprintf(file, sizeof(file), "%s/%s", folder, name);
-        if (access(file, X_OK) == 0)
-            return 0;
-    }
-    return refuse_missing(name, package, err);
+    char file[PATH_MAX];
+    return program_find(name, file) ? 0 : refuse_missing(name, package, err);
 }
 
 int program_start(const char *const *arguments, int input, int output, int errors, pid_t *child)

@@ -2,6 +2,8 @@
 // hostile, see base/sandbox/.
 #pragma once
 
+#include <limits.h>
+#include <stdbool.h>
 #include <sys/types.h>
 
 #include "base/error.h"
@@ -9,6 +11,8 @@
 // This program itself, also if an update has replaced its file.
 #define PROGRAM_SELF "/proc/self/exe"
 
+// Finds a program in PATH. Returns false if there is none.
+bool program_find(const char *name, char file[PATH_MAX]);
 // Whether PATH has the program. Returns 0, or -ENOENT with a message that names `package`, the
 // Debian package that has it.
 int program_check_installed(const char *name, const char *package, struct error *err);

@@ -97,17 +97,20 @@ static const unsigned short exec_calls[] = {SYS_execve, SYS_execveat, 0};
 static const unsigned short socket_calls[] = {SYS_socket, SYS_connect, SYS_bind, SYS_listen, 0};
 static const unsigned short open_calls[] = {SYS_open, SYS_openat, 0};
 static const unsigned short write_calls[] = {
-    SYS_truncate, SYS_unlink, SYS_unlinkat, SYS_rename, SYS_renameat,  SYS_renameat2, SYS_mkdir,
-    SYS_mkdirat,  SYS_rmdir,  SYS_utime,    SYS_utimes, SYS_futimesat, SYS_utimensat, 0};
+    SYS_unlink, SYS_unlinkat, SYS_rename, SYS_renameat,  SYS_renameat2, SYS_mkdir, SYS_mkdirat,
+    SYS_rmdir,  SYS_utime,    SYS_utimes, SYS_futimesat, SYS_utimensat, 0};
 static const unsigned short mode_calls[] = {SYS_chmod, SYS_fchmod, SYS_fchmodat, CALL_FCHMODAT2, 0};
-static const unsigned short change_calls[] = {
-    SYS_creat,          SYS_link,          SYS_linkat,
-    SYS_symlink,        SYS_symlinkat,     SYS_mknod,
-    SYS_mknodat,        SYS_chown,         SYS_fchown,
-    SYS_lchown,         SYS_fchownat,      SYS_setxattr,
-    SYS_lsetxattr,      SYS_fsetxattr,     CALL_SETXATTRAT,
-    SYS_removexattr,    SYS_lremovexattr,  SYS_fremovexattr,
-    CALL_REMOVEXATTRAT, CALL_FILE_SETATTR, 0};
+static const unsigned short change_calls[] = {SYS_creat,         SYS_truncate,
+                                              SYS_link,          SYS_linkat,
+                                              SYS_symlink,       SYS_symlinkat,
+                                              SYS_mknod,         SYS_mknodat,
+                                              SYS_chown,         SYS_fchown,
+                                              SYS_lchown,        SYS_fchownat,
+                                              SYS_setxattr,      SYS_lsetxattr,
+                                              SYS_fsetxattr,     CALL_SETXATTRAT,
+                                              SYS_removexattr,   SYS_lremovexattr,
+                                              SYS_fremovexattr,  CALL_REMOVEXATTRAT,
+                                              CALL_FILE_SETATTR, 0};
 
 static const struct refused_group {
     unsigned unless; // enum allowed_calls
@@ -130,7 +133,7 @@ static const struct refused_group {
 // The call is refused if the lower 32 bits of the argument pass the test.
 struct refused_argument {
     unsigned unless, call, argument;
-    enum { IS, IS_NOT, HAS_ANY, HAS_NONE } test;
+    enum { IS, IS_NOT, HAS_ANY, HAS_NONE, OPENS_AS } test; // OPENS_AS: the access mode and O_TRUNC
     unsigned value;
 };
 
@@ -155,11 +158,15 @@ static void refused_calls_add_argument(struct sock_fprog *filter,
                                        const struct refused_argument *rule)
 {
     const unsigned char negated = rule->test == IS_NOT || rule->test == HAS_NONE;
-    const unsigned short test = rule->test == IS || rule->test == IS_NOT ? BPF_JEQ : BPF_JSET;
+    const unsigned short test =
+        rule->test == HAS_ANY || rule->test == HAS_NONE ? BPF_JSET : BPF_JEQ;
     const unsigned code = rule->unless == CALLS_WRITE_FILES ? EACCES : EPERM;
-    refused_calls_add(filter, BPF_JMP | BPF_JEQ | BPF_K, rule->call, 0, 4);
+    refused_calls_add(filter, BPF_JMP | BPF_JEQ | BPF_K, rule->call, 0,
+                      rule->test == OPENS_AS ? 5 : 4);
     refused_calls_add(filter, BPF_LD | BPF_W | BPF_ABS,
                       offsetof(struct seccomp_data, args) + 8 * rule->argument, 0, 0);
+    if (rule->test == OPENS_AS)
+        refused_calls_add(filter, BPF_ALU | BPF_AND | BPF_K, O_ACCMODE | O_TRUNC, 0, 0);
     refused_calls_add(filter, BPF_JMP | test | BPF_K, rule->value, negated, !negated);
     refused_calls_add(filter, BPF_RET | BPF_K, SECCOMP_RET_ERRNO | code, 0, 0);
     refused_calls_add(filter, BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr), 0, 0);
@@ -185,6 +192,9 @@ static void refused_calls_add_arguments(struct sock_fprog *filter, unsigned allo
         {NEVER, SYS_ioctl, 1, IS, TIOCSTI},
         {CALLS_WRITE_FILES, SYS_open, 1, HAS_ANY, writes},
         {CALLS_WRITE_FILES, SYS_openat, 2, HAS_ANY, writes},
+        // Before Linux 6.2, landlock lets a process empty each file that it may read.
+        {CALLS_FILES, SYS_open, 1, OPENS_AS, O_RDONLY | O_TRUNC},
+        {CALLS_FILES, SYS_openat, 2, OPENS_AS, O_RDONLY | O_TRUNC},
         {CALLS_FILES, SYS_open, 2, HAS_ANY, set_id},
         {CALLS_FILES, SYS_openat, 3, HAS_ANY, set_id},
         {CALLS_FILES, SYS_chmod, 1, HAS_ANY, beyond_reading},

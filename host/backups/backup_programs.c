@@ -2,40 +2,54 @@
 
 #include <ctype.h>
 #include <fnmatch.h>
-#include <pwd.h>
 #include <signal.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/data_dir.h"
 #include "base/files/file_range.h"
+#include "base/files/temporary_directory.h"
 #include "base/ids.h"
-#include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
+#include "base/sandbox/confined_spawn.h"
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
+#include "host/backups/sftp_login.h"
+#include "host/backups/stale_locks.h"
+
+// No program can listen at this port.
+#define DEAD_PROXY "127.0.0.1:0"
+#define REDIRECTED "the server redirects to another address, which ferry doesn't follow"
 
 enum {
     VARIABLES_LIMIT = 128,
     LOG_SIZE = 8192,
     RCLONE_START_SECONDS = 90,
     RCLONE_POLL_MS = 20,
-    SSH_CONFIG_MS = 20000,
+    PORTS_LIMIT = 3,
+    DNS_PORT = 53,
     RESTIC_LIMIT_MS = 24 * 3600 * 1000,
 };
 
 // ---- environments ----
 
+// All that a program gets.
 struct program_environment {
     char *variables[VARIABLES_LIMIT + 1];
     unsigned count;
     bool has_failed;
+    int input; // its standard input, or -1
+    struct confinement confinement;
+    uint16_t ports[PORTS_LIMIT + 1];
 };
 #define auto_environment __attribute__((cleanup(environment_free)))
 
 static void environment_free(struct program_environment *environment)
 {
+    cleanup_close(&environment->input);
     while (environment->count)
         free(environment->variables[--environment->count]);
 }
@@ -61,10 +75,9 @@ environment_add(struct program_environment *environment, const char *format, ...
     environment->variables[environment->count++] = variable;
 }
 
-static void environment_inherit(struct program_environment *environment)
+// `names` is a pattern of fnmatch().
+static void environment_inherit(struct program_environment *environment, const char *names)
 {
-    static const char names[] = "@(PATH|HOME|USER|TMPDIR|TZ|XDG_CONFIG_HOME|SSH_AUTH_SOCK|SSL_CERT_"
-                                "FILE|*_proxy|*_PROXY|RCLONE_*|FERRY_RUNTIME_DIR)";
     for (char **variable = environ; *variable; variable++) {
         char name[100];
         snprintf(name, sizeof(name), "%.*s", (int)strcspn(*variable, "="), *variable);
@@ -73,24 +86,111 @@ static void environment_inherit(struct program_environment *environment)
     }
 }
 
+// Lets the program read the files that its variables name, such as keys and certificates.
+static void environment_allow_files(struct program_environment *environment)
+{
+    static const char names[] = "@(SSL_CERT_FILE|RCLONE_*_@(FILE|CERT)|RCLONE_CLIENT_KEY)=*";
+    for (unsigned i = 0, count = 0; i < environment->count; i++) {
+        const char *variable = environment->variables[i], *path = strchr(variable, '=') + 1;
+        struct stat st;
+        if (count < CONFINEMENT_FILES_LIMIT && fnmatch(names, variable, FNM_EXTMATCH) == 0 &&
+            strncmp(path, "/proc/", 6) != 0 && stat(path, &st) == 0 && S_ISREG(st.st_mode))
+            environment->confinement.files[count++] = path;
+    }
+}
+
+// ---- the addresses that a program may reach ----
+
+// `url` is [SCHEME://][LOGIN@]HOST[:PORT][/PATH]. Returns false if it has no valid host.
+static bool url_find_server(const char *url, struct host_port *server)
+{
+    const char *scheme_end = strstr(url, "://"), *begin = scheme_end ? scheme_end + 3 : url;
+    const char *end = strchrnul(begin, '/'),
+               *login_end = memrchr(begin, '@', (size_t)(end - begin));
+    if (login_end)
+        begin = login_end + 1;
+    if (!host_port_parse_part(begin, (size_t)(end - begin), true, server))
+        return false;
+    if (!*server->port)
+        snprintf(server->port, sizeof(server->port), strncmp(url, "https:", 6) == 0 ? "443" : "80");
+    return true;
+}
+
+static void environment_allow_server(struct program_environment *environment,
+                                     const struct host_port *server)
+{
+    struct confinement *confinement = &environment->confinement;
+    const bool is_first = !confinement->tcp_ports;
+    confinement->tcp_ports = environment->ports;
+    environment->ports[0] = DNS_PORT;
+    environment->ports[is_first ? 1 : 2] = (uint16_t)strtoul(server->port, NULL, 10);
+    // Only Avahi's Unix socket resolves such a name.
+    confinement->network |=
+        fnmatch("*.local", server->host, 0) == 0 ? CALLS_SOCKETS : CALLS_INTERNET;
+}
+
+// Returns the user's proxy for the URL, as Go chooses it, or NULL.
+static const char *url_find_proxy(const char *url, const struct host_port *server)
+{
+    const bool is_https = strncmp(url, "https:", 6) == 0;
+    const char *proxy = getenv(is_https ? "HTTPS_PROXY" : "HTTP_PROXY");
+    if (!proxy || !*proxy)
+        proxy = getenv(is_https ? "https_proxy" : "http_proxy");
+    if (fnmatch("@(localhost|127.+([0-9.])|::1)", server->host, FNM_EXTMATCH) == 0)
+        return NULL;
+    return proxy && *proxy ? proxy : NULL;
+}
+
+// restic and rclone follow each redirection, and have no option against that. So all addresses but
+// the server's get a proxy that doesn't exist. Go uses no proxy for this host's loopback addresses,
+// so landlock also limits the ports. If the user has a proxy, that decides where requests may go.
+static int environment_allow_url(struct program_environment *environment, const char *url,
+                                 struct error *err)
+{
+    struct host_port server, through;
+    if (!url_find_server(url, &server))
+        return error_set(err, EINVAL, "the server's address is not HOST or HOST:PORT");
+    const char *proxy = url_find_proxy(url, &server);
+    environment_allow_server(environment, &server);
+    environment_inherit(environment, "SSL_CERT_FILE");
+    if (proxy && url_find_server(proxy, &through)) {
+        environment_allow_server(environment, &through);
+        environment_inherit(environment, "@(*_proxy|*_PROXY)");
+        return 0;
+    }
+    // At Amazon, each bucket and region has a name of its own.
+    const char *amazon = strstr(server.host, ".amazonaws.com");
+    environment_add(environment, "HTTP_PROXY=http://" DEAD_PROXY);
+    environment_add(environment, "HTTPS_PROXY=http://" DEAD_PROXY);
+    environment_add(environment, strchr(server.host, ':') ? "NO_PROXY=[%s]:%s" : "NO_PROXY=%s:%s",
+                    amazon ? amazon : server.host, server.port);
+    return 0;
+}
+
+// ---- programs ----
+
 // Returns the child's ID, or -errno with a message. The caller closes *log, which gets the
 // program's errors. SIGINT makes restic remove its lock.
-static pid_t programs_start(const char *const *arguments,
-                            const struct program_environment *environment, int input, int *log,
-                            struct error *err)
+static pid_t programs_start(const char *const *arguments, struct program_environment *environment,
+                            int *log, struct error *err)
 {
-    int r = program_check_installed(arguments[0], arguments[0], err);
-    if (r)
-        return -(err->code = ENOPKG);
+    if (program_check_installed(arguments[0], arguments[0], err)) {
+        err->code = ENOPKG; // ENOENT would mean that the repository is missing
+        return -ENOPKG;
+    }
+    environment_inherit(environment, "@(HOME|USER|TZ|FERRY_RUNTIME_DIR)");
+    environment_allow_files(environment);
+    if (environment->has_failed)
+        return error_set(err, E2BIG, "%s would get too many variables", arguments[0]);
     *log = memfd_create("errors", MFD_CLOEXEC);
     const struct process_spawn spawn = {.program = arguments[0],
                                         .arguments = arguments,
                                         .environment = (const char *const *)environment->variables,
-                                        .fds = {input, -1, *log},
+                                        .fds = {environment->input, -1, *log},
                                         .fd_count = 3,
                                         .death_signal = SIGINT};
-    r = *log < 0 ? -errno : environment->has_failed ? -E2BIG : process_spawn(&spawn);
-    return r < 0 ? error_set_errno(err, -r, "starting %s", arguments[0]) : r;
+    const pid_t child = *log < 0 ? -errno : confined_spawn(&spawn, &environment->confinement);
+    return child < 0 ? error_set_errno(err, -child, "starting %s", arguments[0]) : child;
 }
 
 // Reads the end of a log, and hides `secret` in it.
@@ -117,100 +217,129 @@ static const char *programs_cut_line(char *text, const char *marker)
 
 // ---- rclone ----
 
-// Finds the first of these files that exists.
-static bool rclone_find_file(char *files, const char *separators, char path[PATH_MAX])
-{
-    const struct passwd *user = getpwuid(geteuid()); // ssh ignores $HOME
-    for (const char *file; (file = strsep(&files, separators));) {
-        const bool is_at_home = user && *file == '~';
-        snprintf(path, PATH_MAX, "%s%s", is_at_home ? user->pw_dir : "", file + is_at_home);
-        if (access(path, R_OK) == 0)
-            return true;
-    }
-    return false;
-}
-
-// Without a key file, rclone asks the SSH agent. So a key that needs a passphrase is left out.
-static void rclone_add_key(struct program_environment *environment, char *file)
-{
-    char path[PATH_MAX];
-    const char *const check[] = {"ssh-keygen", "-y", "-P", "", "-f", path, NULL};
-    if (rclone_find_file(file, "", path) && run_program(check, "openssh-client", NULL) == 0)
-        environment_add(environment, "RCLONE_SFTP_KEY_FILE=%s", path);
-}
-
-static void rclone_add_known_hosts(struct program_environment *environment, char *files)
-{
-    char path[PATH_MAX];
-    if (rclone_find_file(files, " ", path))
-        environment_add(environment, "RCLONE_SFTP_KNOWN_HOSTS_FILE=%s", path);
-}
-
-// rclone has an SSH client of its own, which reads no ~/.ssh/config, and by default accepts any
-// host key. So it gets what ssh would use.
-static int rclone_apply_ssh_config(struct program_environment *environment, const char *destination,
-                                   struct error *err)
-{
-    auto_free char *config = NULL;
-    int r = run_program_within((const char *const[]){"ssh", "-G", "--", destination, NULL},
-                               "openssh-client", SSH_CONFIG_MS, &config, err);
-    for (char *rest = config, *value; !r && (value = strsep(&rest, "\n"));) {
-        const char *key = strsep(&value, " ");
-        if (!value)
-            continue;
-        if (strcmp(key, "hostname") == 0)
-            environment_add(environment,
-                            strchr(value, ':') ? "RCLONE_SFTP_HOST=[%s]" : "RCLONE_SFTP_HOST=%s",
-                            value);
-        else if (strcmp(key, "user") == 0)
-            environment_add(environment, "RCLONE_SFTP_USER=%s", value);
-        else if (strcmp(key, "port") == 0)
-            environment_add(environment, "RCLONE_SFTP_PORT=%s", value);
-        else if (strcmp(key, "identityfile") == 0)
-            rclone_add_key(environment, value);
-        else if (strcmp(key, "userknownhostsfile") == 0)
-            rclone_add_known_hosts(environment, value);
-        else if (strcmp(key, "proxyjump") == 0 || strcmp(key, "proxycommand") == 0)
-            r = error_set(err, ENOTSUP,
-                          "rclone can't use the %s of your SSH configuration: forward a port with "
-                          "ssh -L, or mount the directory",
-                          key);
-    }
-    rclone_add_known_hosts(environment, (char[]){"/etc/ssh/ssh_known_hosts /dev/null"});
-    // Otherwise rclone runs commands on the server.
-    environment_add(environment, "RCLONE_SFTP_SHELL_TYPE=none");
-    environment_add(environment, "RCLONE_SFTP_DISABLE_HASHCHECK=true");
-    return r == -ENOENT ? -(err->code = ENOPKG) : r;
-}
-
 // `address` is [USER@]HOST:PATH or //[USER@]HOST[:PORT]/PATH.
 static int rclone_describe_sftp(struct program_environment *environment, const char *address,
                                 char remote[PATH_MAX], struct error *err)
 {
     char destination[BACKUP_LOCATION_SIZE + 8];
+    struct sftp_login login;
     const bool is_url = strncmp(address, "//", 2) == 0;
     const char *end = is_url ? strchrnul(address + 2, '/') : strchrnul(address, ':');
     snprintf(destination, sizeof(destination), "%s%.*s", is_url ? "ssh:" : "", (int)(end - address),
              address);
     snprintf(remote, PATH_MAX, ":sftp:%s", end + (*end != 0));
-    return rclone_apply_ssh_config(environment, destination, err);
+    const int r = sftp_login_find(&login, destination, err);
+    environment->input = login.known_hosts;
+    if (r)
+        return r;
+    environment_allow_server(environment, &login.server);
+    environment_add(environment,
+                    strchr(login.server.host, ':') ? "RCLONE_SFTP_HOST=[%s]"
+                                                   : "RCLONE_SFTP_HOST=%s",
+                    login.server.host);
+    environment_add(environment, "RCLONE_SFTP_PORT=%s", login.server.port);
+    environment_add(environment, "RCLONE_SFTP_USER=%s", login.user);
+    environment_add(environment, "RCLONE_SFTP_KNOWN_HOSTS_FILE=/proc/self/fd/0");
+    if (*login.key_file) {
+        environment_add(environment, "RCLONE_SFTP_KEY_FILE=%s", login.key_file);
+    } else { // rclone then asks the agent
+        environment_add(environment, "SSH_AUTH_SOCK=%s", login.agent);
+        environment->confinement.network |= CALLS_SOCKETS;
+    }
+    // Otherwise rclone runs commands on the server.
+    environment_add(environment, "RCLONE_SFTP_SHELL_TYPE=none");
+    environment_add(environment, "RCLONE_SFTP_DISABLE_HASHCHECK=true");
+    return 0;
 }
 
 // `address` is [SCHEME://]HOST/BUCKET[/PATH].
-static void rclone_describe_s3(struct program_environment *environment, const char *address,
-                               char remote[PATH_MAX])
+static int rclone_describe_s3(struct program_environment *environment,
+                              const struct backup_target *target, const char *address,
+                              char remote[PATH_MAX], struct error *err)
 {
-    char region[64];
+    char region[64], endpoint[BACKUP_LOCATION_SIZE + 8], key[2];
     const char *scheme_end = strstr(address, "://"), *host = scheme_end ? scheme_end + 3 : address;
     const char *end = strchrnul(host, '/');
     const bool is_amazon = memmem(host, (size_t)(end - host), ".amazonaws.com", 14);
+    // Only the target's own key is used, and never other credentials that this host may have.
+    if (!backup_target_get(target, "AWS_SECRET_ACCESS_KEY", key, sizeof(key)))
+        return error_set(err, EACCES, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     snprintf(remote, PATH_MAX, ":s3:%s", end + (*end != 0));
     environment_add(environment, "RCLONE_S3_PROVIDER=%s", is_amazon ? "AWS" : "Other");
     if (is_amazon && sscanf(host, "s3%*[.-]%63[^.]", region) == 1 && strchr(region, '-'))
         environment_add(environment, "RCLONE_S3_REGION=%s", region);
-    if (!is_amazon) // Amazon's endpoint follows from the region
-        environment_add(environment, "RCLONE_S3_ENDPOINT=%s%.*s", scheme_end ? "" : "https://",
-                        (int)(end - address), address);
+    if (is_amazon) { // Amazon's endpoint follows from the region
+        snprintf(endpoint, sizeof(endpoint), "https://%.*s", (int)(end - host), host);
+    } else {
+        snprintf(endpoint, sizeof(endpoint), "%s%.*s", scheme_end ? "" : "https://",
+                 (int)(end - address), address);
+        environment_add(environment, "RCLONE_S3_ENDPOINT=%s", endpoint);
+    }
+    return environment_allow_url(environment, endpoint, err);
+}
+
+// Only rclone knows which files and servers a remote of the user's configuration needs. rclone also
+// writes new tokens to that configuration.
+static void rclone_describe_remote(struct program_environment *environment, const char *address,
+                                   char remote[PATH_MAX])
+{
+    snprintf(remote, PATH_MAX, "%s", address);
+    environment_inherit(environment,
+                        "@(TMPDIR|XDG_CONFIG_HOME|SSH_AUTH_SOCK|SSL_CERT_FILE|*_proxy|*_PROXY)");
+    environment->confinement =
+        (struct confinement){.network = CALLS_SOCKETS, .has_all_files = true};
+}
+
+static int rclone_describe(struct program_environment *environment,
+                           const struct backup_target *target, char remote[PATH_MAX],
+                           struct error *err)
+{
+    const char *location = target->location, *address = strchrnul(location, ':') + 1;
+    const bool is_configured = strncmp(location, "rclone:", 7) == 0;
+    char value[BACKUP_ENVIRONMENT_SIZE];
+    for (const struct backup_login_variable *v = backup_login_variables; v->name; v++)
+        if (v->for_rclone && backup_target_get(target, v->name, value, sizeof(value)))
+            environment_add(environment, "%s=%s", v->for_rclone, value);
+    if (!is_configured)
+        environment_add(environment, "RCLONE_CONFIG=/dev/null");
+    environment_inherit(environment, "RCLONE_*");
+    environment_add(environment, "RCLONE_LOW_LEVEL_RETRIES=2"); // the helper tries again, too
+    if (is_configured) {
+        rclone_describe_remote(environment, address, remote);
+        return 0;
+    }
+    if (strncmp(location, "s3:", 3) == 0)
+        return rclone_describe_s3(environment, target, address, remote, err);
+    return rclone_describe_sftp(environment, address, remote, err);
+}
+
+// A key may be good for one bucket, and for nothing else. So a failure counts only when restic
+// can't write to the bucket.
+static void rclone_try_to_create_bucket(const struct backup_target *target)
+{
+    auto_environment struct program_environment environment = {.input = -1};
+    auto_close int log = -1;
+    struct error ignored;
+    char remote[PATH_MAX];
+    const char *const arguments[] = {"rclone", "mkdir", "--retries=1", "--", remote, NULL};
+    if (rclone_describe(&environment, target, remote, &ignored))
+        return;
+    const pid_t child = programs_start(arguments, &environment, &log, &ignored);
+    if (child > 0)
+        program_wait_within(child, RCLONE_START_SECONDS * 1000, &(int){0});
+}
+
+// Errors of SSH come from rclone's own client, because ssh has just logged in.
+static const char *rclone_advise(const char *reason)
+{
+    if (strstr(reason, "knownhosts:"))
+        return ": rclone asks for another type of host key than ssh, so known_hosts needs all keys "
+               "of the server (ssh-keyscan)";
+    if (strstr(reason, "ssh: "))
+        return ": ssh logs in, but rclone's own SSH client can't. Use another type of key, or "
+               "mount "
+               "the directory";
+    return "";
 }
 
 // rclone reports its port only in its log.
@@ -230,11 +359,7 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
             continue;
         route->rclone = 0;
         program_read_reason(route->rclone_log, reason, sizeof(reason));
-        return error_set(
-            err, EIO, "rclone failed: %s%s", reason,
-            strstr(reason, "knownhosts:")
-                ? ": log in once with ssh, so that known_hosts has all keys of the server"
-                : "");
+        return error_set(err, EIO, "rclone failed: %s%s", reason, rclone_advise(reason));
     }
     return error_set(err, ETIMEDOUT, "rclone hasn't reached the storage within %d s",
                      RCLONE_START_SECONDS);
@@ -242,9 +367,8 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
 
 static int rclone_start(struct backup_route *route, struct error *err)
 {
-    const char *location = route->target->location, *address = strchrnul(location, ':') + 1;
-    auto_environment struct program_environment environment = {0};
-    char remote[PATH_MAX], value[BACKUP_ENVIRONMENT_SIZE];
+    auto_environment struct program_environment environment = {.input = -1};
+    char remote[PATH_MAX];
     uint8_t secret[16]; // other users of this host can connect to the port
     if (random_bytes(secret, sizeof(secret)))
         return error_set(err, EIO, "getrandom() failed");
@@ -252,25 +376,16 @@ static int rclone_start(struct backup_route *route, struct error *err)
     environment_add(&environment, "RCLONE_USER=%s", route->server.user);
     environment_add(&environment, "RCLONE_PASS=%s",
                     hex_format(secret, sizeof(secret), route->server.password));
-    for (const struct backup_login_variable *v = backup_login_variables; v->name; v++)
-        if (v->for_rclone && backup_target_get(route->target, v->name, value, sizeof(value)))
-            environment_add(&environment, "%s=%s", v->for_rclone, value);
-    environment_inherit(&environment);
-    environment_add(&environment, "RCLONE_LOW_LEVEL_RETRIES=2"); // the helper tries again, too
-    snprintf(remote, sizeof(remote), "%s", address);
-    // Only the target's own key is used, and never other credentials that this host may have.
-    const bool is_s3 = strncmp(location, "s3:", 3) == 0;
-    if (is_s3 && !backup_target_get(route->target, "AWS_SECRET_ACCESS_KEY", value, sizeof(value)))
-        return error_set(err, EACCES, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
-    if (is_s3)
-        rclone_describe_s3(&environment, address, remote);
-    if (strncmp(location, "sftp:", 5) == 0 &&
-        rclone_describe_sftp(&environment, address, remote, err))
-        return -err->code;
+    int r = rclone_describe(&environment, route->target, remote, err);
+    if (r)
+        return r;
+    // Otherwise rclone creates the bucket before it writes, and fails if the key may not do that.
+    if (strncmp(route->target->location, "s3:", 3) == 0)
+        environment_add(&environment, "RCLONE_S3_NO_CHECK_BUCKET=true");
     const char *const arguments[] = {
         "rclone", "serve", "restic", "--addr=127.0.0.1:0", "--log-format=", "--b2-hard-delete",
         "--",     remote,  NULL};
-    const pid_t child = programs_start(arguments, &environment, -1, &route->rclone_log, err);
+    const pid_t child = programs_start(arguments, &environment, &route->rclone_log, err);
     if (child < 0)
         return child;
     route->rclone = child;
@@ -312,6 +427,8 @@ int backup_route_explain(const struct backup_route *route, struct error *err)
         route->rclone && cause.code == EIO
             ? programs_cut_line(programs_read_log(route->rclone_log, "", log), "ERROR : ")
             : NULL;
+    if (line && strstr(line, DEAD_PROXY))
+        line = REDIRECTED;
     return error_set(err, cause.code, "the repository '%s': %s%s%s", route->target->location,
                      cause.message, line ? "; rclone: " : "", line ? line : "");
 }
@@ -337,7 +454,14 @@ static int restic_explain_failure(const char *command, int log, const char *secr
     // Before version 0.17, restic has no exit status for this.
     const char *holder = programs_cut_line(text, "is already locked ");
     if (holder)
-        return error_set(err, EBUSY, "it is locked %s: try again later", holder);
+        return error_set(err, EBUSY, "it is locked %s: " RESTIC_LOCK_ADVICE, holder);
+    if (strstr(text, DEAD_PROXY))
+        return error_set(err, EIO, "restic %s failed: " REDIRECTED, command);
+    if (strstr(text, "runtime: out of memory") || strstr(text, "runtime: cannot allocate memory"))
+        return error_set(err, ENOMEM,
+                         "restic %s needs more than half of this host's memory: run it on a larger "
+                         "host",
+                         command);
     const char *reason = programs_cut_line(text, "Fatal: ");
     return error_set(err, EIO, "restic %s failed: %s", command,
                      reason  ? reason
@@ -345,30 +469,73 @@ static int restic_explain_failure(const char *command, int log, const char *secr
                              : "no reason given");
 }
 
-int backup_route_run_restic(const struct backup_route *route, const char *const *arguments,
-                            struct error *err)
+// restic writes new packs to temporary files first. It gets one directory: the repository, or for a
+// server `temporary`. `secret` returns the password of the server as the URL has it.
+static int restic_describe(struct program_environment *environment,
+                           const struct backup_route *route, struct temporary_directory *temporary,
+                           char secret[ESCAPED_SIZE], struct error *err)
 {
     const struct restic_server *server = &route->server;
-    const char *host = strstr(server->url, "://"), *password = route->target->password;
-    auto_environment struct program_environment environment = {0};
-    auto_close int input = memfd_create("password", MFD_CLOEXEC), log = -1;
-    char user[ESCAPED_SIZE], secret[ESCAPED_SIZE] = "";
-    int status = 0;
-    if (file_range_write(input, password, strlen(password), 0) != 0)
-        return error_set(err, EIO, "the password can't be passed to restic");
-    if (host && *server->user)
-        environment_add(&environment, "RESTIC_REPOSITORY=rest:%.*s://%s:%s@%s",
+    const char *host = strstr(server->url, "://");
+    char user[ESCAPED_SIZE];
+    if (!host) {
+        environment->confinement.directory = route->target->location;
+        environment_add(environment, "RESTIC_REPOSITORY=.");
+        environment_add(environment, "TMPDIR=.");
+        return 0;
+    }
+    int r = temporary_directory_create(temporary, err);
+    if (r)
+        return r;
+    environment->confinement.directory = temporary->path;
+    environment_add(environment, "TMPDIR=%s", temporary->path);
+    if (*server->user)
+        environment_add(environment, "RESTIC_REPOSITORY=rest:%.*s://%s:%s@%s",
                         (int)(host - server->url), server->url,
                         restic_escape_for_url(server->user, user),
                         restic_escape_for_url(server->password, secret), host + 3);
     else
-        environment_add(&environment, "RESTIC_REPOSITORY=%s", route->target->location);
-    environment_add(&environment, "RESTIC_PASSWORD_FILE=/dev/stdin");
-    environment_inherit(&environment);
-    int r = programs_start(arguments, &environment, input, &log, err);
-    if (r > 0 && (r = program_wait_within(r, RESTIC_LIMIT_MS, &status)))
-        error_set_errno(err, -r, "waiting for restic %s", arguments[1]);
+        environment_add(environment, "RESTIC_REPOSITORY=%s", route->target->location);
+    return environment_allow_url(environment, server->url, err);
+}
+
+int backup_route_run_restic(const struct backup_route *route, const char *const *arguments,
+                            struct error *err)
+{
+    const char *password = route->target->password;
+    auto_temporary_directory struct temporary_directory temporary = {0};
+    auto_environment struct program_environment environment = {
+        .input = memfd_create("password", MFD_CLOEXEC)};
+    auto_close int log = -1;
+    char secret[ESCAPED_SIZE] = "", host_name[RESTIC_LOCK_HOST_SIZE];
+    int status = 0;
+    if (file_range_write(environment.input, password, strlen(password), 0) != 0)
+        return error_set(err, EIO, "the password can't be passed to restic");
+    environment_add(&environment, "RESTIC_PASSWORD_FILE=/proc/self/fd/0");
+    stale_locks_name_host(host_name);
+    environment.confinement.host_name = host_name;
+    int r = restic_describe(&environment, route, &temporary, secret, err);
+    if (!r)
+        r = programs_start(arguments, &environment, &log, err);
+    if (r > 0) {
+        r = program_wait_within(r, RESTIC_LIMIT_MS, &status);
+        if (r)
+            error_set_errno(err, -r, "waiting for restic %s", arguments[1]);
+    }
     if (!r && status)
         r = restic_explain_failure(arguments[1], log, secret, err);
     return r ? backup_route_explain(route, err) : 0;
+}
+
+int backup_route_create_repository(const struct backup_route *route, struct error *err)
+{
+    static const char *const init[] = {"restic", "init", "--repository-version=2", "--no-cache",
+                                       NULL};
+    const char *location = route->target->location;
+    const int r = *location == '/' ? data_dir_create(location) : 0;
+    if (r)
+        return error_set_errno(err, -r, "creating the repository '%s'", location);
+    if (strncmp(location, "s3:", 3) == 0)
+        rclone_try_to_create_bucket(route->target);
+    return backup_route_run_restic(route, init, err);
 }

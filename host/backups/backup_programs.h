@@ -1,6 +1,6 @@
 // The other programs that work on a repository. rclone offers SFTP, S3 and other storage by the
 // REST protocol. restic creates repositories, and removes backups. Secrets are never in their
-// arguments.
+// arguments, and both are confined (base/sandbox/confined_spawn.h).
 //
 // Functions return 0, or -errno with a message.
 #pragma once
@@ -30,3 +30,5 @@ int backup_route_explain(const struct backup_route *route, struct error *err);
 // is locked.
 int backup_route_run_restic(const struct backup_route *route, const char *const *arguments,
                             struct error *err);
+// Creates the repository, and its directory or bucket.
+int backup_route_create_repository(const struct backup_route *route, struct error *err);

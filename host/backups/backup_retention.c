@@ -5,6 +5,7 @@
 #include "base/json_fields.h"
 #include "host/backups/backup.h"
 #include "host/backups/backup_programs.h"
+#include "host/backups/repository.h"
 
 static const char keep_units[] = "hdwmy"; // the terminating zero stands for a plain number
 static const char *const keep_options[] = {"hourly",  "daily",  "weekly",
@@ -36,17 +37,18 @@ int backup_check_keep(const char *keep, struct error *err)
     return retention_parse(keep, (unsigned[KEEP_UNITS]){0}, err);
 }
 
-// A killed backup leaves its lock behind. `restic unlock` removes only stale locks.
+// A killed backup leaves its lock behind.
 static int retention_run(const struct backup_route *route, const char *const *arguments,
                          struct error *err)
 {
-    static const char *const unlock[] = {"restic", "unlock", "--no-cache", NULL};
+    auto_repository struct repository *repository = NULL;
     int r = backup_route_run_restic(route, arguments, err);
-    if (r != -EBUSY)
+    if (r != -EBUSY ||
+        repository_open(&repository, route->target, REPOSITORY_LIST, NULL, &(struct error){0}) ||
+        !repository_remove_stale_locks(repository))
         return r;
     *err = (struct error){0};
-    r = backup_route_run_restic(route, unlock, err);
-    return r ? r : backup_route_run_restic(route, arguments, err);
+    return backup_route_run_restic(route, arguments, err);
 }
 
 // All backups after one that is dated in the future get that date, so restic would keep only one.

@@ -252,8 +252,6 @@ int backup_target_try(struct backup_target *target, struct error *err)
 // The password is durable before the repository exists.
 static int target_create(struct backup_target *target, const char *directory, struct error *err)
 {
-    static const char *const init[] = {"restic", "init", "--repository-version=2", "--no-cache",
-                                       NULL};
     uint8_t secret[20];
     if (random_bytes(secret, sizeof(secret)))
         return error_set(err, EIO, "getrandom() failed");
@@ -264,7 +262,7 @@ static int target_create(struct backup_target *target, const char *directory, st
     if (!r)
         r = target_keep(target, directory, err);
     if (!r)
-        r = backup_route_run_restic(&route, init, err);
+        r = backup_route_create_repository(&route, err);
     return r ? r : backup_target_try(target, err);
 }
 

@@ -12,6 +12,7 @@
 #include "base/wait_ready.h"
 #include "host/backups/backup_programs.h"
 #include "host/backups/restic/session.h"
+#include "host/backups/stale_locks.h"
 
 enum {
     SILENCE_SECONDS = 180,
@@ -161,14 +162,28 @@ static int repository_start_helper(struct repository *repository, enum repositor
     struct restic_arguments arguments = {.server = repository->route.server,
                                          .is_writer = use == REPOSITORY_WRITE};
     snprintf(arguments.password, sizeof(arguments.password), "%s", target->password);
+    stale_locks_name_host(arguments.host);
     return restic_helper_start(&arguments, memory, directory, &repository->socket, err);
 }
 
-// Only restic decides whether a lock is stale.
+bool repository_remove_stale_locks(struct repository *repository)
+{
+    json_auto_t *locks = NULL;
+    struct error ignored;
+    bool has_removed = false;
+    if (repository_call(repository, RESTIC_LOCKS, NULL, &locks, &ignored) != 0)
+        return false;
+    json_auto_t *stale = stale_locks_choose(repository->target.location, locks);
+    for (size_t i = 0; i < json_array_size(stale); i++) {
+        json_auto_t *lock = json_pack("{s:O}", "id", json_array_get(stale, i));
+        has_removed |= repository_call(repository, RESTIC_UNLOCK, lock, NULL, &ignored) == 0;
+    }
+    return has_removed;
+}
+
 static int repository_lock(struct repository *repository, enum repository_use use,
                            struct error *err)
 {
-    static const char *const unlock[] = {"restic", "unlock", "--no-cache", NULL};
     struct error why = {0};
     int r = repository_call(repository, RESTIC_LOCK, NULL, NULL, &why);
     for (unsigned tries = 0; r == -EBUSY && tries < LOCK_TRIES; tries++) {
@@ -178,7 +193,7 @@ static int repository_lock(struct repository *repository, enum repository_use us
         if (tries)
             clock_sleep_ns(LOCK_DELAY_SECONDS * NSEC_PER_SEC);
         else
-            backup_route_run_restic(&repository->route, unlock, &why);
+            repository_remove_stale_locks(repository);
         r = repository_call(repository, RESTIC_LOCK, NULL, NULL, &why);
     }
     // A reader notices if data disappears, so it can do without a lock that can't be written.

@@ -28,6 +28,8 @@ int repository_open(struct repository **repository, const struct backup_target *
                     enum repository_use use, const struct backup_observer *observer,
                     struct error *err);
 void repository_close(struct repository **repository);
+// Returns whether it has removed a lock. host/backups/stale_locks.h says which are stale.
+bool repository_remove_stale_locks(struct repository *repository);
 // Writes the value for backup_target.key.
 void repository_export_key(const struct repository *repository, char key[BACKUP_KEY_SIZE]);
 

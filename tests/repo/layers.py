@@ -71,7 +71,8 @@ STARTS_PROGRAMS = {
     "cluster/agent/local_machines.c": "MACHINE_PROGRAM WORKER_PROGRAM",
     "cluster/heartbeat/heartbeat_link.c": "HEARTBEAT_PROGRAM",
     "cluster/images/image_driver.c": "WORKER_PROGRAM",
-    "host/backups/backup_programs.c": "restic rclone ssh ssh-keygen",
+    "host/backups/backup_programs.c": "restic rclone",
+    "host/backups/sftp_login.c": "ssh ssh-keygen",
     "host/images/convert.c": "qemu-img, and programs that unpack",
     "host/images/import/torrent.c": "aria2c",
     "host/images/verify/signature.c": "gpgv",
@@ -93,6 +94,34 @@ STARTS_PROGRAMS = {
     "libvirt/storage/volume_changes.c": "qemu-img",
     "vmm/qcow2/qcow2_helper.c": "qemu-nbd qemu-img",
 }
+# Other people's programs start by base/sandbox/confined_program.h or confined_spawn.h. These files start them otherwise, and
+# say why.
+SSH = "ssh needs the user's configuration, keys and ProxyCommand, and is made for hostile servers"
+NETWORK = "changes the host's network as root, and reads only what ferry and the kernel write"
+UNCONFINED = {
+    "cli/access/ssh_target.c": SSH,
+    "cli/bench.c": "runs the user's own commands",
+    "cli/host/cpu_model.c": SSH,
+    "cli/host/disk_server.c": "nbdkit inherits the filter of its connection, and serves only hosts with a certificate",
+    "cli/screen.c": "the viewer needs the user's desktop; it speaks with ferry's own VNC server",
+    "cli/ssh.c": SSH,
+    "host/backups/backup_timer.c": "systemctl only asks the service manager",
+    "host/backups/sftp_login.c": SSH,
+    "host/machines/login.c": "ssh-keygen makes a key, and reads no input",
+    "host/machines/logout.c": "busctl only asks the service manager",
+    "host/networks/network_dns.c": "dnsmasq binds low ports, and then gives up root itself",
+    "host/networks/network_links.c": NETWORK,
+    "host/networks/network_links.h": NETWORK,
+    "host/networks/network_rules.c": NETWORK,
+    "host/networks/wireguard.c": NETWORK,
+    "host/pools/pools.c": "LVM's and Ceph's tools manage the administrator's storage as root",
+    "host/snapshots/disk_export.c": "qemu-img is told that its input is raw, so it parses nothing of the guest's",
+    "host/snapshots/snapshot_export.c": "tar only packs files that ferry has named",
+    "libvirt/storage/volume_changes.c": "qemu-img creates an empty file, and opens no other",
+    "vmm/helpers/helper_share.c": "virtiofsd makes a sandbox of its own",
+    "vmm/helpers/passt_process.c": "passt makes a sandbox of its own",
+    "vmm/qcow2/qcow2_helper.c": "the programs inherit the helper's sandbox, and get a stricter filter",
+}
 # These files find ferry's own program, and don't start it.
 FINDS_OWN_PROGRAM = {
     "api/web/files.c": "the page is beside it",
@@ -106,9 +135,10 @@ FINDS_OWN_PROGRAM = {
 # A copy of a process has its parent's secrets. So helpers start by base/sandbox/helper_process.h. These are all other
 # places that copy a process: how many a file has, and why the copy is no helper.
 FORKS = {
-    "base/process/process_spawn.c": (3, "executes a program"),
+    "base/process/process_spawn.c": (4, "executes a program"),
     "base/process/run_program.c": (1, "for program_fork_detached()"),
     "base/sandbox/confined_program.c": (1, "enters a sandbox, and executes a program"),
+    "base/sandbox/confined_spawn.c": (1, "enters a sandbox, and executes a program"),
     "base/sandbox/sandbox_loop.c": (1, "makes an event loop, and ends"),
     "base/sandbox/sandbox_namespaces.c": (1, "tries namespaces, and ends"),
     "cli/clone.c": (1, "the command itself, for one clone"),
@@ -222,7 +252,7 @@ OTHER_FORMATS = {
 }
 REMOVAL = re.compile(r"(?<![\w>.])(unlink(?:at)?|rename(?:at2?)?|remove|truncate|path_remove|path_rename|image_remove_tree"
                      r"|uv_fs_unlink|uv_fs_rename)\(([^;{]*)")
-START = re.compile(r"\b(run_program\w*|program_start|process_spawn|confined_program_run|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
+START = re.compile(r"\b(run_program\w*|program_start|process_spawn|confined_program_run|confined_spawn|exec[lv]p?e?|posix_spawnp?|uv_spawn|popen|system)\(")
 OWN_PROGRAM = r'(?:\bPROGRAM_SELF\b|"/proc/self/exe"|->program\b)'
 # The beginning of a list of arguments for one of ferry's programs. The group is the first argument.
 OWN_ARGUMENTS = re.compile(rf'\{{(?:\(char \*\))?(?:\w*{OWN_PROGRAM}|"ferryd?"),\s*(?:\(char \*\))?([^,\s]+),[^;]*\bNULL\}}')
@@ -277,7 +307,7 @@ def check_symbols():
 def program_faults(path, text):
     """What is wrong with the programs that a file starts."""
     code = re.sub(r"//.*", "", text)
-    if path.startswith(("base/process/run_program.", "base/process/process_spawn.", "base/sandbox/confined_program.",
+    if path.startswith(("base/process/run_program.", "base/process/process_spawn.", "base/sandbox/confined_",
                         "base/sandbox/helper_process.")):  # they start what their callers say
         return []
     # ferry-machine is a program of its own, so its arguments are no command.
@@ -289,6 +319,10 @@ def program_faults(path, text):
         faults.append(f"{path}: STARTS_PROGRAMS must have it exactly if it starts programs")
     elif starts and entries != set(ENTRY.findall(STARTS_PROGRAMS[path])):
         faults.append(f"{path}: starts {sorted(entries)} of ferry, and STARTS_PROGRAMS says something else")
+    is_unconfined = (any(not call.startswith("confined_") for call in START.findall(code))
+                     and bool(ENTRY.sub("", STARTS_PROGRAMS.get(path, "")).strip()))
+    if is_unconfined != (path in UNCONFINED):
+        faults.append(f"{path}: UNCONFINED must have it exactly if it starts another's program without a sandbox")
     if re.search(OWN_PROGRAM, code) and not entries and path not in FINDS_OWN_PROGRAM:
         faults.append(f"{path}: uses ferry's own program without an entry: call a function instead")
     return faults
@@ -360,6 +394,7 @@ def main():
     counts = (program_faults("host/machines/rm.c", 'run_program(words, "coreutils", err);')
               and program_faults("host/machines/login.c", 'a[] = {"ferry", "start", name, NULL}; run_program(a);')
               and program_faults("host/machines/supervisor.c", 'a[] = {PROGRAM_SELF, "start", NULL}; execv(MACHINE_PROGRAM);')
+              and program_faults("host/backups/backup_programs.c", "confined_spawn(a); process_spawn(b);")
               and not program_faults("host/machines/supervisor.c", "a[] = {PROGRAM_SELF, MACHINE_PROGRAM, b, NULL}; execv(a);"))
     print(f"{'ok' if counts else 'not ok'} - a program that isn't listed is found, and so is the command line")
     wrong, runners = [], []

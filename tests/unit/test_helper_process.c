@@ -21,7 +21,9 @@ static const struct attempt {
 } attempts[] = {
     {CALLS_READ_FILES, SYS_openat, {AT_FDCWD, 0, O_RDONLY}},
     {CALLS_WRITE_FILES, SYS_openat, {AT_FDCWD, 0, O_RDWR}},
-    {CALLS_WRITE_FILES, SYS_open, {0, O_TRUNC}},
+    {CALLS_WRITE_FILES, SYS_open, {0, O_WRONLY | O_TRUNC}},
+    {CALLS_FILES, SYS_open, {0, O_TRUNC | O_CLOEXEC}},
+    {CALLS_FILES, SYS_truncate, {0}},
     {CALLS_FILES, SYS_openat, {AT_FDCWD, 0, O_CREAT, 04755}},
     {CALLS_FILES, SYS_creat, {0}},
     {CALLS_PROTECT_FILES, SYS_fchmod, {-1, 0440}},

@@ -2,7 +2,6 @@
 #include <sched.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
-#include <sys/utsname.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -28,7 +27,7 @@ struct restic_helper {
     struct restic_shared *shared;
     struct restic_key key;
     struct restic_session model; // for the threads' sessions
-    struct utsname host;
+    atomic_bool is_storage_lost;
     struct restic_lock lock;
     struct restic_blobs blobs;
     struct restic_tree old, new;
@@ -71,6 +70,23 @@ static int restic_serve_open(struct restic_job *job, struct error *err)
 static int restic_serve_lock(struct restic_job *job, struct error *err)
 {
     return restic_lock_take(&job->helper->lock, &job->session, err);
+}
+
+static int restic_serve_locks(struct restic_job *job, struct error *err)
+{
+    json_auto_t *locks = json_object();
+    int r = restic_lock_list(&job->session, locks, err);
+    return r ? r : restic_job_write(job, json_incref(locks), err);
+}
+
+static int restic_serve_unlock(struct restic_job *job, struct error *err)
+{
+    json_auto_t *lock = restic_job_read(job);
+    struct restic_storage *storage = &job->session.storage;
+    const char *text = json_field_text(lock, "id");
+    struct restic_id id = {0};
+    restic_id_parse(text, strlen(text), &id);
+    return storage->ops->discard(storage, "locks", &id, err);
 }
 
 struct restic_listing {
@@ -319,6 +335,7 @@ static int restic_serve_close(struct restic_job *job, struct error *err)
 
 static int (*const restic_operations[])(struct restic_job *job, struct error *err) = {
     [RESTIC_OPEN] = restic_serve_open,       [RESTIC_LOCK] = restic_serve_lock,
+    [RESTIC_LOCKS] = restic_serve_locks,     [RESTIC_UNLOCK] = restic_serve_unlock,
     [RESTIC_LIST] = restic_serve_list,       [RESTIC_INDEX] = restic_serve_index,
     [RESTIC_SELECT] = restic_serve_select,   [RESTIC_GET] = restic_serve_get,
     [RESTIC_COMPARE] = restic_serve_compare, [RESTIC_CREATE] = restic_serve_create,
@@ -379,9 +396,9 @@ static int restic_helper_run(void *opaque, struct error *err)
         .ops = *arguments->server.url ? &restic_rest_ops : &restic_directory_ops,
         .directory = DIRECTORY_FD,
         .server = &arguments->server,
-        .activity = &shared->activity};
-    uname(&helper->host);
-    helper->lock.host = helper->host.nodename;
+        .activity = &shared->activity,
+        .is_lost = &helper->is_storage_lost};
+    helper->lock.host = arguments->host;
     pthread_mutex_init(&helper->lock.mutex, NULL);
     pthread_mutex_init(&helper->blobs.lock, NULL);
     struct restic_session session = helper->model;

@@ -1,5 +1,6 @@
 #include "host/backups/restic/lock.h"
 
+#include <stdlib.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -18,8 +19,8 @@ static int lock_examine(void *opaque, const struct restic_id *id, struct byte_re
     search->has_own |= restic_id_compare(id, search->own) == 0;
     if (json_is_true(json_object_get(lock, "exclusive")))
         error_set(&search->conflict, EBUSY,
-                  "process %u on '%.64s' has locked it at %.19s, probably to prune or check it: "
-                  "try again later. If that process has ended, run `restic unlock --remove-all`",
+                  "process %u on '%.64s' has locked it at %.19s, probably to prune or check "
+                  "it: " RESTIC_LOCK_ADVICE,
                   (unsigned)json_field_number(lock, "pid"), json_field_text(lock, "hostname"),
                   json_field_text(lock, "time"));
     return 0;
@@ -57,6 +58,8 @@ int restic_lock_take(struct restic_lock *lock, struct restic_session *session, s
     int r = lock_write(lock, session, &lock->id, err);
     if (!r) {
         r = lock_search(&search, session, err);
+        if (!r && !search.has_own) // then the list may lack an exclusive lock, too
+            r = error_set(err, EIO, "the storage doesn't list the lock that was just written");
         if (!r && search.conflict.code)
             r = error_set(err, EBUSY, "%s", search.conflict.message);
         if (r)
@@ -103,4 +106,29 @@ void restic_lock_release(struct restic_lock *lock, struct restic_session *sessio
         lock_discard(session, &lock->id);
     lock->is_held = false;
     pthread_mutex_unlock(&lock->mutex);
+}
+
+static int lock_describe(void *locks, const struct restic_id *id, struct byte_reader *text)
+{
+    char name[RESTIC_ID_TEXT_SIZE];
+    json_auto_t *lock = json_loadb((const char *)text->data, text->length, 0, NULL);
+    json_object_set_new(locks, restic_id_format(id, name),
+                        json_pack("{s:s, s:I}", "hostname", json_field_text(lock, "hostname"),
+                                  "pid", (json_int_t)json_field_number(lock, "pid")));
+    return 0;
+}
+
+int restic_lock_list(struct restic_session *session, json_t *locks, struct error *err)
+{
+    const struct restic_visit visit = {"locks", RESTIC_SMALL_FILE_LIMIT, lock_describe, locks,
+                                       .damage = &(struct error){0}};
+    struct restic_folder files = {0};
+    char name[RESTIC_ID_TEXT_SIZE];
+    int r = session->storage.ops->list(&session->storage, "locks", &files, err);
+    for (size_t i = 0; i < files.count; i++)
+        json_object_set_new(locks, restic_id_format(&files.entries[i].id, name), json_object());
+    if (!r)
+        r = restic_session_visit(session, &files, &visit, err);
+    free(files.entries);
+    return r;
 }

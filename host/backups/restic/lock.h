@@ -9,9 +9,14 @@
 
 // restic considers a lock stale after 30 minutes.
 enum { RESTIC_LOCK_RENEWAL_SECONDS = 300 };
+enum { RESTIC_LOCK_HOST_SIZE = 64 };
+
+#define RESTIC_LOCK_ADVICE                                                                         \
+    "try again later. ferry removes a lock that it has seen unrenewed for 30 minutes. If you "     \
+    "know that no process uses the repository, run `restic unlock --remove-all`"
 
 struct restic_lock {
-    const char *host;      // this host's name
+    const char *host;      // from stale_locks_name_host()
     pthread_mutex_t mutex; // guards the members below, and the lock's file
     atomic_bool is_held;
     struct restic_id id;
@@ -23,3 +28,6 @@ int restic_lock_take(struct restic_lock *lock, struct restic_session *session, s
 // Returns -ENOLCK if it wasn't.
 int restic_lock_renew(struct restic_lock *lock, struct restic_session *session, struct error *err);
 void restic_lock_release(struct restic_lock *lock, struct restic_session *session);
+// Adds all locks of the repository to `locks`, as {ID: {"hostname", "pid"}}. A lock that can't be
+// read is {}.
+int restic_lock_list(struct restic_session *session, json_t *locks, struct error *err);

@@ -5,6 +5,7 @@
 // same block. Any other request needs the helper for itself.
 #pragma once
 
+#include "host/backups/restic/lock.h"
 #include "host/backups/restic/storage.h"
 
 enum {
@@ -30,6 +31,8 @@ static inline size_t restic_block_length(uint64_t size, uint64_t block)
 enum restic_operation {
     RESTIC_OPEN,
     RESTIC_LOCK,
+    RESTIC_LOCKS,   // out: {ID: {"hostname", "pid"}}
+    RESTIC_UNLOCK,  // in: {"id"} of a lock
     RESTIC_LIST,    // in: {"machine"}; out: {"snapshots", "damage"}
     RESTIC_INDEX,   // loads the index; out: {"damage"}
     RESTIC_SELECT,  // in: {"tree"} of the old backup; out: {FILE: {"size", "complete"}}
@@ -67,6 +70,7 @@ struct restic_shared {
 struct restic_arguments {
     struct restic_server server; // unused for a directory
     char password[256];
+    char host[RESTIC_LOCK_HOST_SIZE]; // for its lock
     bool is_writer;
 };
 

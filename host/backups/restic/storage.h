@@ -22,6 +22,7 @@ struct restic_storage {
     const struct restic_server *server;
     void *connection;      // to the server; NULL at first
     atomic_uint *activity; // is increased whenever the storage answers
+    atomic_bool *is_lost;  // a thread has waited for the server in vain, so no other one waits
 };
 
 struct restic_entry {

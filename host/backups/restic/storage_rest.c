@@ -9,7 +9,10 @@
 
 enum {
     TRIES = 5,
-    FIRST_DELAY_MS = 500, // doubles with each try
+    FIRST_DELAY_MS = 500,  // doubles with each try
+    ABSENCE_SECONDS = 170, // for which the server of an open repository may be away
+    PROBE_SECONDS = 2,
+    KEYS_LIMIT = 1 << 20, // bytes of their list
     CONNECT_SECONDS = 20,
     SLOWEST_RATE = 1000, // bytes per second, for SLOW_SECONDS
     SLOW_SECONDS = 60,
@@ -145,6 +148,52 @@ static int rest_try(struct rest_call *call, struct error *err)
     return call->answer && call->answer->failed ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 
+// Waits until the server lists the keys, which each repository has. Returns false if it stays away.
+static bool rest_await_server(struct restic_storage *storage)
+{
+    const uint64_t end = clock_monotonic_ns() + ABSENCE_SECONDS * NSEC_PER_SEC;
+    struct byte_writer answer = {0};
+    struct rest_call probe = {storage, "GET", .answer = &answer, .path = "keys/",
+                              .range = {.length = KEYS_LIMIT, .is_whole = true}};
+    while (!*storage->is_lost) {
+        const int r = rest_try(&probe, &(struct error){0});
+        if (r != -EAGAIN && r != -ENOENT)
+            break;
+        if (clock_monotonic_ns() < end)
+            clock_sleep_ns(PROBE_SECONDS * NSEC_PER_SEC);
+        else
+            *storage->is_lost = true;
+    }
+    byte_writer_free(&answer);
+    return !*storage->is_lost;
+}
+
+// Tries a call until its result is certain, or the tries are used up. rclone also answers "not
+// found" while its storage is away, so that answer must come twice, with a sign of life between.
+static int rest_persist(struct rest_call *call, struct error *err)
+{
+    // Whoever has mistyped an address shouldn't have to wait.
+    const bool is_opening =
+        strcmp(call->folder, "config") == 0 || strcmp(call->folder, "keys") == 0;
+    for (bool was_missing = is_opening;; call->tries++) {
+        const int r = rest_try(call, err);
+        if (r != -EAGAIN && (r != -ENOENT || was_missing))
+            return r;
+        was_missing = is_opening || r == -ENOENT;
+        if (r == -EAGAIN && call->tries + 1 >= TRIES) {
+            err->code = EIO;
+            return -EIO;
+        }
+        if (!is_opening && !rest_await_server(call->storage)) {
+            const struct error cause = *err;
+            return error_set(err, EIO, "the server has been away for three minutes: %s",
+                             cause.message);
+        }
+        if (r == -EAGAIN)
+            clock_sleep_ns(FIRST_DELAY_MS * NSEC_PER_MSEC << call->tries);
+    }
+}
+
 static int rest_call(struct rest_call *call, struct error *err)
 {
     char name[RESTIC_ID_TEXT_SIZE];
@@ -154,10 +203,7 @@ static int rest_call(struct rest_call *call, struct error *err)
              call->id ? restic_id_format(call->id, name) : "");
     if (!storage->connection && !(storage->connection = rest_connect(storage->server)))
         return error_set(err, ENOMEM, "out of memory");
-    int r;
-    while ((r = rest_try(call, err)) == -EAGAIN && call->tries + 1 < TRIES)
-        clock_sleep_ns(FIRST_DELAY_MS * NSEC_PER_MSEC << call->tries++);
-    return r == -EAGAIN ? -(err->code = EIO) : r;
+    return rest_persist(call, err);
 }
 
 // Version 1 of the protocol has a list of names, and version 2 a list of objects.

@@ -162,15 +162,24 @@ def meet_locks():
     files("snapshots")[0].unlink()
     held.unlink()
     check("and then notices that the last backup is gone", "no earlier backup" in process.communicate()[0] and not process.returncode)
-    restic.save_json(REPOSITORY, "locks", lock | {"hostname": socket.gethostname(), "pid": (1 << 22) + 1})
+    boot = Path("/proc/sys/kernel/random/boot_id").read_text()[:13]
+    here, dead = f"ferry-{boot}-{os.stat('/proc/self/ns/pid').st_ino:x}-host", (1 << 22) + 1
+    restic.save_json(REPOSITORY, "locks", lock | {"hostname": here, "pid": dead})
     says("the lock of a dead process is removed", 0, "is complete", BACKUP)
-    restic.save_json(REPOSITORY, "locks", lock | {"exclusive": False})
+    # That of a live process, and that of a host with the same name and a wrong clock.
+    for owner in {"hostname": here, "pid": os.getpid()}, {"hostname": socket.gethostname(), "pid": dead, "time": "2020-01-01T00:00:00Z"}:
+        restic.save_json(REPOSITORY, "locks", lock | {"exclusive": False} | owner)
     says("nothing is pruned beside another backup", 1, "is complete.*old backups aren't removed.*locked", f"{BACKUP} --keep 1")
+    check("and its lock stays", len(files("locks")) == 2)
+    for notes in Path("run").glob(".locks-*"):
+        notes.write_text(re.sub(r":\d+", ":1", notes.read_text()))
+    says("until this host has seen it for 30 minutes", 0, "is complete", f"{BACKUP} --keep 1")
 
 
 class Server(http.server.BaseHTTPRequestHandler):
     """Version 1 of the REST protocol. A hook gets the answer to the next request that matches, and returns another one."""
     hooks = {}
+    absences = []  # the statuses of the next answers
 
     def carry_out(self):
         folder, slash, name = self.path[1:].partition("/")
@@ -192,6 +201,8 @@ class Server(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         hook = self.hooks.pop(f"{self.command} {self.path.split('/')[1]}", lambda *answer: answer)
         status, body = hook(*self.carry_out())
+        with contextlib.suppress(IndexError):
+            status, body = self.absences.pop(), b""
         with contextlib.suppress(OSError):
             self.wfile.write(b"HTTP/1.0 %d X\r\nLocation: file:///etc/passwd\r\n\r\n" % status + (body or b""))
             while body is None:
@@ -225,6 +236,9 @@ def meet_servers():
     Server.hooks["POST data"] = lambda *_: (502, b"")
     says("a lost answer is overcome", 0, "is complete", f"backup web --to {REST}")
     says("and that backup is intact", 0, "is intact", f"backup verify web --from {REST}")
+    # rclone answers 404 while its storage is away.
+    Server.hooks["GET locks"] = lambda *answer: Server.absences.extend([503, 503, 503, 503, 503, 404]) or answer
+    says("a server that is away for a while ends no backup", 0, "is complete", f"backup web --to {REST}")
 
 
 if not os.environ.get("FERRY_TEST_UNSHARED"):

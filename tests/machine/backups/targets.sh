@@ -43,6 +43,16 @@ scribble "$work/disk" 0
 check "a backup by SFTP follows the SSH configuration" ferry backup web --to sftp:anna@nas:repository --full --keep 1
 check "and has the disk" restic_has "$work/disk"
 check "it is read by SFTP" ferry backup verify web --from sftp://anna@nas:2222/repository
+ssh-keygen -q -t ecdsa -N '' -f "$work/old"
+sed -i "s|^IdentityFile|HostKeyAlias storage\nIdentityFile $work/old\n&|" "$work/ssh_config"
+echo "storage $(cat "$work/host.pub")" >"$work/known"
+check "rclone gets the key that the server accepts, and a host key by its alias" ferry backup ls --from sftp:nas:repository
+ssh-agent -D -a "$work/agent" >/dev/null &
+at_exit "kill $!"
+await env SSH_AUTH_SOCK="$work/agent" ssh-add -q "$work/user"
+rm "$work/user"
+says "ssh says why it can't log in" 1 "*Permission denied*" ferry backup ls --from sftp:nas:repository
+check "the agent's key is used, although a file has another" env SSH_AUTH_SOCK="$work/agent" ferry backup ls --from sftp:nas:repository
 check "no rclone is left" not pgrep --ns $$ --nslist net -f 'rclone serve restic --addr='
 
 # ---- a new repository ----
