@@ -110,14 +110,28 @@ int grants_add_directory(void *to, const char *text, struct error *err)
     return 0;
 }
 
+// Returns the kind of card that a value of --allow-net is for, and the pattern for its interface.
+static enum net_kind grants_split_net_pattern(const char *text, const char **pattern)
+{
+    const bool is_tap = strncmp(text, "tap=", strlen("tap=")) == 0;
+    *pattern = text;
+    if (!is_tap && strncmp(text, "macvtap=", strlen("macvtap=")) != 0)
+        return strcmp(text, "user") == 0 ? NET_USER : NET_NAMED;
+    *pattern = strchr(text, '=') + 1;
+    return is_tap ? NET_TAP : NET_MACVTAP;
+}
+
 int grants_add_net_pattern(void *to, const char *text, struct error *err)
 {
     struct grants *grants = to;
-    bool tap = strncmp(text, "tap=", 4) == 0 && text[4];
-    if (!tap &&
+    const char *pattern;
+    const enum net_kind kind = grants_split_net_pattern(text, &pattern);
+    if ((kind == NET_NAMED || !*pattern) &&
         (!*text || strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-*?[]") != strlen(text)))
-        return error_set(err, EINVAL,
-                         "'%s' is neither user nor tap=PATTERN nor the name of a network", text);
+        return error_set(
+            err, EINVAL,
+            "'%s' is neither user nor tap=PATTERN nor macvtap=PATTERN nor the name of a network",
+            text);
     if (grants->net_count == GRANTS_ALLOWED_LIMIT)
         return error_set(err, EINVAL, "more than %d patterns", GRANTS_ALLOWED_LIMIT);
     grants->nets[grants->net_count++] = text;
@@ -265,8 +279,11 @@ static void write_net(const struct offered_card *net, char *out, size_t size)
 {
     if (net->kind == NET_TAP)
         snprintf(out, size, "tap=%s", net->interface.unchecked);
+    else if (net->kind == NET_MACVTAP)
+        snprintf(out, size, "macvtap=%s", net->interface.unchecked);
     else if (net->kind == NET_NAMED)
-        snprintf(out, size, "%s", net->interface.unchecked);
+        snprintf(out, size, "%s%s%s", net->interface.unchecked, net->forwards.unchecked ? "," : "",
+                 net->forwards.unchecked ? net->forwards.unchecked : "");
     else if (net->kind == NET_SOCKET)
         snprintf(out, size, "socket=%s%s", net->interface.unchecked, net->listens ? ",listen" : "");
     else
@@ -351,14 +368,22 @@ static const struct net_config *grants_choose_user_net(const struct offered_card
                : NULL;
 }
 
+// Gives an allowed card its recorded ports. Returns NULL if the machine would silently lose a port.
+static const struct net_config *grants_keep_ports(const struct offered_card *offered,
+                                                  const struct net_config *recorded,
+                                                  struct net_config *allowed)
+{
+    if (recorded && recorded->kind == NET_NAMED && allowed->kind == NET_NAMED)
+        allowed->forwards = recorded->forwards;
+    return port_forwards_cover(allowed->forwards, offered->forwards.unchecked) ? allowed : NULL;
+}
+
 static bool net_is_allowed(const struct grants *grants, const struct offered_card *net)
 {
     for (unsigned i = 0; i < grants->net_count; i++) {
-        const char *pattern = grants->nets[i];
-        bool user = strcmp(pattern, "user") == 0, tap = strncmp(pattern, "tap=", 4) == 0;
-        if (user ? net->kind == NET_USER
-                 : net->kind == (tap ? NET_TAP : NET_NAMED) &&
-                       fnmatch(pattern + (tap ? 4 : 0), net->interface.unchecked, 0) == 0)
+        const char *pattern;
+        if (grants_split_net_pattern(grants->nets[i], &pattern) == net->kind &&
+            (net->kind == NET_USER || fnmatch(pattern, net->interface.unchecked, 0) == 0))
             return true;
     }
     return false;
@@ -386,7 +411,8 @@ static int apply_net(const struct grants *grants, const struct offered_card *off
                      struct missing *missing, struct error *err)
 {
     char path[PATH_MAX], id[32];
-    const struct net_config allowed = {
+    const struct net_config *recorded = machine_config_find_net(record, net->number);
+    struct net_config allowed = {
         .kind = offered->kind,
         .listens = offered->listens,
         .interface = offered->kind == NET_SOCKET ? path : offered->interface.unchecked};
@@ -395,10 +421,8 @@ static int apply_net(const struct grants *grants, const struct offered_card *off
         is_allowed(grants, offered->interface.unchecked, true, path))
         granted = &allowed;
     if (!granted && net_is_allowed(grants, offered))
-        granted =
-            offered->kind == NET_USER
-                ? grants_choose_user_net(offered, machine_config_find_net(record, net->number))
-                : &allowed;
+        granted = offered->kind == NET_USER ? grants_choose_user_net(offered, recorded)
+                                            : grants_keep_ports(offered, recorded, &allowed);
     if (granted)
         return grants_connect_net(granted, net, err);
     write_net(offered, path, sizeof(path));

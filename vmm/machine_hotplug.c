@@ -529,6 +529,7 @@ json_t *machine_list_devices(struct machine *m)
             json_object_set_new(object, "net", net_config_to_json(&m->config.nets[net]));
             json_object_set_new(object, "link",
                                 json_string(virtio_net_link_is_up(d) ? "up" : "down"));
+            json_object_set_new(object, "needs_tap", json_boolean(virtio_net_needs_tap(d)));
         }
         machine_add_connection(m, d, object);
         json_array_append_new(array, object);

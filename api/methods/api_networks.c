@@ -7,13 +7,11 @@
 #include "base/json_fields.h"
 #include "cluster/agent/network_plans.h"
 #include "cluster/records/networks.h"
+#include "host/networks/host_links.h"
 #include "host/networks/network_cluster.h"
 #include "host/networks/wireguard.h"
 
-enum {
-    FIRST_ID = 1 << 23, // smaller numbers are left to other software's tunnels
-    ROUTES_LIMIT = 2048,
-};
+enum { FIRST_ID = 1 << 23 }; // smaller numbers are left to other software's tunnels
 
 // ---- reading ----
 
@@ -236,13 +234,18 @@ static const char *api_network_find_overlap(const struct record_view *view,
 static int api_network_choose_subnet(struct api_call *call, struct subnet *subnet)
 {
     const uint32_t first = 10u << 24 | 80u << 16, end = 10u << 24 | 87u << 16;
-    struct subnet routes[ROUTES_LIMIT];
-    int count = subnet_read_routes(routes, ROUTES_LIMIT, &call->err);
-    if (count < 0)
-        return count;
+    const uint32_t second = 172u << 24 | 16u << 16;
+    auto_host_links struct host_links host;
+    int r = host_links_read(&host, &call->err);
+    if (r)
+        return r;
     for (*subnet = (struct subnet){first, 24}; subnet->address < end; subnet->address += 256)
-        if (subnet_is_free(routes, (unsigned)count, subnet) &&
-            !api_network_find_overlap(&call->view, subnet))
+        if (!host_links_overlap(&host, subnet) && !api_network_find_overlap(&call->view, subnet))
+            return 0;
+    // A VPN may take all of 10.0.0.0/8. Docker uses 172.17.0.0 and upwards.
+    for (*subnet = (struct subnet){second, 24}; subnet->address < second + 0x10000;
+         subnet->address += 256)
+        if (!host_links_overlap(&host, subnet) && !api_network_find_overlap(&call->view, subnet))
             return 0;
     return error_set(&call->err, ENOSPC, "no subnet is free: choose one with --subnet");
 }

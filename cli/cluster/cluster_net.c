@@ -81,25 +81,16 @@ static void cluster_net_print_check(const json_t *result)
                output_number_of(result, "mtu"), output_number_of(result, "hosts"));
 }
 
-static int cluster_net_run_check(const struct subcommand *command, void *values, struct error *err)
+int cluster_net_check(const struct common_options *common, struct error *err)
 {
-    const struct common_options *common = values;
     json_auto_t *result = NULL;
     int r = daemon_call_for(common, 2 * API_NETWORK_CHECK_SECONDS * 1000, "network.check",
-                            json_incref(common->params), &result, err);
+                            json_pack("{s:s}", "network", common->arguments[0]), &result, err);
     if (r)
         return r;
     output_answer(json_incref(result), common->format, cluster_net_print_check);
     return json_array_size(json_object_get(result, "failures")) ? STATUS_FAILED : STATUS_OK;
 }
-
-const struct subcommand cluster_net_check = {
-    .name = "net check",
-    .arguments = "NAME",
-    .summary = "sends the largest frame of a cluster's network between each pair of hosts",
-    .calls = &(const struct method_command){.method = "network.check"},
-    .act = cluster_net_run_check,
-};
 
 // ---- ports ----
 

@@ -10,6 +10,7 @@
 #include "cli/text/style.h"
 #include "host/diagnose/host_facts.h"
 #include "host/diagnose/self_test.h"
+#include "host/networks/network_check.h"
 #include "vmm/doctor/doctor.h"
 
 enum { TEXT_COLUMN = 28 };
@@ -61,6 +62,31 @@ static void collect_finding(const struct doctor_finding *finding, void *opaque)
                                             doctor_verdict_name(finding->verdict), "subject",
                                             finding->subject, "fact", finding->fact, "consequence",
                                             finding->consequence));
+}
+
+// Reports what is wrong with the named networks. `findings` is a list for JSON, or NULL to print
+// text.
+static void doctor_examine_networks(json_t *findings)
+{
+    json_auto_t *differences = json_array();
+    const json_t *difference;
+    size_t i;
+    network_check_all(NULL, differences);
+    json_array_foreach (differences, i, difference) {
+        const char *action = output_text_of(difference, "action");
+        struct doctor_finding finding = {
+            .verdict =
+                json_is_true(json_object_get(difference, "fault")) ? DOCTOR_WARNING : DOCTOR_NOTE,
+            .subject = "network"};
+        snprintf(finding.fact, sizeof(finding.fact), "'%s': %s",
+                 output_text_of(difference, "network"), output_text_of(difference, "text"));
+        if (strlen(action) < sizeof(finding.consequence))
+            strcpy(finding.consequence, action);
+        else
+            snprintf(finding.consequence, sizeof(finding.consequence),
+                     "`ferry net ls` prints what to do");
+        (findings ? collect_finding : print_finding)(&finding, findings);
+    }
 }
 
 // Takes ownership of `findings`.
@@ -151,6 +177,8 @@ static int doctor(const struct subcommand *command, void *values, struct error *
     else
         doctor_examine(have_dir ? &dir : NULL, list ? collect_finding : print_finding, list,
                        &summary);
+    if (!o->self_test) // whose report has no names and addresses
+        doctor_examine_networks(list);
     if (list)
         doctor_print_json(&summary, list);
     if (have_dir)

@@ -10,7 +10,7 @@
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "cli/text/output.h"
-#include "host/networks/network.h"
+#include "host/networks/network_check.h"
 
 enum { VXLAN_LIMIT = (1 << 24) - 1 };
 
@@ -41,17 +41,57 @@ static bool net_has_no_cluster(const struct common_options *common, const struct
            ((err->code == ENOENT && !err->answer) || error_is(err, "unknown-method"));
 }
 
+// Whether the name surely means a network of this host alone.
+static bool net_is_of_host(const struct common_options *common, const char *name)
+{
+    struct network network;
+    return cluster_access_is_none(common) ||
+           (network_read(&network, name, NULL) == 0 && !network.cluster.id &&
+            !cluster_access_is_chosen(common));
+}
+
 // Calls a method for a network of the cluster. Returns 1 if this host's network is meant instead.
 static int net_call_cluster(const struct common_options *common, const char *method,
                             const char *name, json_t **result, struct error *err)
 {
     struct network network;
     const int unread = network_read(&network, name, NULL);
-    if (cluster_access_is_none(common) ||
-        (!unread && !network.cluster.id && !cluster_access_is_chosen(common)))
+    if (net_is_of_host(common, name))
         return 1;
     int r = daemon_call(common, method, json_pack("{s:s}", "network", name), result, err);
     return r && unread && net_has_no_cluster(common, err) ? 1 : r;
+}
+
+// Returns a new array with what is wrong with a network of this host.
+static json_t *net_list_differences(const json_t *all, const char *name)
+{
+    json_t *differences = json_array(), *difference;
+    size_t i;
+    json_array_foreach (all, i, difference) {
+        if (strcmp(output_text_of(difference, "network"), name) == 0)
+            json_array_append(differences, difference);
+    }
+    return differences;
+}
+
+static void net_print_differences(FILE *out, const char *name, const json_t *differences)
+{
+    const json_t *difference;
+    size_t i;
+    json_array_foreach (differences, i, difference) {
+        fprintf(out, "%snetwork '%s': %s\n", out == stderr ? "warning: " : "", name,
+                output_text_of(difference, "text"));
+        if (*output_text_of(difference, "action"))
+            fprintf(out, "    %s\n", output_text_of(difference, "action"));
+    }
+}
+
+// After a change, tries whether the network works.
+static void net_warn(const char *name)
+{
+    json_auto_t *differences = json_array();
+    network_check(name, false, true, differences, &(struct error){0});
+    net_print_differences(stderr, name, differences);
 }
 
 static const struct option_spec plain_options[] = {OPTIONS_FORMAT, {0}};
@@ -184,6 +224,7 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
     network->dhcp = !o->no_dhcp;
     if (net_check_beside_cluster(o, err) != 0 || network_create(network, err) != 0)
         return net_fail(command, err);
+    net_warn(network->name);
     output_name(network->name, "up", o->common.format);
     return STATUS_OK;
 }
@@ -233,8 +274,12 @@ static void net_add_row(struct table *table, const json_t *network)
     table_add(table, "%s", name);
     if (json_array_size(refusals))
         table_add(table, "refused by %zu", json_array_size(refusals));
+    else if (json_is_false(json_object_get(network, "up")))
+        table_add(table, "down");
     else
-        table_add(table, "%s", json_is_false(json_object_get(network, "up")) ? "down" : "up");
+        table_add(table, network_check_find_fault(json_object_get(network, "differences"))
+                             ? "impaired"
+                             : "up");
     table_add(table, "%s%s", refusals ? "br-" : "",
               refusals ? name : output_text_of(network, "bridge"));
     table_add(table, "%s", *subnet ? subnet : "-");
@@ -257,8 +302,20 @@ static int ls(const struct subcommand *command, void *values, struct error *err)
     json_array_extend(list, json_object_get(answer, "networks"));
     if (!is_elsewhere && network_list(add_to_list, list, err) && !answer)
         return net_fail(command, err);
+    json_auto_t *differences = json_array();
+    json_t *network;
+    size_t i;
+    if (!is_elsewhere)
+        network_check_all(NULL, differences);
+    json_array_foreach (list, i, network)
+        json_object_set_new(network, "differences",
+                            net_list_differences(differences, output_text_of(network, "name")));
     if (!r || !is_elsewhere)
         output_list(list, values, columns, net_add_row);
+    fflush(stdout);
+    json_array_foreach (common->format == OUTPUT_JSON ? NULL : list, i, network)
+        net_print_differences(stderr, output_text_of(network, "name"),
+                              json_object_get(network, "differences"));
     // A ferryd that waits for `ferry cluster init` has no networks.
     if (!r || net_has_no_cluster(common, &why) || error_is(&why, "wrong-state"))
         return STATUS_OK;
@@ -280,6 +337,12 @@ static int cli_net_inspect(const struct subcommand *command, void *values, struc
     int r = net_call_cluster(common, "network.show", common->arguments[0], &network, err);
     if (r > 0 ? network_inspect(common->arguments[0], &network, err) : r)
         return net_fail(command, err);
+    json_auto_t *differences = json_array();
+    if (r > 0) {
+        network_check_all(NULL, differences);
+        json_object_set_new(network, "differences",
+                            net_list_differences(differences, common->arguments[0]));
+    }
     output_answer(network, common->format, NULL);
     return STATUS_OK;
 }
@@ -292,11 +355,79 @@ static const struct subcommand net_inspect = {
     .act = cli_net_inspect,
 };
 
+// ---- check ----
+
+static void net_print_check(const json_t *result)
+{
+    const json_t *differences = json_object_get(result, "differences");
+    net_print_differences(stdout, output_text_of(result, "name"), differences);
+    if (!network_check_find_fault(differences))
+        printf("the network is as it should be, and the host lets its guests' packets pass\n");
+}
+
+static int cli_net_check(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    const char *name = common->arguments[0];
+    json_auto_t *differences = json_array();
+    if (!net_is_of_host(common, name)) {
+        const int r = cluster_net_check(common, err);
+        if (r >= 0 || !net_has_no_cluster(common, err))
+            return r;
+    }
+    if (network_check(name, false, true, differences, err) < 0)
+        return net_fail(command, err);
+    output_answer(json_pack("{s:s, s:O}", "name", name, "differences", differences), common->format,
+                  net_print_check);
+    return network_check_find_fault(differences) ? STATUS_FAILED : STATUS_OK;
+}
+
+static const struct subcommand net_check = {
+    .name = "net check",
+    .arguments = "NAME",
+    .summary = "sends packets the way of a guest's, and says what is wrong with a network",
+    .details = "In a cluster, each host does that, and sends the largest frame to each other host.",
+    .options = options_common,
+    .act = cli_net_check,
+};
+
+// ---- firewall ----
+
+static int cli_net_firewall(const struct subcommand *command, void *values, struct error *err)
+{
+    const struct common_options *common = values;
+    const char *wanted = common->arguments[0];
+    if (wanted && strcmp(wanted, "auto") != 0 && strcmp(wanted, "off") != 0)
+        return options_usage_error(command, "'%s' is neither auto nor off", wanted);
+    if (wanted && network_allow_firewall_changes(strcmp(wanted, "auto") == 0, err))
+        return net_fail(command, err);
+    const char *setting = network_may_change_firewall() ? "auto" : "off";
+    if (common->format == OUTPUT_JSON)
+        output_answer(json_pack("{s:s}", "firewall", setting), common->format, NULL);
+    else
+        puts(setting);
+    return STATUS_OK;
+}
+
+static const struct subcommand net_firewall = {
+    .name = "net firewall",
+    .arguments = "[auto|off]",
+    .summary = "shows or sets whether ferry opens this host's firewall for its networks",
+    .details =
+        "With auto, ferry lets its bridges' packets pass Docker's rules, ufw and firewalld.\n"
+        "With off, it takes that back, and only prints what is needed.",
+    .options = plain_options,
+    .act = cli_net_firewall,
+};
+
 // ---- up and rm ----
 
 static int net_bring_up(const struct common_options *common, const char *name, struct error *err)
 {
-    return network_up(name, err);
+    int r = network_up(name, err);
+    if (!r)
+        net_warn(name);
+    return r;
 }
 
 static int net_remove(const struct common_options *common, const char *name, struct error *err)
@@ -322,8 +453,8 @@ static int net_run_each(const struct subcommand *command, void *values, struct e
 static const struct subcommand net_up = {
     .name = "net up",
     .arguments = "NAME...",
-    .summary = "recreates a network's interfaces and rules after a reboot or a firewall reset",
-    .details = "`ferry run` and `ferry start` do this automatically if the bridge is missing.",
+    .summary = "repairs a network, and connects its machines again",
+    .details = "`ferry run` and `ferry start` do this by themselves, and so does ferryd.",
     .options = plain_options,
     OPTION_VALUES(struct net_options, .each = net_bring_up, .state = "up"),
     .act = net_run_each,
@@ -341,8 +472,8 @@ static const struct subcommand net_rm = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &net_create,        &net_ls, &net_inspect, &net_up, &net_rm, &cluster_net_check,
-    &cluster_net_ports, NULL,
+    &net_create, &net_ls,       &net_inspect,       &net_up, &net_rm,
+    &net_check,  &net_firewall, &cluster_net_ports, NULL,
 };
 
 const struct subcommand command_net = {

@@ -31,8 +31,9 @@ struct grant_options {
         MEMBER_CALL_OPTION("allow-dir", "DIR", grants_add_directory, struct grant_options, grants, \
                            "allow the disk images and sockets below DIR that the machine names, "  \
                            "but none through a symbolic link; can be repeated"),                   \
-        MEMBER_CALL_OPTION("allow-net", "PATTERN|tap=PATTERN|user", grants_add_net_pattern,        \
-                           struct grant_options, grants,                                           \
-                           "allow the machine's networks (with tap=, its taps) that match this "   \
-                           "pattern, such as tap=web*; user allows networks of kind user, "        \
-                           "without published ports; can be repeated")
+        MEMBER_CALL_OPTION(                                                                        \
+            "allow-net", "PATTERN|tap=PATTERN|user", grants_add_net_pattern, struct grant_options, \
+            grants,                                                                                \
+            "allow the machine's networks (with tap= or macvtap=, those cards) that match this "   \
+            "pattern, such as tap=web*; user allows networks of kind user, "                       \
+            "without published ports; can be repeated")

@@ -34,7 +34,7 @@ static void plan_print_card(const json_t *card)
         printf("user");
     else
         printf("%s=%s", kind,
-               output_text_of(card, strcmp(kind, "tap") == 0 ? "interface" : "path"));
+               output_text_of(card, strcmp(kind, "socket") == 0 ? "path" : "interface"));
     json_array_foreach (json_object_get(card, "forward"), i, item)
         printf(",%s", output_text(item));
     json_array_foreach (json_object_get(card, "allow"), i, item)

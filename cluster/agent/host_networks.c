@@ -22,6 +22,7 @@
 #include "vmm/config/cluster_description.h"
 
 enum { LINES_SIZE = 1024 };
+#define GUARD_INTERVAL_NS (5 * NSEC_PER_SEC)
 
 void host_networks_visit(void (*visit)(int directory, const char *name, void *opaque), void *opaque)
 {
@@ -70,31 +71,40 @@ uint64_t host_networks_unchanged_ns(void)
     return now > changed ? now - changed : 0;
 }
 
-// ---- the filters ----
+// ---- repairs ----
 
-struct filter_guard {
-    const struct sleeper *sleeper;
-    int *watch;
-};
-
-static void host_networks_guard_filter(int directory, const char *name, void *opaque)
+static void host_networks_note_any(int directory, const char *name, void *opaque)
 {
-    const struct filter_guard *guard = opaque;
-    struct network network;
-    struct error err = {0};
-    if (network_read(&network, name, &err) || !network.cluster.id)
-        return;
-    if (*guard->watch < 0 && (*guard->watch = network_rules_watch()) >= 0)
-        sleeper_add(guard->sleeper, *guard->watch);
-    // After a failure, the network driver tries again, and reports the reason.
-    if (network_rules_are_lost(&network) && network_rules_restore(name, &err))
-        log_debug("network '%s': restoring the filter: %s", name, err.message);
+    *(bool *)opaque = true;
 }
 
-void host_networks_guard_filters(const struct sleeper *sleeper, int *watch)
+void host_networks_guard(const struct sleeper *sleeper, struct network_guard *guard)
 {
-    if (*watch < 0 || network_rules_have_changed(*watch))
-        host_networks_visit(host_networks_guard_filter, &(struct filter_guard){sleeper, watch});
+    const uint64_t now = clock_boottime_ns();
+    struct error err = {0};
+    bool has_networks = false;
+    guard->is_due |= guard->watch >= 0 && network_rules_have_changed(guard->watch);
+    if (guard->watch >= 0 && !guard->is_due && now - guard->checked_at < GUARD_INTERVAL_NS)
+        return;
+    host_networks_visit(host_networks_note_any, &has_networks);
+    if (!has_networks)
+        return;
+    if (guard->watch < 0) {
+        guard->watch = network_rules_watch();
+        if (guard->watch >= 0)
+            sleeper_add(sleeper, guard->watch);
+    }
+    // For a cluster's network, the network driver reports a lasting failure.
+    const int r = network_repair_all(&err);
+    if (r)
+        log_debug("repairing the networks: %s", err.message);
+    guard->is_due = r == -EAGAIN;
+    guard->checked_at = now;
+}
+
+void host_networks_end_guard(struct network_guard *guard)
+{
+    cleanup_close(&guard->watch);
 }
 
 // ---- names ----

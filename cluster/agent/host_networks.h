@@ -34,7 +34,15 @@ struct named_machines {
 void host_networks_name_machines(const struct record_view *view, bool is_filtered,
                                  struct named_machines *named);
 
-// Restores the filters of the cluster's networks if a firewall has removed them. Needs no store.
-// *watch begins as -1, and becomes a descriptor that wakes `sleeper` when the host's rules change.
-// The caller closes it.
-void host_networks_guard_filters(const struct sleeper *sleeper, int *watch);
+struct network_guard {
+    int watch; // begins as -1
+    bool is_due;
+    uint64_t checked_at; // CLOCK_BOOTTIME
+};
+
+#define auto_guard __attribute__((cleanup(host_networks_end_guard)))
+void host_networks_end_guard(struct network_guard *guard);
+
+// Repairs all networks of this host that are up, if the host's rules have changed or some seconds
+// have passed. Needs no store. Such a change wakes `sleeper`.
+void host_networks_guard(const struct sleeper *sleeper, struct network_guard *guard);

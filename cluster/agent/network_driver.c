@@ -8,6 +8,7 @@
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/network_plans.h"
 #include "cluster/records/networks.h"
+#include "host/networks/network_check.h"
 
 #define CHECK_INTERVAL_NS (5 * NSEC_PER_SEC)
 
@@ -119,6 +120,32 @@ static int network_driver_follow_plan(struct network_driver *driver, const struc
     return r;
 }
 
+// A firewall that ferry doesn't know may cut the guests off. Packets show that only while the
+// network is set up. So a refusal lasts until the firewall names the bridge, or the next probe
+// passes.
+static int network_driver_check_firewall(struct network_driver *driver,
+                                         const struct network *network, bool is_set_up,
+                                         struct error *err)
+{
+    char text[sizeof(err->message)] = "";
+    if (!network_check_has_foreign_firewall(network)) {
+        json_object_del(driver->probes, network->name);
+        return 0;
+    }
+    const json_t *last = json_object_get(driver->probes, network->name);
+    if (is_set_up && (!last || json_string_length(last))) {
+        json_auto_t *differences = json_array();
+        const int r = network_check(network->name, false, false, differences, &(struct error){0});
+        if (r > 0)
+            network_check_format(network_check_find_fault(differences), text, sizeof(text));
+        if (r >= 0)
+            json_object_set_new(driver->probes, network->name, json_string(text));
+        driver->is_pending |= r == -EAGAIN;
+    }
+    const char *problem = json_field_text(driver->probes, network->name);
+    return *problem ? error_set(err, ENETDOWN, "%s", problem) : 0;
+}
+
 static int network_driver_try(struct network_driver *driver, const struct network_entry *entry,
                               bool is_accepted, struct error *err)
 {
@@ -131,7 +158,12 @@ static int network_driver_try(struct network_driver *driver, const struct networ
     int r = err->code ? -err->code : network_driver_describe(driver, entry, &network, err);
     if (!r && !is_accepted)
         r = network_cluster_check(&network, &driver->underlay, err);
-    return r || !plan ? r : network_driver_follow_plan(driver, &network, plan, err);
+    if (!r && plan)
+        r = network_driver_follow_plan(driver, &network, plan, err);
+    const bool is_set_up = plan && json_object_get(driver->applied, entry->name);
+    if (r || !(is_set_up || json_object_get(driver->probes, entry->name)))
+        return r;
+    return network_driver_check_firewall(driver, &network, is_set_up, err);
 }
 
 // Checks a network and applies its plan, if any. Returns its new entry for `verdicts`.
@@ -210,6 +242,7 @@ bool network_driver_apply(struct network_driver *driver, const struct record_vie
     driver->checked_at = is_due ? now : driver->checked_at;
     driver->is_pending = driver->has_unused = false;
     driver->applied = driver->applied ? driver->applied : json_object();
+    driver->probes = driver->probes ? driver->probes : json_object();
     host_networks_visit(network_driver_remove_unused, &(struct network_removal){driver, view});
     if (view->network_count)
         network_driver_find_underlay(driver, address, is_due);
@@ -256,8 +289,8 @@ void network_driver_check_machine(const struct network_driver *driver,
 
 void network_driver_close(struct network_driver *driver)
 {
-    json_t *const values[] = {driver->plans, driver->hosts, driver->applied, driver->verdicts,
-                              driver->peers};
+    json_t *const values[] = {driver->plans,  driver->hosts,    driver->applied,
+                              driver->probes, driver->verdicts, driver->peers};
     for (size_t i = 0; i < sizeof(values) / sizeof(values[0]); i++)
         json_decref(values[i]);
     *driver = (struct network_driver){0};

@@ -18,6 +18,7 @@ struct network_driver {
     bool has_unused;       // a network that isn't needed any more couldn't be removed yet
     uint64_t checked_at;   // when the plans were last compared with the host (CLOCK_BOOTTIME)
     json_t *applied;       // the set of networks whose plans were last applied successfully
+    json_t *probes;        // by network, while a foreign firewall exists: what it drops, or ""
     json_t *verdicts;      // the fact "cluster_nets" (cluster/records/networks.h)
     struct network_underlay underlay;
     char key[WIREGUARD_KEY_SIZE]; // "": WireGuard isn't set up

@@ -80,6 +80,8 @@ static void path_policy_visit_devices(struct visitor *visitor,
         if (net->kind == NET_TAP || net->kind == NET_SOCKET)
             path_policy_visit_one(visitor, &net->interface,
                                   net->kind == NET_TAP ? USE_TAP : USE_SOCKET);
+        if (net->kind == NET_MACVTAP)
+            path_policy_visit_one(visitor, &net->interface, USE_TAP);
         path_policy_visit_reach(visitor, net->allow);
     }
     for (unsigned i = 0; i < config->share_count; i++)

@@ -522,6 +522,16 @@ bool virtio_net_link_is_up(struct device *device)
     return bytes_get_u16(status) & VIRTIO_NET_S_LINK_UP;
 }
 
+bool virtio_net_needs_tap(struct device *device)
+{
+    struct virtio_device *d = &virtio_net_from_device(device)->virtio;
+    bool needs = virtio_device_has(d, NET_F_MTU);
+    for (unsigned i = 0; i < OFFLOADS; i++)
+        needs |= virtio_device_has(d, offload_features[i].guest) ||
+                 virtio_device_has(d, offload_features[i].host);
+    return needs;
+}
+
 static void net_announce(void *opaque)
 {
     change_status(opaque, VIRTIO_NET_S_ANNOUNCE, 0);

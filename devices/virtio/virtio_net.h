@@ -38,6 +38,9 @@ bool virtio_net_begin_renewal(struct device *device);
 // Brings the link up again, unless virtio_net_set_link() was called meanwhile.
 void virtio_net_end_renewal(struct device *device);
 
+// Whether the driver has chosen offloads or an MTU, which only a tap offers. On the main thread.
+bool virtio_net_needs_tap(struct device *device);
+
 // These two carry the frames that wait at a tap to the target of a migration. They do nothing for
 // other backends. A frame has its virtio header, and follows its length (u32). On the main thread.
 //

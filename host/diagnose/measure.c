@@ -10,6 +10,7 @@
 #include "host/diagnose/why.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/running_machine.h"
+#include "host/networks/network_check.h"
 
 // A machine that doesn't answer in this time is left out, unless it is the machine being examined.
 enum { ANSWER_MS = 2000 };
@@ -103,6 +104,12 @@ json_t *why_examine(const struct runtime_dir *dir, const char *name, uint64_t in
     if (before) {
         clock_sleep_ns(interval_ns);
         after = why_measure(dir, name, err);
+    }
+    if (after) {
+        json_t *differences = json_array();
+        network_check_all(name, differences);
+        json_object_set_new(json_object_get(json_object_get(after, "machines"), name), "networks",
+                            differences);
     }
     if (after)
         answer = json_pack("{s:s, s:f, s:o}", "name", name, "seconds", (double)interval_ns / 1e9,

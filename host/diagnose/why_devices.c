@@ -142,10 +142,21 @@ static void check_server(struct why *why, const json_t *device, bool is_disk)
             is_disk ? "disk" : "shared folder", id, reason);
 }
 
+static void why_devices_check_networks(struct why *why)
+{
+    const json_t *difference;
+    size_t i;
+    json_array_foreach (json_object_get(why->stats, "networks"), i, difference)
+        why_add(why, "network", json_is_true(json_object_get(difference, "fault")) ? 1 : 0.1,
+                json_field_text(difference, "action"), "In its network '%s', %s.",
+                json_field_text(difference, "network"), json_field_text(difference, "text"));
+}
+
 void why_check_devices(struct why *why)
 {
     const json_t *old = json_object_get(why->old_stats, "devices"), *device;
     size_t i;
+    why_devices_check_networks(why);
     json_array_foreach (json_object_get(why->stats, "devices"), i, device) {
         const json_t *before = why_find(old, device);
         const char *kind = json_field_text(device, "kind");

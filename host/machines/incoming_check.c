@@ -19,7 +19,8 @@
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
 #include "host/machines/tuning.h"
-#include "host/networks/network.h"
+#include "host/networks/macvtap.h"
+#include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/cpu_host.h"
 #include "vmm/helpers/helper_passt.h"
@@ -111,7 +112,8 @@ static int preview_check_tap(const char *interface, unsigned queues, struct erro
 static int preview_check_named(const struct preview *p, unsigned index,
                                const struct net_config *net, struct error *err)
 {
-    struct network_card card = {.machine = p->source.name, .rules = net->rules};
+    struct network_card card = {
+        .machine = p->source.name, .rules = net->rules, .forwards = net->forwards};
     struct network network;
     uint8_t mac[6];
     machine_config_net_mac(&p->source, index, mac);
@@ -136,8 +138,17 @@ static int preview_check_card(const struct preview *p, unsigned index, const str
         return preview_check_tap(net->interface, card->queues, err);
     case NET_NAMED:
         return preview_check_named(p, index, net, err);
+    case NET_MACVTAP:
+        if (p->runs_here && card->kind == NET_MACVTAP &&
+            strcmp(card->interface, net->interface) == 0)
+            return error_set(err, EADDRINUSE,
+                             "two macvtaps on '%s' can't have the same MAC address",
+                             net->interface);
+        return macvtap_check(net->interface, err);
     case NET_USER:
         r = helper_passt_check(err);
+        if (!r && !p->runs_here)
+            r = network_check_unpublished(net->forwards, "", err);
         return r ? r
                  : incoming_check_forwards(p->request->runtime_dir, &p->description.config, net,
                                            p->runs_here ? card->forwards : NULL, login_port, err);
@@ -162,8 +173,10 @@ static void preview_check_connections(const struct preview *p)
         const struct net_config *net = machine_config_find_net(granted, p->source.nets[i].number);
         if (!net || preview_check_card(p, i, net, &why) == 0)
             continue;
-        error_set(&err, why.code, "net%u: %s (to change the card: --net net%u=%s)", net->number,
-                  why.message, net->number, net->forwards ? "user,tcp=PORT:GUESTPORT" : "KIND");
+        const char *kind = net->kind == NET_NAMED ? net->interface : "user";
+        error_set(&err, why.code, "net%u: %s (to change the card: --net net%u=%s%s)", net->number,
+                  why.message, net->number, net->forwards ? kind : "KIND",
+                  net->forwards ? ",tcp=PORT:GUESTPORT" : "");
         incoming_check_append(p->obstacles, &err);
     }
     if (granted->vsock.socket && local_socket_check_path(granted->vsock.socket, &why) != 0) {
@@ -338,19 +351,26 @@ static void preview_note_addresses(const struct preview *p)
     }
 }
 
-// A guest's driver keeps the features that it has chosen, and only a tap has offloads and an MTU.
-// This is no obstacle, because a guest that was started without a tap has none of them.
-static void preview_note_features(const struct preview *p)
+// Sets the network up as the machine's arrival would, and sends packets the way of the guest's.
+static int preview_try_network(const struct preview *p, const struct net_config *net,
+                               struct error *err)
 {
-    const struct machine_config *config = &p->description.config;
-    for (unsigned i = 0; i < config->net_count && !p->request->offline; i++)
-        if (net_has_tap(&p->source.nets[i]) && !net_has_tap(&config->nets[i]))
-            json_array_append_new(
-                p->notes,
-                json_sprintf("net%u loses the features of a tap. If the guest was started with a "
-                             "tap or a named network, the migration will fail at the switch: stop "
-                             "the machine, and add --offline",
-                             config->nets[i].number));
+    json_auto_t *differences = json_array();
+    char text[sizeof(err->message)];
+    const int r =
+        p->request->offline ? 0 : network_check(net->interface, true, true, differences, err);
+    if (r < 0)
+        return error_prefix(err, "network '%s'", net->interface);
+    if (r)
+        return error_set(
+            err, ENETDOWN, "network '%s': %s", net->interface,
+            network_check_format(network_check_find_fault(differences), text, sizeof(text)));
+    for (size_t i = 0; i < json_array_size(differences); i++)
+        json_array_append_new(
+            p->notes,
+            json_sprintf("network '%s' on the target: %s", net->interface,
+                         network_check_format(json_array_get(differences, i), text, sizeof(text))));
+    return 0;
 }
 
 static int preview_check_tuning(struct preview *p, struct error *err)
@@ -375,12 +395,12 @@ static int preview_complete(struct preview *p, struct error *err)
     // Only now does a card on another network have the address that it keeps.
     for (unsigned i = 0; i < config->net_count; i++) {
         const struct net_config *net = &config->nets[i];
-        if (net->kind == NET_NAMED && preview_check_named(p, i, net, err) != 0)
+        if (net->kind == NET_NAMED &&
+            (preview_check_named(p, i, net, err) || preview_try_network(p, net, err)))
             return error_prefix(err, "net%u", net->number);
     }
     preview_note_forwarding(p);
     preview_note_addresses(p);
-    preview_note_features(p);
     return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 

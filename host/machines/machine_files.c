@@ -19,6 +19,7 @@
 #include "devices/net/net_tap.h"
 #include "host/disks/disk_files.h"
 #include "host/machines/forwarding.h"
+#include "host/networks/macvtap.h"
 #include "host/networks/network.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/kvm_device.h"
@@ -41,9 +42,11 @@ static int machine_files_check_disk(const struct disk_config *disk, struct error
 static int machine_files_check_net(const struct net_config *net, struct error *err)
 {
     json_auto_t *network = NULL;
-    return net->kind == NET_USER    ? helper_passt_check(err)
-           : net->kind == NET_NAMED ? network_inspect(net->interface, &network, err)
-                                    : 0;
+    if (net->kind == NET_USER)
+        return helper_passt_check(err);
+    if (net->kind == NET_MACVTAP)
+        return macvtap_check(net->interface, err);
+    return net->kind == NET_NAMED ? network_inspect(net->interface, &network, err) : 0;
 }
 
 static int check_shares(const struct machine_config *config, struct error *err)
@@ -208,7 +211,11 @@ int machine_files_open_net(const struct net_config *net, const char *machine_pat
         return net_tap_open(net->interface, net->queues, fds, err);
     case NET_NAMED:
         return network_connect(net->interface, net->queues, fds, err);
+    case NET_MACVTAP:
+        return macvtap_open(net->interface, net->queues, fds, err);
     case NET_USER:
+        if (network_check_unpublished(net->forwards, "", err))
+            return -EADDRINUSE;
         return helper_passt_start(
             &(struct helper_passt_options){net->forwards, net->allow, machine_path, at_once},
             &fds[0], err);
@@ -224,7 +231,8 @@ static struct network_card machine_files_describe_card(const struct machine_conf
                                                        unsigned index)
 {
     struct network_card card = {.machine = machine_config_network_name(config),
-                                .rules = config->nets[index].rules};
+                                .rules = config->nets[index].rules,
+                                .forwards = config->nets[index].forwards};
     uint8_t mac[6];
     machine_config_net_mac(config, index, mac);
     net_mac_format(mac, card.mac);
@@ -249,8 +257,14 @@ int machine_files_attach_net(const struct machine_config *config, unsigned index
 {
     const struct net_config *net = &config->nets[index];
     char interface[IFNAMSIZ];
+    uint8_t mac[6];
     *facts = (struct net_facts){0};
     int r = net_has_tap(net) ? net_tap_name(fd, interface, err) : 0;
+    if (!r && net->kind == NET_MACVTAP) {
+        snprintf(interface, sizeof(interface), "%s", net->interface); // which has the same MTU
+        machine_config_net_mac(config, index, mac);
+        r = macvtap_set_address(net->interface, fd, mac, err);
+    }
     if (!r && net->kind == NET_NAMED) {
         const struct network_card card = machine_files_describe_card(config, index);
         r = network_attach(net->interface, interface, &card, err);

@@ -3,7 +3,6 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/capability.h>
-#include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,12 +21,18 @@
 #include "devices/net/net_mac.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_dns.h"
+#include "host/networks/network_firewall.h"
+#include "host/networks/network_forwarding.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 #include "host/networks/network_ports.h"
+#include "host/networks/network_publish.h"
 #include "host/networks/network_rules.h"
+#include "host/networks/network_state.h"
 
-enum { ROUTES_LIMIT = 4096, LOCK_TRIES = 50, LOCK_PAUSE_US = 5000 };
+enum { LOCK_TRIES = 50, LOCK_PAUSE_US = 5000 };
+
+#define FIREWALL_OFF "networks/.firewall-off"
 
 // ---- places ----
 
@@ -75,6 +80,14 @@ int network_lock(bool waits, struct error *err)
         fd = -1;
     }
     return fd >= 0 ? fd : error_set_errno(err, r ? -r : errno, "locking '%s'", path);
+}
+
+int network_lock_if_any(void)
+{
+    char path[PATH_MAX];
+    if (data_dir_path("networks", path, NULL) || access(path, F_OK) != 0)
+        return -ENOENT;
+    return network_lock(true, NULL);
 }
 
 // ---- the description ----
@@ -274,47 +287,39 @@ int network_list(int (*visit)(const char *name, void *opaque), void *opaque, str
     return visit_all(visit, opaque, err);
 }
 
+struct network_visit {
+    int (*visit)(const struct network *network, const char *directory, void *opaque);
+    void *opaque;
+};
+
+static int network_visit_name(const char *name, void *opaque)
+{
+    const struct network_visit *visit = opaque;
+    char directory[PATH_MAX];
+    struct network network;
+    return read_network(name, &network, directory, NULL)
+               ? 0
+               : visit->visit(&network, directory, visit->opaque);
+}
+
+int network_visit(int (*visit)(const struct network *network, const char *directory, void *opaque),
+                  void *opaque)
+{
+    return visit_all(network_visit_name, &(struct network_visit){visit, opaque}, NULL);
+}
+
 // ---- up and down ----
 
-bool network_is_up(const struct network *network, const char *directory)
+bool network_was_brought_up(const struct network *network, const char *directory)
 {
-    return network_links_are_up(network) && !network_rules_are_lost(network) &&
-           (!network->dhcp || network_dns_is_running(directory));
-}
-
-int network_make_links(const struct network *network, const char *directory, struct error *err)
-{
-    const bool has_bridge = if_nametoindex(network->bridge);
-    json_auto_t *plan = network_read_plan(directory);
-    json_auto_t *loose = has_bridge ? NULL : network_ports_list(network, directory);
-    int r = network_links_make(network, plan, err);
-    if (!r)
-        r = network_rules_set(network, directory, err);
-    // If the bridge was recreated, reattach the taps of running machines. Ignore errors, because a
-    // machine can end at any time.
-    for (size_t i = 0; !r && i < json_array_size(loose); i++)
-        network_links_attach(network, json_field_text(json_array_get(loose, i), "interface"), NULL);
-    return r ? r : network_links_enable(network, err);
-}
-
-int network_bring_up(const struct network *network, const char *directory, bool all,
-                     struct error *err)
-{
-    bool links = network_links_are_up(network), dns = network_dns_is_current(directory);
-    int r = !links || all || network_rules_are_lost(network)
-                ? network_make_links(network, directory, err)
-                : 0;
-    return !r && network->dhcp && (!links || !dns || all)
-               ? network_dns_start(network, directory, err)
-               : r;
-}
-
-static int take_down(const struct network *network, const char *directory, struct error *err)
-{
-    int r = network_dns_stop(directory, err);
-    if (!r)
-        r = network_links_down(network, err);
-    return r ? r : network_rules_remove(network, err);
+    json_auto_t *ports = network_ports_list(network, directory);
+    auto_host_links struct host_links host = {0};
+    if (json_array_size(ports))
+        return true;
+    if (!network->own_bridge)
+        return network->filters && !network_rules_are_lost(network);
+    return if_nametoindex(network->bridge) && host_links_read(&host, NULL) == 0 &&
+           network_links_find_bridge(network, &host);
 }
 
 int network_open(const char *name, bool waits, struct network *network, char directory[PATH_MAX],
@@ -336,7 +341,7 @@ int network_up(const char *name, struct error *err)
     auto_close int lock = network_open(name, true, &network, directory, err);
     if (lock < 0)
         return lock;
-    int r = network_bring_up(&network, directory, true, err);
+    int r = network_apply(&network, directory, NETWORK_ALL_PARTS, err);
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
@@ -346,7 +351,7 @@ static int network_stop(const struct network *network, const char *directory, st
     if (json_array_size(ports))
         return error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
                          json_field_text(json_array_get(ports, 0), "name"), network->name);
-    return take_down(network, directory, err);
+    return network_take_down(network, directory, err);
 }
 
 int network_down(const char *name, struct error *err)
@@ -355,6 +360,67 @@ int network_down(const char *name, struct error *err)
     struct network network;
     auto_close int lock = network_open(name, true, &network, directory, err);
     return lock < 0 ? lock : network_stop(&network, directory, err);
+}
+
+static int network_repair(const struct network *network, const char *directory, void *opaque)
+{
+    struct error *first = opaque, err = {0};
+    if (network_was_brought_up(network, directory) &&
+        network_apply(network, directory, NETWORK_TRUST_FORWARDING, &err) && !first->code) {
+        error_prefix(&err, "network '%s'", network->name);
+        *first = err;
+    }
+    return 0;
+}
+
+int network_repair_all(struct error *err)
+{
+    struct error first = {0};
+    auto_close int lock = network_lock(false, err);
+    if (lock < 0)
+        return lock;
+    network_visit(network_repair, &first);
+    const int r = network_forwarding_apply(err);
+    return first.code ? error_set(err, first.code, "%s", first.message) : r;
+}
+
+// ---- the setting for firewalls ----
+
+bool network_may_change_firewall(void)
+{
+    char path[PATH_MAX];
+    return data_dir_path(FIREWALL_OFF, path, NULL) || access(path, F_OK) != 0;
+}
+
+static int network_close_firewall(const struct network *network, const char *directory, void *err)
+{
+    return network_firewall_close(network, err) ? error_prefix(err, "network '%s'", network->name)
+                                                : 0;
+}
+
+static int network_follow_setting(const struct network *network, const char *directory, void *err)
+{
+    if (network_was_brought_up(network, directory) &&
+        network_apply(network, directory, NETWORK_FIREWALL, err))
+        return error_prefix(err, "network '%s'", network->name);
+    return 0;
+}
+
+int network_allow_firewall_changes(bool allows, struct error *err)
+{
+    char path[PATH_MAX];
+    auto_close int lock = network_lock(true, err);
+    int r = lock < 0 ? lock : data_dir_path(FIREWALL_OFF, path, err);
+    if (!r && !allows)
+        r = network_visit(network_close_firewall, err);
+    if (r)
+        return r;
+    if (!allows)
+        r = replace_file(lock, strrchr(path, '/') + 1, "", 0644);
+    else if (unlink(path) != 0 && errno != ENOENT)
+        r = -errno;
+    return r ? error_set_errno(err, -r, "changing '%s'", path)
+             : network_visit(network_follow_setting, err);
 }
 
 // ---- machines ----
@@ -367,7 +433,7 @@ int network_connect(const char *name, unsigned queues, int *fds, struct error *e
     if (lock < 0)
         return lock;
     snprintf(tap, sizeof(tap), "%s-%%d", network.name);
-    if (network_bring_up(&network, directory, false, err) || net_tap_make(tap, queues, fds, err))
+    if (network_apply(&network, directory, 0, err) || net_tap_make(tap, queues, fds, err))
         return error_prefix(err, "network '%s'", name);
     network_ports_forget(directory, tap);
     return 0;
@@ -388,7 +454,9 @@ int network_attach(const char *name, const char *tap, const struct network_card 
     if (!r)
         r = network_dns_reload(&network, directory, ports, err);
     if (!r)
-        r = network_links_attach(&network, tap, err);
+        r = network_links_attach(&network, tap, card->forwards, err);
+    if (!r && card->forwards)
+        r = network_forwarding_apply(err);
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
@@ -406,8 +474,11 @@ int network_check_card(const char *name, const struct network_card *card, struct
                          "the machine '%s' has the address %s in the network '%s' already: stop it "
                          "first, or use another network or address",
                          json_field_text(other, "name"), card->mac, name);
-    return network_ports_check(&network, ports, card, err) ? error_prefix(err, "network '%s'", name)
-                                                           : 0;
+    const bool has_address = network.dhcp || card->rules.address;
+    if (network_ports_check(&network, ports, card, err) ||
+        network_publish_check(&network, card, has_address, err))
+        return error_prefix(err, "network '%s'", name);
+    return 0;
 }
 
 struct net_addressing network_find_addressing(const char *name, const struct network_card *card)
@@ -433,62 +504,16 @@ struct net_addressing network_find_addressing(const char *name, const struct net
 
 // ---- create, remove, inspect ----
 
-struct taken {
-    struct subnet subnets[ROUTES_LIMIT]; // the routes' subnets, then the networks'
-    unsigned routes, count;
-    const char *except; // the network that gets the subnet
-};
-
-static int add_taken(const char *name, void *opaque)
+static int network_has_bridge_of(const struct network *other, const char *directory, void *opaque)
 {
-    struct taken *taken = opaque;
-    char directory[PATH_MAX];
-    struct network other;
-    if (taken->count < ROUTES_LIMIT && strcmp(name, taken->except) != 0 &&
-        read_network(name, &other, directory, NULL) == 0 && other.subnet.prefix)
-        taken->subnets[taken->count++] = other.subnet;
-    return 0;
-}
-
-// An overlapping subnet would hide hosts that this host can reach now. But a network may be part of
-// a larger route, such as that of a VPN.
-static int check_subnet(const struct taken *taken, const struct subnet *subnet, struct error *err)
-{
-    char text[SUBNET_TEXT_SIZE], other[SUBNET_TEXT_SIZE];
-    const unsigned first_byte = subnet->address >> 24;
-    if (first_byte == 0 || first_byte == IN_LOOPBACKNET || IN_MULTICAST(subnet->address))
-        return error_set(err, EINVAL,
-                         "the subnet %s is reserved: choose a private one, such as 10.1.2.0/24",
-                         subnet_format(subnet, text));
-    for (unsigned i = 0; i < taken->count; i++)
-        if ((i >= taken->routes || taken->subnets[i].prefix >= subnet->prefix) &&
-            subnet_overlaps(&taken->subnets[i], subnet))
-            return error_set(err, EADDRINUSE,
-                             "the subnet %s is in use: this host has a route or a network for %s",
-                             subnet_format(subnet, text), subnet_format(&taken->subnets[i], other));
-    return 0;
-}
-
-static int settle_subnet(const char *name, struct subnet *subnet, struct error *err)
-{
-    auto_free struct taken *taken = calloc(1, sizeof(*taken));
-    if (!taken)
-        return error_set(err, ENOMEM, "out of memory");
-    taken->except = name;
-    int r = subnet_read_routes(taken->subnets, ROUTES_LIMIT / 2, err);
-    if (r >= 0) {
-        taken->count = taken->routes = (unsigned)r;
-        r = visit_all(add_taken, taken, err); // networks that are down have no routes
-    }
-    if (!r)
-        r = subnet->prefix ? check_subnet(taken, subnet, err)
-                           : subnet_choose(taken->subnets, taken->count, subnet, err);
-    return r;
+    const struct network *network = opaque;
+    return other->own_bridge && strcmp(other->name, network->name) != 0 &&
+           strcmp(other->bridge, network->bridge) == 0;
 }
 
 int network_settle(struct network *network, struct error *err)
 {
-    network->own_bridge = !*network->bridge;
+    network->own_bridge |= !*network->bridge;
     if (!network->own_bridge) {
         // An existing bridge may lead to another DHCP server, so only serve DHCP if a subnet was
         // given.
@@ -497,7 +522,11 @@ int network_settle(struct network *network, struct error *err)
                    ? error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet")
                    : 0;
     }
-    snprintf(network->bridge, sizeof(network->bridge), "br-%s", network->name);
+    if (!*network->bridge)
+        snprintf(network->bridge, sizeof(network->bridge), "br-%s", network->name);
+    if (network_visit(network_has_bridge_of, network))
+        return error_set(err, EEXIST, "another network has the bridge '%s' already",
+                         network->bridge);
     if (if_nametoindex(network->bridge))
         return error_set(
             err, EEXIST,
@@ -505,7 +534,7 @@ int network_settle(struct network *network, struct error *err)
             "name",
             network->bridge, network->bridge);
     return network->dhcp || network->nat || network->subnet.prefix
-               ? settle_subnet(network->name, &network->subnet, err)
+               ? network_settle_subnet(network, err)
                : 0;
 }
 
@@ -519,9 +548,9 @@ static int networks_network_create(struct network *network, const char *director
     if (!r)
         r = network_write(network, directory, err);
     if (!r)
-        r = network_bring_up(network, directory, true, err);
+        r = network_apply(network, directory, NETWORK_ALL_PARTS, err);
     if (r && network_exists(network->name)) {
-        take_down(network, directory, NULL);
+        network_take_down(network, directory, NULL);
         network_remove_files(directory, NULL);
     }
     return r;
@@ -540,14 +569,17 @@ int network_create(struct network *network, struct error *err)
 static int network_redefine(struct network *wanted, struct network *old, const char *directory,
                             struct error *err)
 {
-    if (strcmp(wanted->bridge, old->own_bridge ? "" : old->bridge) == 0 &&
-        wanted->dhcp == old->dhcp && wanted->nat == old->nat &&
+    const bool has_same_bridge = *wanted->bridge ? wanted->own_bridge == old->own_bridge &&
+                                                       strcmp(wanted->bridge, old->bridge) == 0
+                                                 : old->own_bridge;
+    if (has_same_bridge && wanted->dhcp == old->dhcp && wanted->nat == old->nat &&
         memcmp(&wanted->subnet, &old->subnet, sizeof(old->subnet)) == 0)
         return 0;
     if (network_is_up(old, directory))
         return error_set(err, EBUSY, "the network is up: stop it before you change its settings");
     int r = network_stop(old, directory, err);
     memcpy(old->bridge, wanted->bridge, sizeof(old->bridge));
+    old->own_bridge = wanted->own_bridge;
     old->subnet = wanted->subnet;
     old->dhcp = wanted->dhcp;
     old->nat = wanted->nat;

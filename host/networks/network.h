@@ -11,10 +11,11 @@
 //   DIR/NAME/plan.json          the plan of a cluster's network (network_cluster.h)
 //   DIR/NAME/addresses, names   the cards of that plan, for dnsmasq
 //   DIR/NAME/leases, dnsmasq.pid
+//   DIR/.firewall-off           exists after `ferry net firewall off`
 //
 // DIR is "networks" in the data directory (base/files/data_dir.h). Interfaces, rules and dnsmasq
 // are gone after a reboot of the host. The next machine that joins the network, or `ferry net up`,
-// recreates them.
+// recreates them (network_state.h).
 //
 // A tap lives as long as the machine's process has it open. So no tap is left behind, however the
 // machine ends. DIR itself is locked with flock() while a function changes something. All functions
@@ -65,26 +66,37 @@ struct network_card {
     char uuid[UUID_TEXT_SIZE];
     char mac[NET_MAC_TEXT_SIZE];
     struct card_rules rules;
+    const char *forwards; // its published ports: "tcp=8080:80,udp=53", or NULL
 };
 
-// Saves the network and brings it up. If `bridge` is empty, ferry creates a bridge. If that bridge
-// has DHCP or NAT but no subnet, a free subnet is chosen.
+// Saves the network and brings it up. If `bridge` is empty, or `own_bridge` is set, ferry
+// creates the bridge. If that bridge has DHCP or NAT but no subnet, a free subnet is chosen.
 int network_create(struct network *network, struct error *err);
 // Only saves the network. With `replaces`, an existing network gets these settings and keeps its
 // tunnel: -EBUSY if that changes a network that is up.
 int network_define(struct network *network, bool replaces, struct error *err);
 // Reads the saved description. Needs no privileges.
 int network_read(struct network *network, const char *name, struct error *err);
-// Recreates the interfaces, the rules and the DHCP server.
+// Writes the network's whole state anew, and connects its machines again.
 int network_up(const char *name, struct error *err);
+// Repairs what differs in each network that is up. Returns the first error, but goes on after it.
+// Returns -EAGAIN while another process changes a network.
+int network_repair_all(struct error *err);
 // These two return -EBUSY if a machine is connected. The first one keeps the description.
 int network_down(const char *name, struct error *err);
 int network_remove(const char *name, struct error *err);
 
+// Whether ferry opens the firewalls of Docker, ufw and firewalld for its bridges. Needs no
+// privileges.
+bool network_may_change_firewall(void);
+// Changes that setting, and makes or takes back the openings of the networks that are up.
+int network_allow_firewall_changes(bool allows, struct error *err);
+
 // Calls visit() for each network in the order of their names, until it returns non-zero.
 int network_list(int (*visit)(const char *name, void *opaque), void *opaque, struct error *err);
 // Returns the description as a new object, with "up" and the connected "machines": "name",
-// "interface", "mac", their rules and, if DHCP has given one, "address".
+// "interface", "mac", their rules, their published ports as "forward" and, if DHCP has given one,
+// "address".
 int network_inspect(const char *name, json_t **object, struct error *err);
 
 // Returns the DHCP leases as a new array, or NULL: "mac", "ip", "expires" in seconds since 1970,
@@ -102,8 +114,12 @@ int network_connect(const char *name, unsigned queues, int *fds, struct error *e
 int network_attach(const char *name, const char *tap, const struct network_card *card,
                    struct error *err);
 // Returns -EADDRINUSE with a message if a machine of this host has the card's addresses or host
-// name in the network. A copy of a machine would take over its traffic.
+// name in the network, or if its published ports are in use. A copy of a machine would take over
+// its traffic.
 int network_check_card(const char *name, const struct network_card *card, struct error *err);
+// Returns -EADDRINUSE with a message if a card in a named network publishes one of these ports,
+// unless it has this MAC address. Without the right to know that, returns 0.
+int network_check_unpublished(const char *forwards, const char *mac, struct error *err);
 // Returns the addresses that the card has in the network, or would get now. Their kind is
 // NET_ADDRESSING_UNKNOWN if the network can't be read, or can't take the card.
 struct net_addressing network_find_addressing(const char *name, const struct network_card *card);

@@ -11,10 +11,12 @@
 #include "base/json_fields.h"
 #include "base/net/host_port.h"
 #include "devices/net/net_tap.h"
+#include "host/networks/network_check.h"
 #include "host/networks/network_dns.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 #include "host/networks/network_rules.h"
+#include "host/networks/network_state.h"
 #include "host/networks/wireguard.h"
 
 enum {
@@ -185,11 +187,11 @@ int network_cluster_apply(const struct network *network, const json_t *plan, boo
         r = network_cluster_save(network, directory, old, plan, err);
     if (r)
         return r;
-    if (old && !all && network_is_up(network, directory))
-        return network_cluster_follow(network, directory, old, plan, err);
-    r = network_links_are_up(network) ? network_make_links(network, directory, err) : 0;
-    if (!r)
-        r = network_bring_up(network, directory, false, err);
+    if (old && !all && network_is_up(network, directory)) {
+        r = network_cluster_follow(network, directory, old, plan, err);
+        return r ? r : network_apply(network, directory, NETWORK_TRUST_FORWARDING, err);
+    }
+    r = network_apply(network, directory, NETWORK_LINKS | NETWORK_RULES, err);
     return r ? r : network_dns_reload(network, directory, json_object_get(plan, "cards"), err);
 }
 
@@ -243,10 +245,19 @@ static int network_cluster_send_probe(const struct network *network, const char 
 int network_cluster_probe(const char *name, const char *sender, char **heard, struct error *err)
 {
     struct network network;
+    char text[sizeof(err->message)];
     if (network_read(&network, name, NULL) || !network.cluster.id ||
         !network_links_are_up(&network))
         return error_refuse(err, "wrong-state", EBUSY, "the host hasn't set up the network");
-    int r = network_cluster_send_probe(&network, sender, false, err);
+    json_auto_t *differences = json_array();
+    int r = network_check(name, false, true, differences, err);
+    if (r < 0)
+        return r;
+    const json_t *fault = network_check_find_fault(differences);
+    if (fault)
+        return error_refuse(err, "failed", ENETDOWN, "%s",
+                            network_check_format(fault, text, sizeof(text)));
+    r = network_cluster_send_probe(&network, sender, false, err);
     if (!r)
         r = network_cluster_send_probe(&network, sender, true, err);
     return r ? r : network_rules_list_probes(&network, heard, err);

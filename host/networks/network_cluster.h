@@ -41,7 +41,8 @@ int network_cluster_remove(const char *name, struct error *err);
 // Waits until the plan has a card with this MAC address.
 int network_cluster_await_card(const char *name, const char *mac, struct error *err);
 
-// Sends a small frame and the largest frame to the other hosts. Their source addresses are derived
+// Fails if network_check() finds a fault on this host. Otherwise
+// sends a small frame and the largest frame to the other hosts. Their source addresses are derived
 // from `sender`. Returns the source addresses of the probes received from other hosts in *heard,
 // which the caller frees.
 int network_cluster_probe(const char *name, const char *sender, char **heard, struct error *err);

@@ -8,6 +8,8 @@
 // Returns a descriptor that holds the lock until it is closed, or -errno with a message. Unless
 // `waits` is set, it gives up after a moment, with -EAGAIN.
 int network_lock(bool waits, struct error *err);
+// Waits for the lock. Returns a negative value if this host has never had a network.
+int network_lock_if_any(void);
 // Takes the lock as network_lock() does, and reads a network.
 int network_open(const char *name, bool waits, struct network *network, char directory[PATH_MAX],
                  struct error *err);
@@ -22,12 +24,23 @@ int network_write_file(const char *directory, const char *name, const char *text
 json_t *network_read_plan(const char *directory);
 // Checks that a new network's subnet and bridge are free, and chooses them if the caller hasn't.
 int network_settle(struct network *network, struct error *err);
-bool network_is_up(const struct network *network, const char *directory);
-// Makes the missing interfaces, and replaces the rules. A running DHCP server stays.
-int network_make_links(const struct network *network, const char *directory, struct error *err);
-// Creates any missing interfaces, rules and DHCP server. With `all`, also replaces the existing
-// rules and restarts the DHCP server.
-int network_bring_up(const struct network *network, const char *directory, bool all,
-                     struct error *err);
+// Calls visit() for each network that can be read, until it returns non-zero. Returns that value.
+int network_visit(int (*visit)(const struct network *network, const char *directory, void *opaque),
+                  void *opaque);
+// Whether somebody has brought the network up since the host's boot, and nobody down.
+bool network_was_brought_up(const struct network *network, const char *directory);
+// Whether the host is the guests' gateway, so that the network's rules decide what it routes.
+static inline bool network_may_route(const struct network *network)
+{
+    return network->nat || (network->own_bridge && network->subnet.prefix);
+}
+
+enum network_severity { NETWORK_FAULT, NETWORK_RISK, NETWORK_GUESS };
+// Appends a finding (network_check.h) to `differences`, which may be NULL.
+void network_report(json_t *differences, enum network_severity severity, const char *action,
+                    const char *format, ...) __attribute__((format(printf, 4, 5)));
+// The same for a fault that `ferry net up` repairs.
+void network_report_repair(json_t *differences, const struct network *network, const char *format,
+                           ...) __attribute__((format(printf, 3, 4)));
 // Removes all of the network. Returns -EBUSY if a machine is connected.
 int network_destroy(const struct network *network, const char *directory, struct error *err);

@@ -11,15 +11,18 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
 #include "devices/net/net_tap.h"
 #include "host/networks/network_cluster.h"
+#include "host/networks/network_internal.h"
+#include "host/networks/network_publish.h"
 #include "host/networks/wireguard.h"
 
-enum { MTU = 1500, NUMBER_SIZE = 12 };
+enum { MTU = 1500, NUMBER_SIZE = 12, ALIAS_SIZE = 32 };
 
 #define FLOOD_MAC "00:00:00:00:00:00"
 
@@ -110,6 +113,28 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 
 // ---- the bridge ----
 
+// An own bridge with a given name, such as libvirt's virbr0, has an alias. That tells it from
+// another program's. Returns NULL for all other bridges.
+static const char *network_bridge_alias(const struct network *network, char out[ALIAS_SIZE])
+{
+    snprintf(out, ALIAS_SIZE, "br-%s", network->name);
+    if (!network->own_bridge || strcmp(network->bridge, out) == 0)
+        return NULL;
+    snprintf(out, ALIAS_SIZE, "ferry network %s", network->name);
+    return out;
+}
+
+const struct host_link *network_links_find_bridge(const struct network *network,
+                                                  const struct host_links *host)
+{
+    char text[ALIAS_SIZE];
+    const char *alias = network_bridge_alias(network, text);
+    const struct host_link *bridge = host_links_find(host, network->bridge);
+    return bridge && host_link_is_bridge(bridge) && (!alias || strcmp(bridge->alias, alias) == 0)
+               ? bridge
+               : NULL;
+}
+
 // Gives the bridge a fixed MAC address. Otherwise it would borrow a tap's address and change it
 // when that tap disappears, so the machines would lose their router for a while. All hosts of a
 // cluster's network use the same MAC address, and so do unconnected hosts with the same subnet. So
@@ -117,7 +142,7 @@ int network_find_router(const struct network *network, uint32_t *address, struct
 static int make_bridge(const struct network *network, struct error *err)
 {
     uint8_t mac[6] = {0x02};
-    char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE];
+    char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE], alias[ALIAS_SIZE];
     int r = random_bytes(mac + 1, sizeof(mac) - 1);
     if (r)
         return error_set_errno(err, -r, "random bytes");
@@ -126,8 +151,11 @@ static int make_bridge(const struct network *network, struct error *err)
     else if (network->subnet.prefix && !network->vxlan)
         net_mac_derive("gateway", network->subnet.address, mac);
     // With multicast snooping, a migrated machine would miss multicasts until its next IGMP report.
-    return RUN_IP(err, "link", "add", network->bridge, "address", net_mac_format(mac, text), "mtu",
-                  network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");
+    r = RUN_IP(err, "link", "add", "name", network->bridge, "address", net_mac_format(mac, text),
+               "mtu", network_mtu_text(network, mtu), "type", "bridge", "mcast_snooping", "0");
+    if (!r && network_bridge_alias(network, alias))
+        r = RUN_IP(err, "link", "set", "dev", network->bridge, "alias", alias);
+    return r;
 }
 
 static int network_links_add_address(const struct network *network, struct error *err)
@@ -228,9 +256,10 @@ static int network_tunnel_add(const struct network *network, const char *tunnel,
 #define ADD_TUNNEL "link", "add", tunnel, "mtu", mtu, "type", "vxlan", "id", id, "dstport", port
     if (cluster->is_encrypted)
         return RUN_IP(err, ADD_TUNNEL, "local", local, "dev", WIREGUARD_INTERFACE);
-    if (cluster->id) // the other hosts' filters require a privileged source port
+    // The other hosts' filters require a privileged source port.
+    if (cluster->id)
         return RUN_IP(err, ADD_TUNNEL, "local", local, "srcport", "512", "1023");
-    return RUN_IP(err, ADD_TUNNEL);
+    return RUN_IP(err, ADD_TUNNEL, "srcport", "512", "1023");
 #undef ADD_TUNNEL
 }
 
@@ -308,12 +337,58 @@ static int network_uplink_make(const struct network *network, const char *link, 
 
 // ---- all ----
 
-int network_links_make(const struct network *network, const json_t *plan, struct error *err)
+static bool network_bridge_has_address(const struct network *network, const struct host_links *host,
+                                       const struct host_link *bridge)
+{
+    for (const struct host_route *route = host->routes; route < host->routes + host->route_count;
+         route++)
+        if (route->link == bridge->index && route->subnet.address == network->subnet.address + 1)
+            return true;
+    return host->route_count == HOST_ROUTES_LIMIT; // then it is unknown
+}
+
+bool network_links_compare(const struct network *network, const struct host_links *host,
+                           json_t *differences)
+{
+    char name[IFNAMSIZ];
+    network_link_name(network, name);
+    const struct host_link *bridge = network_links_find_bridge(network, host);
+    const struct host_link *link = host_links_find(host, name);
+    if (!bridge && !network->own_bridge)
+        network_report(differences, NETWORK_FAULT, "create the bridge, and run `ferry net up`",
+                       "the bridge %s is missing", network->bridge);
+    else if (!bridge || (network->own_bridge && !bridge->is_up))
+        network_report_repair(differences, network, "the bridge %s is %s", network->bridge,
+                              bridge ? "down" : "missing");
+    else if (network->own_bridge && network->subnet.prefix &&
+             !network_bridge_has_address(network, host, bridge))
+        network_report_repair(differences, network, "the bridge %s has lost its address",
+                              network->bridge);
+    else if (network_has_link(network) && !(link && link->is_up && link->master == bridge->index))
+        network_report_repair(differences, network,
+                              "its link to other hosts, %s, isn't connected to the bridge", name);
+    else if (bridge->is_up)
+        return false;
+    else { // the user's own bridge stays as it is
+        network_report(differences, NETWORK_FAULT, "bring it up with `ip link set`",
+                       "the bridge %s is down", network->bridge);
+        return false;
+    }
+    return true;
+}
+
+int network_links_make(const struct network *network, const struct host_links *host,
+                       const json_t *plan, struct error *err)
 {
     char link[IFNAMSIZ];
     int r = 0;
     network_link_name(network, link);
-    if (!if_nametoindex(network->bridge))
+    if (host_links_find(host, network->bridge) && !network_links_find_bridge(network, host))
+        return error_set(err, EEXIST,
+                         network->own_bridge ? "another program has an interface '%s' already"
+                                             : "'%s' is not a bridge",
+                         network->bridge);
+    if (!host_links_find(host, network->bridge))
         r = network->own_bridge
                 ? make_bridge(network, err)
                 : error_set(err, ENODEV,
@@ -324,7 +399,7 @@ int network_links_make(const struct network *network, const json_t *plan, struct
     if (!r && network_has_link(network))
         r = network->cluster.uplink[0] ? network_uplink_make(network, link, err)
                                        : network_tunnel_make(network, link, plan, err);
-    return !r && network->nat ? network_write_sysctl("ipv4/ip_forward", "1", err) : r;
+    return r;
 }
 
 // Disables IPv6 on the interface, so that the host sends no solicitations through it. Errors are
@@ -339,16 +414,15 @@ static void network_interface_silence(const char *interface)
 // A bridge passes link-local control frames, such as LLDP, to the host without running the packet
 // filter, and learns their source address. With `filters_all`, the port treats them like other
 // multicasts.
-static int network_links_add_port(const struct network *network, const char *port, const char *mtu,
-                                  bool filters_all, struct error *err)
+static int network_links_add_port(const struct network *network, const char *port,
+                                  const char *settings, bool filters_all, struct error *err)
 {
     char commands[256];
     snprintf(commands, sizeof(commands),
-             "link set dev %s master %s%s%s\n"
+             "link set dev %s %s master %s\n"
              "link set dev %s type bridge_slave group_fwd_mask %s\n"
              "link set dev %s up\n",
-             port, network->bridge, *mtu ? " mtu " : "", mtu, port, filters_all ? "0xfffd" : "0",
-             port);
+             port, settings, network->bridge, port, filters_all ? "0xfffd" : "0", port);
     return run_program_with_input((const char *const[]){"ip", "-batch", "-", NULL}, "iproute2",
                                   commands, err);
 }
@@ -357,7 +431,7 @@ int network_links_enable(const struct network *network, struct error *err)
 {
     char link[IFNAMSIZ], mtu[NUMBER_SIZE];
     network_link_name(network, link);
-    if (network->cluster.id)
+    if (network->own_bridge && network->filters)
         network_interface_silence(network->bridge);
     const bool owns_link = network->cluster.id && !network_link_is_uplink(network);
     if (owns_link)
@@ -375,19 +449,58 @@ int network_links_enable(const struct network *network, struct error *err)
 int network_links_down(const struct network *network, struct error *err)
 {
     char link[IFNAMSIZ];
-    int r = 0;
+    auto_host_links struct host_links host;
+    int r = host_links_read(&host, err);
     network_link_name(network, link);
-    if (network_has_link(network) && !network_link_is_uplink(network) && if_nametoindex(link))
+    if (!r && network_has_link(network) && !network_link_is_uplink(network) &&
+        host_links_find(&host, link))
         r = RUN_IP(err, "link", "delete", link);
-    return !r && network->own_bridge && if_nametoindex(network->bridge)
+    return !r && network->own_bridge && network_links_find_bridge(network, &host)
                ? RUN_IP(err, "link", "delete", network->bridge)
                : r;
 }
 
-int network_links_attach(const struct network *network, const char *tap, struct error *err)
+// A bridge without an address of its own takes the lowest one of its ports, and the host's
+// neighbours then lose the host. A tap's address is higher than any card's, which leaves only
+// bridges that have no other port. Their present address is made their own.
+static int network_keep_bridge_address(const struct network *network, struct error *err)
 {
-    char mtu[NUMBER_SIZE];
-    network_number_text(net_tap_mtu(network->bridge), mtu);
+    char mac[NET_MAC_TEXT_SIZE];
+    auto_host_links struct host_links host;
+    int r = host_links_read(&host, err);
+    const struct host_link *bridge = network_links_find_bridge(network, &host);
+    for (size_t i = 0; bridge && i < host.link_count; i++)
+        if (host.links[i].master == bridge->index)
+            return 0;
+    if (r || !bridge || bytes_are_zero(bridge->mac, sizeof(bridge->mac)))
+        return r;
+    return RUN_IP(err, "link", "set", "dev", network->bridge, "address",
+                  net_mac_format(bridge->mac, mac));
+}
+
+static int network_links_mark_published(const struct network *network, const char *tap,
+                                        struct error *err)
+{
+    char marker[SUBNET_ADDRESS_SIZE], path[64];
+    // Connections to localhost leave through the bridge. The network's rules keep the guests away
+    // from those addresses. If the setting is read-only, the host's other addresses still work.
+    snprintf(path, sizeof(path), "ipv4/conf/%s/route_localnet", network->bridge);
+    if (network->own_bridge)
+        network_write_sysctl(path, "1", NULL);
+    return RUN_IP(err, "route", "replace", "broadcast", network_publish_marker(tap, marker), "dev",
+                  tap, "table", "local");
+}
+
+int network_links_attach(const struct network *network, const char *tap, bool publishes,
+                         struct error *err)
+{
+    const unsigned index = if_nametoindex(tap);
+    char settings[64];
+    snprintf(settings, sizeof(settings), "mtu %u address fe:ff:ff:%02x:%02x:%02x",
+             net_tap_mtu(network->bridge), index >> 16 & 0xff, index >> 8 & 0xff, index & 0xff);
     network_interface_silence(tap);
-    return network_links_add_port(network, tap, mtu, network->filters, err);
+    int r = network->own_bridge ? 0 : network_keep_bridge_address(network, err);
+    if (!r)
+        r = network_links_add_port(network, tap, settings, network->filters, err);
+    return r || !publishes ? r : network_links_mark_published(network, tap, err);
 }

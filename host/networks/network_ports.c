@@ -11,8 +11,12 @@
 #include "host/networks/network_dns.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
+#include "host/networks/network_publish.h"
 
-enum { PORT_PATH_SIZE = PATH_MAX + IFNAMSIZ + 8 };
+enum {
+    PORT_PATH_SIZE = PATH_MAX + IFNAMSIZ + 8,
+    PORT_LINE_SIZE = 1024
+}; // dnsmasq reads no longer lines
 
 void network_write_host_name(const char *machine, char *out)
 {
@@ -50,7 +54,7 @@ void network_ports_forget(const char *directory, const char *tap)
 // no tag and no rules.
 static json_t *network_port_read(const char *directory, const char *tap)
 {
-    char line[1024], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
+    char line[PORT_LINE_SIZE], mac[NET_MAC_TEXT_SIZE], machine[NAME_LIMIT + 1];
     int end = 0;
     if (bounded_read_file(line, sizeof(line), "%s/hosts/%s", directory, tap) <= 0 ||
         sscanf(line, "%17[^,],%*s # %40s%n", mac, machine, &end) != 2)
@@ -68,7 +72,12 @@ static int network_port_write(const struct network *network, const char *directo
     char path[PORT_PATH_SIZE], host[NAME_LIMIT + 1];
     json_auto_t *rules = json_object();
     card_rules_to_json(&card->rules, rules);
+    json_object_set_new(rules, "machine_uuid", json_string(card->uuid));
+    if (card->forwards)
+        json_object_set_new(rules, "forward", json_string(card->forwards));
     auto_free char *text = json_dumps(rules, JSON_COMPACT);
+    if (text && strlen(text) > PORT_LINE_SIZE - 2 * NAME_LIMIT - 80)
+        return error_set(err, E2BIG, "the card has too many ports and rules: join some to ranges");
     network_write_host_name(card->machine, host);
     FILE *file = fopen(network_port_path(directory, tap, path), "we");
     bool written = text && file && fchmod(fileno(file), 0644) == 0 &&
@@ -203,5 +212,7 @@ int network_ports_add(const struct network *network, const char *directory, cons
         saved.rules = (struct card_rules){0};
     else if (!r)
         r = network_ports_find_address(network, directory, card, &saved.rules.address, err);
+    if (!r)
+        r = network_publish_check(network, card, network->cluster.id || saved.rules.address, err);
     return r ? r : network_port_write(network, directory, tap, &saved, err);
 }

@@ -6,8 +6,9 @@
 
 #include "host/networks/network.h"
 
-// Returns a new array with an object for each port: "name", "interface", "mac", and the members of
-// its struct card_rules. Removes the files of machines that have ended.
+// Returns a new array with an object for each port: "name", "machine_uuid", "interface", "mac", the
+// members of its struct card_rules, and "forward" if it publishes ports. Removes the files of
+// machines that have ended.
 json_t *network_ports_list(const struct network *network, const char *directory);
 // Forgets the machine that had a tap of this name before.
 void network_ports_forget(const char *directory, const char *tap);

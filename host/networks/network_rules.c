@@ -2,23 +2,29 @@
 
 #include <arpa/inet.h>
 #include <linux/netfilter.h>
-#include <linux/netfilter/nf_tables.h>
 #include <linux/netfilter/nfnetlink.h>
 #include <linux/netlink.h>
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/crc32c.h"
 #include "base/json_fields.h"
-#include "base/process/run_program.h"
+#include "base/text/text_list.h"
+#include "host/networks/host_filter.h"
+#include "host/networks/network_firewall.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_links.h"
 #include "host/networks/network_ports.h"
+#include "host/networks/network_probe.h"
+#include "host/networks/network_publish.h"
 #include "vmm/net_reach.h"
 
 #define VLAN_TAGS    "ether type { 0x8100, 0x88a8, 0x9100 }"
 #define FOR_SWITCHES "ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00" // STP, LLDP, 802.1X
 #define NOBODY       "65534"
 #define RARP         "0x8035" // announces a machine after a migration
+#define LOOPBACK     "127.0.0.0/8"
+#define IS_PROBE     "meta l4proto udp @th,64,64 " NETWORK_PROBE_MAGIC
 
 static void rules_begin_hook(FILE *out, const char *name, const char *type, const char *hook,
                              const char *priority)
@@ -46,12 +52,41 @@ static void rules_write_set(FILE *out, const char *name, const json_t *addresses
 
 // ---- what a guest sends ----
 
+// These sets count the dropped packets of the last minute, for network_check.c. A rule ends at a
+// full set, so each drop is a rule of its own.
+static void rules_write_counters(FILE *out)
+{
+    static const char *const sets[][2] = {{"foreign_addresses", " . ipv4_addr"},
+                                          {"foreign_macs", " . ether_addr"},
+                                          {"dhcp_answers", ""},
+                                          {"tagged_frames", ""},
+                                          {"closed_tcp", " . inet_service"},
+                                          {"closed_udp", " . inet_service"}};
+    for (size_t i = 0; i < sizeof(sets) / sizeof(sets[0]); i++)
+        fprintf(out,
+                "set %s {\ntype iface_index%s\nflags dynamic, timeout\ntimeout 1m\nsize 1024\n}\n",
+                sets[i][0], sets[i][1]);
+    fputs("chain foreign_address {\n"
+          "update @foreign_addresses { iif . ip saddr counter }\n"
+          "update @foreign_addresses { iif . arp saddr ip counter }\ndrop\n}\n"
+          "chain foreign_mac {\nupdate @foreign_macs { iif . ether saddr counter }\ndrop\n}\n"
+          "chain dhcp_answer {\nupdate @dhcp_answers { iif counter }\ndrop\n}\n"
+          "chain tagged_frame {\nupdate @tagged_frames { iif counter }\ndrop\n}\n"
+          "chain closed_port {\n"
+          "update @closed_tcp { oif . tcp dport counter }\n"
+          "meta pkttype != { broadcast, multicast } update @closed_udp { oif . udp dport counter "
+          "}\ndrop\n}\n",
+          out);
+}
+
 static void rules_check_mac(FILE *out, const char *mac)
 {
-    fprintf(out, "ether saddr != %s drop\n" VLAN_TAGS " drop\narp saddr ether != %s drop\n", mac,
-            mac);
+    fprintf(out,
+            "ether saddr != %s goto foreign_mac\n" VLAN_TAGS
+            " goto tagged_frame\narp saddr ether != %s drop\n",
+            mac, mac);
     fputs(FOR_SWITCHES " drop\n"
-                       "udp dport { 68, 546 } drop\n"
+                       "udp dport { 68, 546 } goto dhcp_answer\n"
                        "icmpv6 type { nd-router-advert, nd-redirect } drop\n",
           out);
     // A DHCP request must be unfragmented, for Ethernet, not relayed, and for the guest's own card
@@ -80,7 +115,9 @@ static void rules_check_addresses(FILE *out, const json_t *ports, const char *ma
                     "arp saddr ip 0.0.0.0 arp daddr ip %s accept\n",
                     address, address, address);
     }
-    fputs("ip saddr 0.0.0.0 udp dport 67 accept\nether type " RARP " accept\ndrop\n", out);
+    fputs("ip saddr 0.0.0.0 udp dport 67 accept\nether type " RARP
+          " accept\ngoto foreign_address\n",
+          out);
 }
 
 // ---- what a guest receives ----
@@ -110,8 +147,9 @@ static void rules_limit_ports(FILE *out, const struct card_rules *rules)
     }
     for (const struct open_ports *open = rules->open; open < end; open++)
         if (open->is_udp)
-            fprintf(out, "udp dport >= %u udp dport <= %u drop\n", open->first, open->last);
-    fputs("udp dport >= 32768 accept\ndrop\n", out);
+            fprintf(out, "udp dport >= %u udp dport <= %u goto closed_port\n", open->first,
+                    open->last);
+    fputs("udp dport >= 32768 accept\ngoto closed_port\n", out);
 }
 
 // ---- the table `bridge` ----
@@ -172,52 +210,80 @@ static void rules_skip_tracking(FILE *out, const struct network *network)
     char link[IFNAMSIZ];
     network_link_name(network, link);
     rules_begin_hook(out, "untracked", "filter", "prerouting", "filter");
-    fprintf(out, "iifname \"%s\" notrack\niif @taps %snotrack\n}\n", link,
-            network->subnet.prefix ? "meta pkttype != host " : "");
+    if (network->cluster.id) // otherwise this host may be the gateway of other hosts' guests
+        fprintf(out, "iifname \"%s\" notrack\n", link);
+    fprintf(out, "iif @taps %snotrack\n}\n", network->subnet.prefix ? "meta pkttype != host " : "");
 }
 
-static int rules_write_bridge(FILE *out, const struct network *network, const char *directory,
-                              struct error *err)
+static void rules_write_bridge(FILE *out, const struct network *network, const json_t *ports)
 {
-    json_auto_t *ports = network_ports_list(network, directory);
+    char router[SUBNET_ADDRESS_SIZE];
     const json_t *port;
     size_t i;
-    if (!network->filters)
-        return 0;
     rules_delete_table(out, "bridge", network);
     fprintf(out,
             "table bridge ferry-%s {\nset taps { type iface_index; }\n"
             "map senders { type iface_index : verdict; }\n"
             "map receivers { type iface_index : verdict; }\n",
             network->name);
+    rules_write_counters(out);
     rules_begin_hook(out, "from_guests", "filter", "prerouting", "filter");
     fputs("iif vmap @senders\n}\n", out);
     rules_begin_hook(out, "to_guests", "filter", "postrouting", "filter");
     fputs("oif vmap @receivers\n}\n", out);
     // A guest that may choose its source address must not pose as another host's tunnel.
     rules_begin_hook(out, "to_tunnels", "filter", "input", "filter");
-    fprintf(out, "iif @taps udp dport %d udp sport < 1024 drop\n}\n", NETWORK_VXLAN_PORT);
-    if (network->cluster.id) {
-        rules_separate_hosts(out, network);
-        rules_skip_tracking(out, network);
-    }
+    fprintf(out, "iif @taps udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
+    // The host would answer for each of its addresses.
+    if (network->cluster.is_isolated)
+        fprintf(out, "iif @taps arp operation request arp daddr ip != %s drop\n",
+                subnet_format_address(network->subnet.address + 1, router));
     fputs("}\n", out);
+    if (network->cluster.id)
+        rules_separate_hosts(out, network);
+    if (network->cluster.id || (network->own_bridge && network->subnet.prefix))
+        rules_skip_tracking(out, network);
+    fputs("chain complete {\nreturn\n}\n}\n", out);
     json_array_foreach (ports, i, port)
         rules_write_port(out, network, ports, port);
-    return ports ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
 // ---- the table `ip` ----
 
-// Lets only the other hosts send frames into an unencrypted tunnel. A cluster's tunnels also use
-// privileged source ports, which ordinary users of those hosts and guests with --net user can't
-// use.
+// What the rules depend on, besides the network's own settings.
+struct rules_surroundings {
+    struct network_shields shields;
+    char outer_bridges[256]; // for a set of nft; only with shields.containers
+    char comment[32];        // identifies all this
+};
+
+static struct rules_surroundings rules_read_surroundings(const struct network *network,
+                                                         const struct host_links *host)
+{
+    struct rules_surroundings found = {.shields = network_firewall_find_shields(network)};
+    char *const bridges = found.outer_bridges;
+    snprintf(bridges, sizeof(found.outer_bridges), "\"%s\"", network->bridge);
+    for (size_t i = 0; found.shields.containers && network->nat && i < host->link_count; i++) {
+        const struct host_link *link = &host->links[i];
+        if (host_links_is_outer_bridge(host, link) && host_filter_can_name(link->name) &&
+            strcmp(link->name, network->bridge) != 0 &&
+            strlen(bridges) + 2 * IFNAMSIZ < sizeof(found.outer_bridges))
+            text_list_add(bridges, sizeof(found.outer_bridges), ", ", "\"%s\"", link->name);
+    }
+    snprintf(found.comment, sizeof(found.comment), "host %d %d %08x", found.shields.containers,
+             found.shields.host, crc32c(0, bridges, strlen(bridges)));
+    return found;
+}
+
+// Lets only the other hosts send frames into an unencrypted tunnel. Tunnels use privileged source
+// ports, which ordinary users of those hosts and guests with --net user can't use. Those of version
+// 0.2.0 use any port.
 static void rules_protect_tunnel(FILE *out, const struct network *network)
 {
     rules_begin_hook(out, "tunnel", "filter", "input", "filter");
     const uint32_t id = network->cluster.id ? network->cluster.id : network->vxlan;
     fprintf(out, "udp dport %d @th,96,24 %u ip saddr != @hosts drop\n", NETWORK_VXLAN_PORT, id);
-    if (network->cluster.id)
+    if (network->filters)
         fprintf(out, "udp dport %d @th,96,24 %u udp sport >= 1024 drop\n", NETWORK_VXLAN_PORT, id);
     fputs("}\n", out);
 }
@@ -226,7 +292,7 @@ static void rules_protect_tunnel(FILE *out, const struct network *network)
 // addresses.
 static void rules_redirect_dns(FILE *out, const char *router)
 {
-    rules_begin_hook(out, "dns", "nat", "prerouting", "dstnat");
+    rules_begin_hook(out, "dns", "nat", "prerouting", "dstnat - 1"); // before published ports
     fprintf(out, "ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s:%d\n}\n", router,
             router, NETWORK_DNS_PORT);
 }
@@ -234,14 +300,41 @@ static void rules_redirect_dns(FILE *out, const char *router)
 static void rules_protect_host(FILE *out, const struct network *network, const char *router)
 {
     rules_begin_hook(out, "to_host", "filter", "input", "filter");
+    fprintf(out, "iifname != \"%s\" accept\nct direction reply accept\n", network->bridge);
+    if (network->dhcp)
+        fprintf(out,
+                "ip daddr { %s, 255.255.255.255 } udp dport 67 accept\n"
+                "ip daddr %s meta l4proto { tcp, udp } th dport %d accept\n",
+                router, router, NETWORK_DNS_PORT);
+    fprintf(out, "ip daddr %s icmp type echo-request accept\ndrop\n}\n", router);
+}
+
+// The kernel believes an ICMP error about any connection that it knows, such as one between two
+// hosts. It would lower its MTU for it, or end it.
+static void rules_check_errors(FILE *out, const struct network *network)
+{
+    char subnet[SUBNET_TEXT_SIZE];
+    subnet_format(&network->subnet, subnet);
+    rules_begin_hook(out, "errors", "filter", "prerouting", "filter");
     fprintf(out,
-            "iifname != \"%s\" accept\n"
-            "ct direction reply accept\n"
-            "ip daddr { %s, 255.255.255.255 } udp dport 67 accept\n"
-            "ip daddr %s meta l4proto { tcp, udp } th dport %d accept\n"
-            "ip daddr %s icmp type echo-request accept\n"
+            "iifname \"%s\" ct state related ct original ip saddr != %s ct reply ip saddr != %s "
             "drop\n}\n",
-            network->bridge, router, router, NETWORK_DNS_PORT, router);
+            network->bridge, subnet, subnet);
+}
+
+// These chains come after those of all firewalls (network_probe.h).
+static void rules_note_probes(FILE *out, const struct network *network)
+{
+    static const char *const hooks[] = {"input", "forward"};
+    fputs("set probes {\ntype inet_service\nflags dynamic, timeout\ntimeout 1m\nsize 1024\n}\n",
+          out);
+    for (size_t i = 0; i < sizeof(hooks) / sizeof(hooks[0]); i++)
+        fprintf(out,
+                "chain last_%s {\ntype filter hook %s priority 1000000\n"
+                "iifname \"%s\" %s" IS_PROBE " jump note_probe\n}\n",
+                hooks[i], hooks[i], network->bridge,
+                i ? "ip daddr " NETWORK_PROBE_OUTSIDE " " : "");
+    fputs("chain note_probe {\nupdate @probes { udp sport }\ndrop\n}\n", out);
 }
 
 // The packets of all guests with --net user come from the host itself: from passt, as `nobody`.
@@ -252,6 +345,7 @@ static void rules_exclude_user_nets(FILE *out, const struct network *network)
             "oifname != \"%s\" accept\n"
             "udp sport 67 udp dport 68 accept\n" // dnsmasq may have the same user
             "ct direction reply accept\n"
+            "ct status dnat accept\n"
             "meta skuid " NOBODY " drop\n}\n",
             network->bridge);
 }
@@ -264,18 +358,29 @@ static void rules_write_range(void *out, const struct net_range *range, bool is_
 }
 
 // Writes the chain that decides which destinations the machines may reach through the host.
-static void rules_write_way_out(FILE *out, const struct network *network, const json_t *plan)
+static void rules_write_way_out(FILE *out, const struct network *network, const json_t *plan,
+                                const struct rules_surroundings *surroundings)
 {
     char subnet[SUBNET_TEXT_SIZE];
     struct net_reach reach;
-    fprintf(out, "chain way_out {\n%s", network->nat ? "" : "drop\n");
-    // After NAT, a guest's VXLAN packet would look like this host's own tunnel traffic.
-    fprintf(out, "udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
-    if (network->cluster.id)
+    fputs("chain way_out {\n", out);
+    if (network->own_bridge)
         fprintf(out, "ip saddr != %s drop\nct state invalid drop\n",
                 subnet_format(&network->subnet, subnet));
+    // After NAT, a guest's VXLAN packet would look like this host's own tunnel traffic.
+    fprintf(out, "udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
+    fputs("ct direction reply accept\n", out);
+    if (!network->nat) {
+        fputs("drop\n}\n", out);
+        return;
+    }
+    fputs("ip daddr " NETWORK_PROBE_OUTSIDE " " IS_PROBE " accept\n", out);
+    // Containers are reached only at the ports that they publish.
+    if (surroundings->shields.containers)
+        fprintf(out, "meta oifkind \"bridge\" oifname != { %s } ct status & dnat != dnat drop\n",
+                surroundings->outer_bridges);
     if (network->cluster.is_isolated) {
-        fputs("ct direction reply accept\nip daddr @hosts drop\n", out);
+        fputs("ip daddr @hosts drop\n", out);
         if (plan && net_reach_parse(&reach, json_field_text(plan, "reach"), NULL) == 0)
             net_reach_visit_ipv4(&reach, rules_write_range, out);
         fputs("drop\n", out);
@@ -284,31 +389,55 @@ static void rules_write_way_out(FILE *out, const struct network *network, const 
 }
 
 // Blocks new connections from outside to the machines, unless a DNAT rule forwards them. With
-// br_netfilter, frames within the network pass these hooks, too.
-static void rules_write_routing(FILE *out, const struct network *network, const json_t *plan)
+// br_netfilter, frames within the network pass this hook, too.
+static void rules_write_forward(FILE *out, const struct network *network)
 {
-    char subnet[SUBNET_TEXT_SIZE];
     const char *bridge = network->bridge;
-    rules_write_way_out(out, network, plan);
+    const bool routes = network_may_route(network);
     rules_begin_hook(out, "forward", "filter", "forward", "filter");
     fprintf(out,
             "iifname \"%s\" oifname \"%s\" accept\n"
-            "iifname \"%s\" goto way_out\n"
-            "oifname != \"%s\" accept\n"
-            "ct state established,related accept\n"
-            "ct status dnat accept\n"
+            "iifname \"%s\" %s\n"
+            "oifname != \"%s\" accept\n%s"
             "drop\n}\n",
-            bridge, bridge, bridge, bridge);
-    if (!network->nat)
-        return;
-    rules_begin_hook(out, "nat", "nat", "postrouting", "srcnat");
-    fprintf(out, "ip saddr %s oifname != \"%s\" masquerade\n}\n",
-            subnet_format(&network->subnet, subnet), bridge);
+            bridge, bridge, bridge, routes ? "goto way_out" : "drop", bridge,
+            routes ? "ct state established,related accept\nct status dnat accept\n" : "");
 }
 
+// A guest sees a client's own address, if its answers to that address go through the host.
+static void rules_write_nat(FILE *out, const struct network *network)
+{
+    char subnet[SUBNET_TEXT_SIZE];
+    const char *bridge = network->bridge;
+    subnet_format(&network->subnet, subnet);
+    rules_begin_hook(out, "nat", "nat", "postrouting", "srcnat");
+    if (network->nat)
+        fprintf(out,
+                "ip saddr %s oifname != \"%s\" masquerade\n"
+                "ip saddr != { %s, " LOOPBACK " } accept\n",
+                subnet, bridge, subnet);
+    fprintf(out, "oifname \"%s\" ct status dnat masquerade\n}\n", bridge);
+    fputs("chain published {\n}\n", out);
+    rules_begin_hook(out, "to_ports", "nat", "prerouting", "dstnat");
+    fputs("ip daddr != " LOOPBACK " fib daddr type local jump published\n}\n", out);
+    rules_begin_hook(out, "from_host_to_ports", "nat", "output", "-100");
+    fprintf(out, "%sfib daddr type local jump published\n}\n",
+            network->own_bridge ? "" : "ip daddr != " LOOPBACK " ");
+    if (!network->own_bridge)
+        return;
+    // For published ports, the kernel accepts these addresses at the bridge.
+    rules_begin_hook(out, "loopback", "filter", "prerouting", "raw");
+    fprintf(out,
+            "iifname \"%s\" ip saddr " LOOPBACK " drop\niifname \"%s\" ip daddr " LOOPBACK
+            " drop\n}\n",
+            bridge, bridge);
+}
+
+// A network of version 0.2.0 without addresses needs no nftables.
 static bool rules_have_ip_table(const struct network *network)
 {
-    return network->vxlan || network->dhcp || network->nat || network->cluster.id;
+    return network->vxlan || network->dhcp || network_may_route(network) ||
+           (network->own_bridge && network->filters);
 }
 
 static int rules_write_ip(FILE *out, const struct network *network, const char *directory,
@@ -316,13 +445,17 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
 {
     const struct network_in_cluster *cluster = &network->cluster;
     json_auto_t *plan = network_read_plan(directory), *peers = NULL;
+    auto_host_links struct host_links host;
     char router[SUBNET_ADDRESS_SIZE];
     uint32_t address = 0;
-    int r = network->dhcp ? network_find_router(network, &address, err) : 0;
+    int r = host_links_read(&host, err);
+    if (!r && (network->dhcp || network->own_bridge))
+        r = network_find_router(network, &address, err);
     if (!r)
         r = network_resolve_peers(network, &peers, err);
     if (r)
         return r;
+    const struct rules_surroundings surroundings = rules_read_surroundings(network, &host);
     subnet_format_address(address, router);
     rules_delete_table(out, "ip", network);
     fprintf(out, "table ip ferry-%s {\n", network->name);
@@ -331,31 +464,54 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
         rules_protect_tunnel(out, network);
     if (network->dhcp)
         rules_redirect_dns(out, router);
-    if (network->dhcp && cluster->id)
+    if (network->dhcp || network->nat)
+        rules_note_probes(out, network);
+    if (network->own_bridge && network->filters && network->subnet.prefix)
         rules_exclude_user_nets(out, network);
     if (network->dhcp && cluster->is_isolated)
+        rules_check_errors(out, network);
+    if ((network->dhcp && cluster->is_isolated) || surroundings.shields.host)
         rules_protect_host(out, network, router);
-    if (network->nat || (network->dhcp && cluster->id))
-        rules_write_routing(out, network, plan);
-    fputs("}\n", out);
+    if (network_may_route(network)) {
+        rules_write_way_out(out, network, plan, &surroundings);
+        rules_write_nat(out, network);
+    }
+    if (network->own_bridge || network->nat)
+        rules_write_forward(out, network);
+    fprintf(out, "chain complete {\nreturn comment \"%s\"\n}\n}\n", surroundings.comment);
     return 0;
 }
 
 // ---- nft ----
 
-typedef int rules_writer(FILE *out, const struct network *network, const char *directory,
-                         struct error *err);
+struct rules_job {
+    const struct network *network;
+    const char *directory;
+};
 
-static int rules_write_all(FILE *out, const struct network *network, const char *directory,
-                           struct error *err)
+static int rules_write_ports(FILE *out, const void *opaque, struct error *err)
 {
-    int r = rules_have_ip_table(network) ? rules_write_ip(out, network, directory, err) : 0;
-    return r ? r : rules_write_bridge(out, network, directory, err);
+    const struct rules_job *job = opaque;
+    json_auto_t *ports = network_ports_list(job->network, job->directory);
+    if (job->network->filters)
+        rules_write_bridge(out, job->network, ports);
+    if (network_may_route(job->network))
+        network_publish_write_rules(out, job->network, ports);
+    return ports ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
-static int rules_write_removal(FILE *out, const struct network *network, const char *directory,
-                               struct error *err)
+static int rules_write_all(FILE *out, const void *opaque, struct error *err)
 {
+    const struct rules_job *job = opaque;
+    int r = rules_have_ip_table(job->network)
+                ? rules_write_ip(out, job->network, job->directory, err)
+                : 0;
+    return r ? r : rules_write_ports(out, job, err);
+}
+
+static int rules_write_removal(FILE *out, const void *opaque, struct error *err)
+{
+    const struct network *network = opaque;
     if (rules_have_ip_table(network))
         rules_delete_table(out, "ip", network);
     if (network->filters)
@@ -363,62 +519,42 @@ static int rules_write_removal(FILE *out, const struct network *network, const c
     return 0;
 }
 
-static int rules_commit(rules_writer *writer, const struct network *network, const char *directory,
-                        struct error *err)
-{
-    auto_free char *text = NULL;
-    size_t length = 0;
-    FILE *out = open_memstream(&text, &length);
-    int r = out ? writer(out, network, directory, err) : 0;
-    if (!out || fclose(out) != 0)
-        return error_set(err, ENOMEM, "out of memory");
-    if (r || !length)
-        return r;
-    return run_program_with_input((const char *const[]){"nft", "-f", "-", NULL}, "nftables", text,
-                                  err);
-}
-
 int network_rules_set(const struct network *network, const char *directory, struct error *err)
 {
-    return rules_commit(rules_write_all, network, directory, err);
+    return host_filter_commit(rules_write_all, &(struct rules_job){network, directory}, err);
 }
 
 int network_rules_set_ports(const struct network *network, const char *directory, struct error *err)
 {
-    return rules_commit(rules_write_bridge, network, directory, err);
+    return host_filter_commit(rules_write_ports, &(struct rules_job){network, directory}, err);
 }
 
 int network_rules_remove(const struct network *network, struct error *err)
 {
-    return rules_commit(rules_write_removal, network, NULL, err);
+    return host_filter_commit(rules_write_removal, network, err);
 }
 
-static bool rules_table_exists(int netlink, uint8_t family, const struct network *network)
+// An emptied table has lost this rule, too. `comment` is NULL for any.
+static bool rules_are_complete(const struct network *network, uint8_t family, const char *comment)
 {
-    struct {
-        struct nlmsghdr header;
-        struct nfgenmsg message;
-        struct nlattr attribute;
-        char name[NLA_ALIGN(sizeof("ferry-") + NETWORK_NAME_LIMIT)];
-    } request = {
-        .header = {.nlmsg_len = sizeof(request),
-                   .nlmsg_type = NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETTABLE,
-                   .nlmsg_flags = NLM_F_REQUEST},
-        .message.nfgen_family = family,
-        .attribute = {.nla_len = NLA_HDRLEN + sizeof(request.name), .nla_type = NFTA_TABLE_NAME},
-    };
-    struct nlmsghdr answer;
-    snprintf(request.name, sizeof(request.name), "ferry-%s", network->name);
-    return send(netlink, &request, sizeof(request), 0) > 0 &&
-           recv(netlink, &answer, sizeof(answer), MSG_DONTWAIT) == sizeof(answer) &&
-           answer.nlmsg_type != NLMSG_ERROR;
+    char table[sizeof("ferry-") + NETWORK_NAME_LIMIT];
+    snprintf(table, sizeof(table), "ferry-%s", network->name);
+    return host_filter_has_rule(&(struct filter_chain){family, table, "complete"}, comment, NULL);
 }
 
 bool network_rules_are_lost(const struct network *network)
 {
-    auto_close int netlink = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_NETFILTER);
-    return (network->filters && !rules_table_exists(netlink, NFPROTO_BRIDGE, network)) ||
-           (rules_have_ip_table(network) && !rules_table_exists(netlink, NFPROTO_IPV4, network));
+    return (network->filters && !rules_are_complete(network, NFPROTO_BRIDGE, NULL)) ||
+           (rules_have_ip_table(network) && !rules_are_complete(network, NFPROTO_IPV4, NULL));
+}
+
+bool network_rules_are_current(const struct network *network, const struct host_links *host)
+{
+    if (network_rules_are_lost(network))
+        return false;
+    return !rules_have_ip_table(network) ||
+           rules_are_complete(network, NFPROTO_IPV4,
+                              rules_read_surroundings(network, host).comment);
 }
 
 int network_rules_watch(void)
@@ -441,20 +577,8 @@ bool network_rules_have_changed(int watch)
     return has_changed;
 }
 
-int network_rules_restore(const char *name, struct error *err)
-{
-    char directory[PATH_MAX];
-    struct network network;
-    auto_close int lock = network_open(name, false, &network, directory, err);
-    if (lock < 0)
-        return lock;
-    return if_nametoindex(network.bridge) ? network_rules_set(&network, directory, err) : 0;
-}
-
 int network_rules_list_probes(const struct network *network, char **text, struct error *err)
 {
-    char command[64];
-    snprintf(command, sizeof(command), "list set bridge ferry-%s probes", network->name);
-    return run_program_within((const char *const[]){"nft", command, NULL}, "nftables",
-                              NETWORK_PROGRAM_MS, text, err);
+    return host_filter_list("--numeric", text, err, "list set bridge ferry-%s probes",
+                            network->name);
 }

@@ -1,8 +1,10 @@
 // A network's packet filter: two tables of nftables that are named "ferry-NAME". The table of the
-// family `bridge` checks what each guest sends and receives. The table of the family `ip` has NAT,
-// and protects the host and the tunnel. docs/internals/networks.md explains the rules.
+// family `bridge` checks what each guest sends and receives. The table of the family `ip` has NAT
+// and the published ports, keeps the network apart from others, and protects the host and the
+// tunnel. docs/internals/networks.md explains the rules.
 #pragma once
 
+#include "host/networks/host_links.h"
 #include "host/networks/network.h"
 
 // Frames of `ferry net check` go to this multicast address.
@@ -10,18 +12,17 @@
 
 // Replaces both tables in one step. `directory` is that of the network.
 int network_rules_set(const struct network *network, const char *directory, struct error *err);
-// The same for the table `bridge` alone, after a port was added.
+// The same for the rules of the ports alone, after a port was added.
 int network_rules_set_ports(const struct network *network, const char *directory,
                             struct error *err);
 int network_rules_remove(const struct network *network, struct error *err);
 // Whether the filter is gone, as after a reload of the host's firewall. Starts no program.
 bool network_rules_are_lost(const struct network *network);
+// Whether the filter exists, is this version's, and was made for the host's present firewalls.
+bool network_rules_are_current(const struct network *network, const struct host_links *host);
 // Returns a new descriptor that becomes readable when anybody changes the host's rules, or -1.
 int network_rules_watch(void);
 // Reads all that has arrived at that descriptor, and returns whether there was anything.
 bool network_rules_have_changed(int watch);
-// Takes the networks' lock, and writes the rules of a network again if its bridge exists. Returns
-// 0, or -errno with a message: -EAGAIN while another process changes a network.
-int network_rules_restore(const char *name, struct error *err);
 // Returns a text with the source addresses of the last minute's probes. The caller frees it.
 int network_rules_list_probes(const struct network *network, char **text, struct error *err);

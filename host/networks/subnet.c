@@ -93,30 +93,6 @@ int subnet_choose_address(const struct subnet *subnet, const char *mac, const js
     return error_set(err, ENOSPC, "all addresses of %s are in use", subnet_format(subnet, text));
 }
 
-int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err)
-{
-    static const char path[] = "/proc/net/route";
-    FILE *file = fopen(path, "re");
-    char line[256];
-    unsigned count = 0;
-    if (!file)
-        return error_set_errno(err, errno, "reading '%s'", path);
-    // Interface, destination, gateway, flags, three counters, mask. The numbers are in network byte
-    // order.
-    while (count < limit && fgets(line, sizeof(line), file)) {
-        unsigned destination, gateway, mask;
-        if (sscanf(line, "%*s %x %x %*x %*s %*s %*s %x", &destination, &gateway, &mask) != 3)
-            continue;
-        if (!mask && gateway)
-            routes[count++] = (struct subnet){ntohl(gateway), 32};
-        else if (mask)
-            routes[count++] =
-                (struct subnet){ntohl(destination), (unsigned)__builtin_popcount(mask)};
-    }
-    fclose(file);
-    return (int)count;
-}
-
 bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
 {
     for (unsigned i = 0; i < count; i++)

@@ -32,9 +32,6 @@ int subnet_check_address(const struct subnet *subnet, uint32_t address, struct e
 int subnet_choose_address(const struct subnet *subnet, const char *mac, const json_t *taken,
                           uint32_t *address, struct error *err);
 
-// Reads the destinations of this host's routes; of a default route, the gateway. Returns how many
-// there are, at most `limit`, or -errno with a message.
-int subnet_read_routes(struct subnet *routes, unsigned limit, struct error *err);
 bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet);
 // Chooses a /24 that overlaps none of `taken`. Returns 0, or -ENOSPC with a message.
 int subnet_choose(const struct subnet *taken, unsigned count, struct subnet *subnet,

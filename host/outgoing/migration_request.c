@@ -64,6 +64,20 @@ int migration_request_describe(struct migration_request *q, struct error *err)
 
 // ---- obstacles on this host ----
 
+// A guest's driver keeps the features that it has chosen, and only a tap has offloads and an MTU. A
+// process of version 0.2.0 doesn't say which they are.
+static bool request_card_needs_tap(const struct migration_request *q, const struct net_config *card)
+{
+    json_auto_t *answer = NULL;
+    if (!q->client || !net_has_tap(card))
+        return false;
+    control_client_call(q->client, "device.list", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer,
+                        &(struct error){0});
+    const json_t *device =
+        json_list_find(json_object_get(answer, "devices"), "id", NET_ID(card->number));
+    return !json_is_false(json_object_get(device, "needs_tap"));
+}
+
 static void request_check_card(const struct migration_request *q, const struct net_config *net)
 {
     const struct net_config *card = machine_config_find_net(&q->config, net->number);
@@ -76,6 +90,12 @@ static void request_check_card(const struct migration_request *q, const struct n
         request_report(q->obstacles,
                        "--net: net%u has several queues, which need a tap or a named network",
                        net->number);
+    else if (!net_has_tap(net) && request_card_needs_tap(q, card))
+        request_report(
+            q->obstacles,
+            "--net: the guest uses offloads or the MTU of net%u, which only a tap, a macvtap or a "
+            "named network has: choose one of those, or stop the machine and add --offline",
+            net->number);
     else if ((net->queues > 1 && net->queues != card->queues) ||
              (!bytes_are_zero(net->mac, sizeof(net->mac)) &&
               memcmp(net->mac, card->mac, sizeof(net->mac)) != 0))

@@ -42,10 +42,11 @@ struct new_machine_options {
                 "size of the disk of a machine from an image (10G)"),                              \
         OPTIONS_LOGIN(type, options.login)
 #define OPTIONS_LASTING(type, config, options)                                                     \
-    MEMBER_CALL_OPTION(                                                                            \
-        "publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish, type, options,  \
-        "forward this port of the host to the guest, through --net user; can be repeated",         \
-        .letter = 'p'),                                                                            \
+    MEMBER_CALL_OPTION("publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish,  \
+                       type, options,                                                              \
+                       "forward this port of the host to the guest, through --net user or a "      \
+                       "named network; can be repeated",                                           \
+                       .letter = 'p'),                                                             \
         FLAG_OPTION("screen", type, config.screen,                                                 \
                     "add a screen, a keyboard and a pointer, for `ferry screen`, `screenshot` "    \
                     "and `type`"),                                                                 \

@@ -63,6 +63,8 @@ says "takes no other machines" 1 "*only machines of the tenant*" stopped spy --n
 check "the tenant sees only its own" test "$(tenant net ls --format json | jq -r '.[].name')" = acme
 says "and can't use another" 1 "*no network named 'shop'*" tenant vm create spy --image own --stopped --net shop
 says "or make a router" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net acme,router
+says "or publish a port" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net acme -p 8080:80
+says "or use the LAN" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net macvtap=eth0
 check "it creates a machine in its network" tenant vm create own --image own --stopped --net acme,open=none
 check "and opens a port" tenant net ports own net0 tcp:22
 require "a tenant's guest" net_guest app acme "ip=dhcp mode=echo" --tenant acme --host h1
@@ -89,10 +91,16 @@ says "also their host" 0 "*packets [1-9]*" inside 1 nft list counter ip seen hit
 says "but not its tunnels" 0 "*packets 0 *" inside 1 nft list counter ip seen tunnel
 quiet sends ports evil shop_db
 says "frames between guests make no connection that could be answered" 0 "*packets 0 *" inside 1 nft list counter ip seen tracked
+lies() { # MACHINE NETWORK
+    python3 tests/lib/forge_frames.py lies "$(card_of "$1")" \
+        "$(cat "$work/init1"),$(inside 1 ip -json link show "br-$2" | jq -r '.[0].address'),10.77.0.1" 10.77.0.254
+}
+says "a tenant's guest learns no address of its host, and can't lower its MTU" 0 "" lies acme/app acme
+says "as an operator's could" 0 "arp mtu" lies shop_db shop
 sends_as() { inside 1 setpriv --reuid "$1" bash -c "echo >/dev/udp/$(address_of acme/app)/9"; }
 check "the host reaches the tenant's guest" sends_as 0
 check "the passt of other guests doesn't" not sends_as nobody
-says "a subnet can't hide a host's gateway" 0 "*'h1' refuses*10.77.0.254/32*" create hiding --subnet 10.77.0.128/25
+says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' refuses*10.77.0.254/32*'h2' refuses*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
 says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 
 # ---- an uplink ----

@@ -6,7 +6,7 @@ security=
 
 require "three hosts form a cluster" hosts_start 3
 require "with a network" on 1 net create shop --cluster --nat --no-encryption
-require "a server" net_guest web shop,open=udp:7 "ip=dhcp mode=echo"
+require "a server" net_guest web shop,open=udp:7,udp=5007:7 "ip=dhcp mode=echo"
 check "gets an address" await prints web "net ready"
 address=$(address_of web)
 require "a client talks to it all the time" net_guest client shop "ip=dhcp mode=rtt peer=web interval_us=50000 seconds=9999 lost=9999"
@@ -24,6 +24,8 @@ done
 says "a migration warns of connections through NAT" 0 "*NAT of 'shop' break*" on 1 vm migrate web --to h3 --wait
 has_rules() { [ "$(sends ports client web)" = tcp-answer ]; } # fails until the old process has ended
 check "the rules have come along" await has_rules
+publishes() { [ "$(echo hello | hub socat -t 1 - "udp:10.77.0.$1:5007")" = hello ]; }
+check "and so has the published port" await publishes 3
 
 inside 3 nft flush ruleset
 check "rules that a firewall has removed come back" await inside 3 nft list table bridge ferry-shop
@@ -33,12 +35,19 @@ inside 2 nft 'table ip fault { chain in { type filter hook input priority 0
 says "the check says which frames are lost where" 1 "h1 to h2: no frame arrives*
 h3 to h2: small frames arrive, but none with 1450 bytes: check the MTU between the hosts" on 1 net check shop
 inside 2 nft delete table ip fault
+inside 2 nft 'table inet own { chain in { type filter hook input priority 0; policy drop; iifname { lo, eth0 } accept; }; }'
+says "and names a firewall that drops the guests' packets" 1 "*h2: *DHCP*'inet own in'*" on 1 net check shop
+is_refused() { on 1 net inspect shop --format json | jq -e '.refusals[] | select(.host == "h2")'; }
+check "that host refuses the network" await is_refused
+inside 2 nft delete table inet own
+check "until the firewall is gone" await not is_refused
 
 ip -n "$net-hub" link set m3 down
 power_off 3
 check "after a power failure, the server starts on another host" await machine_runs_off web h3 1
 check "with the same address" await prints web "net ready.* ip=$address "
 check "and the client reaches it again" talks
+check "its port answers on that host" await publishes "$(host_of web)"
 for i in 1 2; do
     check "host $i still gives addresses and names" pings "near$i" shop "$i" web
     check "and the way out" pings "far$i" shop "$i" 10.77.0.254

@@ -1,15 +1,17 @@
 #!/usr/bin/env python3
-"""forge_frames.py forged|ports|fragments|routed SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
+"""forge_frames.py forged|ports|fragments|routed|lies SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
 
 SENDER and RECEIVER are "PID,MAC,ADDRESS" of machines with one card. Prints the names of the frames that have reached the
 receiver's tap. `routed` sends to the gateway, whose MAC address is that of RECEIVER, and watches all interfaces in the
-network namespace of that PID. An honest frame comes last, so its arrival shows that the others were dropped."""
+network namespace of that PID. An honest frame comes last, so its arrival shows that the others were dropped.
+`lies` asks ARP for the host's address, sends an ICMP error about its connection to ADDRESS, and prints what has worked."""
 
 import ctypes
 import fcntl
 import os
 import socket
 import struct
+import subprocess
 import sys
 import types
 
@@ -100,6 +102,31 @@ def routed():
             for text, (address, port) in targets.items()}
 
 
+def lies():
+    assert libc.setns(os.open(f"/proc/{peer.pid}/ns/net", os.O_RDONLY), 0) == 0
+    os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+    tap, other, gateway = tap_of(me.pid), socket.inet_aton(sys.argv[4]), me.ip[:3] + b"\1"
+    flow = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    flow.bind((socket.inet_ntoa(peer.ip), 0))
+    flow.sendto(b"x", (sys.argv[4], 9))
+    watch = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
+    watch.settimeout(30)
+    quoted = ip(17, struct.pack("!4H", flow.getsockname()[1], 9, 1408, 0) + bytes(1400), peer.ip, other)[:28]
+    error = b"\3\4\0\0\0\0" + struct.pack("!H", 1400) + quoted
+    checksum = struct.pack("!H", -sum(struct.unpack("!18H", error)) % 0xFFFF)
+    os.write(tap, bytes(12) + ether(0x800, ip(1, error[:2] + checksum + error[4:])))
+    for address in peer.ip, gateway:
+        request = struct.pack("!HHBBH", 1, 0x800, 6, 4, 1) + me.mac + me.ip + bytes(6) + address
+        os.write(tap, bytes(12) + ether(0x806, request, target=b"\xff" * 6))
+    answers = set()
+    while gateway not in answers:
+        frame = watch.recv(65536)
+        if frame[:6] == me.mac and frame[12:14] == b"\x08\x06" and frame[21] == 2:
+            answers.add(frame[28:32])
+    route = subprocess.check_output(["ip", "route", "get", sys.argv[4]], text=True)
+    print(*["arp"] * (peer.ip in answers), *["mtu"] * ("mtu 1400" in route))
+
+
 def main():
     frames = {"forged": forged, "ports": ports, "fragments": fragments, "routed": routed}[sys.argv[1]]()
     frames["last"] = ether(0x800, udp(40000))
@@ -120,4 +147,4 @@ def main():
     print(*(name for name in frames if name in arrived - {"last"}))
 
 
-main()
+lies() if sys.argv[1] == "lies" else main()

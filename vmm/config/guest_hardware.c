@@ -27,7 +27,8 @@ static int guest_hardware_try_card(struct machine_config *trial, const json_t *c
                                    struct error *err)
 {
     const char *kind = json_field_text(card, "kind");
-    bool has_offloads = strcmp(kind, "tap") == 0 || strcmp(kind, "named") == 0;
+    bool has_offloads =
+        strcmp(kind, "tap") == 0 || strcmp(kind, "named") == 0 || strcmp(kind, "macvtap") == 0;
     if (strcmp(kind, "none") == 0)
         return machine_config_add_net(trial, "none", err);
     json_auto_t *picked = config_pick_keys(card, guest_card_members);

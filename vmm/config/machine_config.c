@@ -280,7 +280,7 @@ static int check_nets(const struct machine_config *config, struct error *err)
                 "net 'none' means no network, so it can't be combined with other networks");
         if (a->kind == NET_NONE)
             continue;
-        if (a->kind == NET_TAP &&
+        if ((a->kind == NET_TAP || a->kind == NET_MACVTAP) &&
             (!a->interface || !*a->interface || strlen(a->interface) >= IFNAMSIZ ||
              strpbrk(a->interface, "/ \t\n")))
             return error_set(err, EINVAL, "'%s' is not the name of a network interface",

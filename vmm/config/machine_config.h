@@ -66,15 +66,16 @@ struct disk_config {
 
 // NET_NONE: no network; must be the only entry. NET_USER: through passt, without privileges.
 // NET_SOCKET: to another machine, or to any program that speaks its format. NET_NAMED: a network
-// that `ferry net create` has made (host/networks/network.h).
-enum net_kind { NET_TAP, NET_NONE, NET_USER, NET_SOCKET, NET_NAMED };
+// that `ferry net create` has made (host/networks/network.h). NET_MACVTAP: the LAN at a card of the
+// host (host/networks/macvtap.h).
+enum net_kind { NET_TAP, NET_NONE, NET_USER, NET_SOCKET, NET_NAMED, NET_MACVTAP };
 
 struct net_config {
     unsigned number; // unique among the networks
     unsigned slot;
     enum net_kind kind;
-    char *interface; // of a tap; the path of a socket; the name of a network
-    char *forwards;  // for NET_USER: "tcp=8080:80,udp=53", or NULL for none
+    char *interface; // a tap; the host's card of a macvtap; a socket's path; a network's name
+    char *forwards;  // for NET_USER and NET_NAMED: "tcp=8080:80,udp=53", or NULL for none
     char *allow;     // for NET_USER: what the guest may reach (vmm/net_reach.h); NULL: the default
     bool listens;    // for a socket: the other end connects to this one
     unsigned queues; // of taps and named networks: queue pairs of the card
@@ -353,15 +354,15 @@ int machine_config_add_disk(struct machine_config *config, const char *text, str
 // Whether the card is connected through a tap interface.
 static inline bool net_has_tap(const struct net_config *net)
 {
-    return net->kind == NET_TAP || net->kind == NET_NAMED;
+    return net->kind == NET_TAP || net->kind == NET_NAMED || net->kind == NET_MACVTAP;
 }
 // Adds the network of a --net option: NAME[,queues=N][,ip=ADDRESS][,open=RULE]...[,router],
-// tap=INTERFACE[,queues=N], user[,tcp=SPEC][,udp=SPEC]... or socket=PATH[,listen], each with
-// [,mac=XX:XX:XX:XX:XX:XX] and limits like a disk; or none.
+// user, both with [,tcp=SPEC][,udp=SPEC]...; tap=INTERFACE[,queues=N], macvtap=CARD[,queues=N] or
+// socket=PATH[,listen]; each with [,mac=XX:XX:XX:XX:XX:XX] and limits like a disk; or none.
 int machine_config_add_net(struct machine_config *config, const char *text, struct error *err);
 // Forwards a port of the host to the guest, as a --publish option says:
-// [ADDRESS:]HOSTPORT[:GUESTPORT][/udp]. The first network of the kind NET_USER gets it. A machine
-// without networks gets one.
+// [ADDRESS:]HOSTPORT[:GUESTPORT][/udp]. The first network of the kind NET_USER gets it, or else the
+// first named network. A machine without networks gets one of the kind NET_USER.
 int machine_config_publish(struct machine_config *config, const char *text, struct error *err);
 // The reverse, for [ADDRESS:]HOSTPORT[/udp]. Returns -ENOENT with a message for other ports.
 int machine_config_unpublish(struct machine_config *config, const char *text, struct error *err);

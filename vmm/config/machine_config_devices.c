@@ -164,16 +164,21 @@ json_t *config_write_disks(const struct machine_config *config)
     return array;
 }
 
-static const char *const net_kind_names[] = {
-    [NET_TAP] = "tap",       [NET_NONE] = "none",   [NET_USER] = "user",
-    [NET_SOCKET] = "socket", [NET_NAMED] = "named", NULL};
+static const char *const net_kind_names[] = {[NET_TAP] = "tap",
+                                             [NET_NONE] = "none",
+                                             [NET_USER] = "user",
+                                             [NET_SOCKET] = "socket",
+                                             [NET_NAMED] = "named",
+                                             [NET_MACVTAP] = "macvtap",
+                                             NULL};
 
 // The keys of each kind, in addition to "kind", "id", "slot" and "mac".
-static const char *const net_keys[][3] = {[NET_TAP] = {"interface", "queues", NULL},
+static const char *const net_keys[][4] = {[NET_TAP] = {"interface", "queues", NULL},
                                           [NET_NONE] = {NULL},
                                           [NET_USER] = {"forward", "allow", NULL},
                                           [NET_SOCKET] = {"path", "listen", NULL},
-                                          [NET_NAMED] = {"network", "queues", NULL}};
+                                          [NET_NAMED] = {"network", "queues", "forward", NULL},
+                                          [NET_MACVTAP] = {"interface", "queues", NULL}};
 
 static int read_forwards(struct net_config *net, const json_t *value, struct error *err)
 {
@@ -261,15 +266,15 @@ static int read_net(struct net_config *net, json_t *value, struct error *err)
     int found = text ? config_find_name(net_kind_names, text, strlen(text)) : -1;
     if (found < 0)
         return error_set(err, EINVAL,
-                         "kind: must be \"named\", \"tap\", \"user\", \"socket\" or \"none\" "
-                         "(alone)");
+                         "kind: must be \"named\", \"tap\", \"macvtap\", \"user\", \"socket\" "
+                         "or \"none\" (alone)");
     net->kind = (enum net_kind)found;
     json_object_foreach (value, key, member) {
         int r = read_net_key(net, key, member, err);
         if (r)
             return r;
     }
-    if (net->kind == NET_TAP && (!net->interface || !*net->interface))
+    if ((net->kind == NET_TAP || net->kind == NET_MACVTAP) && (!net->interface || !*net->interface))
         return error_set(err, EINVAL, "no interface given");
     if (net->kind == NET_SOCKET && (!net->interface || !*net->interface))
         return error_set(err, EINVAL, "no path given");
@@ -329,7 +334,7 @@ json_t *net_config_to_json(const struct net_config *net)
     json_t *object = write_id_and_slot("net", net->number, net->slot);
     r |= json_object_set_new(object, "kind", json_string(net_kind_names[net->kind]));
     if (net_has_tap(net)) {
-        r |= json_object_set_new(object, net->kind == NET_TAP ? "interface" : "network",
+        r |= json_object_set_new(object, net->kind == NET_NAMED ? "network" : "interface",
                                  json_string(net->interface));
         r |= json_object_set_new(object, "queues", json_integer(net->queues));
     } else if (net->kind == NET_USER) {
@@ -342,6 +347,8 @@ json_t *net_config_to_json(const struct net_config *net)
     }
     if (net->kind == NET_NAMED)
         card_rules_to_json(&net->rules, object);
+    if (net->kind == NET_NAMED && net->forwards)
+        r |= json_object_set_new(object, "forward", write_list(net->forwards));
     if (!machine_limits_are_none(&net->limits))
         r |= json_object_set_new(object, "limits", machine_limits_to_json(&net->limits));
     if (memcmp(net->mac, derived, 6) != 0)

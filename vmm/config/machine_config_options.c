@@ -179,7 +179,6 @@ static int parse_queues(const char *text, unsigned *queues, struct error *err)
     return 0;
 }
 
-// Adds a port forward for passt.
 int config_add_forward(struct net_config *net, const char *protocol, const char *spec,
                        struct error *err)
 {
@@ -190,6 +189,12 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
                          spec);
     if (port_forward_parse(spec, &forward, err) < 0)
         return error_prefix(err, "%s", protocol);
+    if (net->kind == NET_NAMED &&
+        (!forward.first || strchr(spec, '%') || strchr(forward.address, ':')))
+        return error_set(err, EINVAL,
+                         "%s: '%s': a named network publishes only ports with numbers, at all IPv4 "
+                         "addresses of the host or at one",
+                         protocol, spec);
     unsigned count = net->forwards ? 1 : 0;
     for (const char *comma = net->forwards; comma && (comma = strchr(comma, ',')); comma++)
         count++;
@@ -234,13 +239,16 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
         [NET_USER] = "not an option of the network 'user' (known: tcp=, udp=, allow=, "
                      "mac=, " MACHINE_LIMITS_KEYS ")",
         [NET_SOCKET] = "not an option of a socket (known: listen, mac=, " MACHINE_LIMITS_KEYS ")",
-        [NET_NAMED] = "no option of a named network (known: ip=, open=, router, queues=, "
-                      "mac=, " MACHINE_LIMITS_KEYS ")"};
+        [NET_NAMED] = "no option of a named network (known: ip=, open=, router, tcp=, udp=, "
+                      "queues=, mac=, " MACHINE_LIMITS_KEYS ")",
+        [NET_MACVTAP] =
+            "not an option of a macvtap (known: queues=, mac=, " MACHINE_LIMITS_KEYS ")"};
+    const bool has_ports = net->kind == NET_USER || net->kind == NET_NAMED;
     if (strcmp(key, "mac") == 0)
         return net_config_parse_mac(value, net->mac, err);
     if (net_has_tap(net) && strcmp(key, "queues") == 0)
         return parse_queues(value, &net->queues, err);
-    if (net->kind == NET_USER && (strcmp(key, "tcp") == 0 || strcmp(key, "udp") == 0))
+    if (has_ports && (strcmp(key, "tcp") == 0 || strcmp(key, "udp") == 0))
         return config_add_forward(net, key, value, err);
     if (net->kind == NET_USER && strcmp(key, "allow") == 0)
         return config_add_allow(net, value, err);
@@ -280,6 +288,7 @@ static const struct {
     const char *lacks; // what is missing if there is no value
 } net_words[] = {
     {"tap=", NET_TAP, true, "no interface given"},
+    {"macvtap=", NET_MACVTAP, true, "no card of the host given, as in macvtap=eth0"},
     {"socket=", NET_SOCKET, true, "no path given"},
     {"user", NET_USER, false, NULL},
     {"none", NET_NONE, false, NULL},
@@ -296,10 +305,11 @@ static int config_options_take_name(struct net_config *net, const char **at, str
     *at += length;
     return network_name_is_valid(net->interface)
                ? 0
-               : error_set(err, EINVAL,
-                           "not a network: use user, tap=INTERFACE, socket=PATH, none, or the "
-                           "NAME of a network that `ferry net create NAME` has made (for a "
-                           "bridge: `ferry net create NAME --bridge BRIDGE`)");
+               : error_set(
+                     err, EINVAL,
+                     "not a network: use user, macvtap=CARD, tap=INTERFACE, socket=PATH, "
+                     "none, or the NAME of a network that `ferry net create NAME` has made (for a "
+                     "bridge: `ferry net create NAME --bridge BRIDGE`)");
 }
 
 static int parse_net(struct net_config *net, const char *text, struct error *err)
@@ -348,14 +358,19 @@ int machine_config_add_net(struct machine_config *config, const char *text, stru
 }
 
 // Finds the network that forwards ports.
-static struct net_config *find_user_net(struct machine_config *config, struct error *err)
+static struct net_config *config_find_publishing_net(struct machine_config *config,
+                                                     struct error *err)
 {
     if (!config->net_count && machine_config_add_net(config, "user", err) != 0)
         return NULL;
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].kind == NET_USER)
             return &config->nets[i];
-    error_set(err, EINVAL, "only the network 'user' forwards ports: add --net user");
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].kind == NET_NAMED)
+            return &config->nets[i];
+    error_set(err, EINVAL,
+              "only named networks and the network 'user' publish ports: add --net user");
     return NULL;
 }
 
@@ -399,7 +414,7 @@ int machine_config_publish(struct machine_config *config, const char *text, stru
     int r = config_parse_port(&port, text, err);
     if (r)
         return r;
-    struct net_config *net = find_user_net(config, err);
+    struct net_config *net = config_find_publishing_net(config, err);
     r = net ? config_add_forward(net, port.protocol, port.spec, err) : -err->code;
     return r ? error_prefix(err, "port '%s'", text) : 0;
 }
@@ -443,11 +458,9 @@ int machine_config_unpublish(struct machine_config *config, const char *text, st
 
 const char *net_config_format(const struct net_config *net, char *out, size_t size)
 {
-    static const char *const words[] = {[NET_TAP] = "tap=",
-                                        [NET_NONE] = "none",
-                                        [NET_USER] = "user",
-                                        [NET_SOCKET] = "socket=",
-                                        [NET_NAMED] = ""};
+    static const char *const words[] = {
+        [NET_TAP] = "tap=",       [NET_NONE] = "none", [NET_USER] = "user",
+        [NET_SOCKET] = "socket=", [NET_NAMED] = "",    [NET_MACVTAP] = "macvtap="};
     snprintf(out, size, "%s%s", words[net->kind], net->interface ? net->interface : "");
     if (net->listens)
         text_list_add(out, size, ",", "listen");

@@ -58,7 +58,7 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
     if (strcmp(at, "all") == 0 || strcmp(at, "auto") == 0 || strcmp(at, "none") == 0)
         return 0;
     bool excludes = *at == '~';
-    uint16_t first, last, guest_first, guest_last;
+    uint16_t first, last, guest_first = 0, guest_last;
     at += excludes;
     bool fits = port_forward_read_range(&at, &first, &last);
     if (fits && *at == ':' && !excludes) {
@@ -74,6 +74,7 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
     if (!excludes) {
         forward->first = first;
         forward->last = last;
+        forward->guest_first = guest_first ? guest_first : first;
     }
     return 0;
 }

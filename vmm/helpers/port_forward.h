@@ -25,6 +25,7 @@ static inline bool port_is_for_login(uint16_t port)
 struct port_forward {
     char address[64];     // address of the host, "" for all
     uint16_t first, last; // ports of the host; 0 if they are not given as numbers
+    uint16_t guest_first; // the guest's port for `first`
 };
 
 // Returns 0, or -errno with a message that names the wrong part.

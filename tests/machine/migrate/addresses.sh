@@ -47,8 +47,8 @@ check "and the link stays up" not log_has 2 "link is down"
 
 says "the plan names another subnet" 0 "*net0 changes from $address/24 (gateway 10.5.0.1) to 10.6.0.*/24 (gateway 10.6.0.1)*" \
     on 2 migrate web 3 --dry-run
-says "and another kind of network" 0 "*net0 changes from $address/24 * to 10.0.2.15/24*net0 loses the features*--offline*" \
-    on 2 migrate web 3 --dry-run --net net0=user
+says "a network without the features that the guest uses is refused" 1 "*offloads or the MTU of net0*--offline*" \
+    on 2 migrate web 3 --net net0=user
 on 1 run "$GUEST" --name fixed --detach --memory 32M --append test=idle --net lan,ip=10.5.0.9 >/dev/null
 says "an address that the card would keep is checked, too" 1 "*net0: *ip=10.5.0.9*" on 1 migrate fixed 3 --dry-run --net net0=lan
 on 1 kill fixed >/dev/null

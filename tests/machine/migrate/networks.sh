@@ -38,7 +38,7 @@ has_no_tap() { ! on a ip link show lan-0; }
 check "and no tap where it was" await has_no_tap
 
 # Others on the way know the number of the tunnel, too.
-hub ip link add vx-lan type vxlan id 7 dstport 4789 remote 10.9.0.11
+hub ip link add vx-lan type vxlan id 7 dstport 4789 srcport 512 1023 remote 10.9.0.11
 hub ip address add 10.87.0.2/24 dev vx-lan
 hub ip link set vx-lan up
 check "who isn't a peer can't reach the network" not hub ping -c 3 -i 0.2 -W 1 10.87.0.1

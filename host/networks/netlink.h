@@ -1,0 +1,34 @@
+// Reads lists from the kernel by netlink: interfaces, routes, and the chains and rules of nftables.
+// That is fast enough for each start of a machine. Changes are left to the programs ip and nft.
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+// A part of an answer. `data` is NULL if the part is missing.
+struct netlink_bytes {
+    const uint8_t *data;
+    size_t size;
+};
+
+struct netlink_query {
+    int protocol;     // NETLINK_ROUTE or NETLINK_NETFILTER
+    uint16_t type;    // such as RTM_GETLINK
+    const void *head; // such as a struct ifinfomsg; each answer begins with the same type
+    size_t head_size;
+    struct {
+        uint16_t type;
+        const char *text; // NULL: none
+    } attributes[2];
+};
+
+// Gets an element of the list, which is valid during the call. Returns whether it wants more.
+typedef bool netlink_visitor(const void *head, struct netlink_bytes attributes, void *opaque);
+// Returns 0 or -errno.
+int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void *opaque);
+
+struct netlink_bytes netlink_find(struct netlink_bytes attributes, uint16_t type);
+// These two return "" and 0 if the attribute is missing. The number keeps its byte order.
+const char *netlink_find_text(struct netlink_bytes attributes, uint16_t type);
+uint32_t netlink_find_u32(struct netlink_bytes attributes, uint16_t type);

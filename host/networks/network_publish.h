@@ -1,0 +1,22 @@
+// Published ports in named networks: the host translates the destination of connections to its own
+// ports into the guest's address.
+//
+// Nobody may be left to remove a rule when a machine ends, and a stale rule would take the port
+// from the host. So each rule works only while the tap's marker exists: a route for an unused
+// loopback address, which the kernel deletes with the tap.
+#pragma once
+
+#include <stdio.h>
+
+#include "host/networks/network.h"
+
+// Checks that the card can have its ports in the network, and that they are free. `has_address`
+// says whether ferry knows the card's IP address. The caller holds the lock of all networks.
+// Returns 0, or -errno with a message.
+int network_publish_check(const struct network *network, const struct network_card *card,
+                          bool has_address, struct error *err);
+// Writes the marker's address for a tap, and returns `out`.
+const char *network_publish_marker(const char *tap, char out[SUBNET_ADDRESS_SIZE]);
+// Writes the nft commands that replace the chain "published" of the network's table `ip`. `ports`
+// is from network_ports_list().
+void network_publish_write_rules(FILE *out, const struct network *network, const json_t *ports);

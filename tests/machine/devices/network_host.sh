@@ -1,0 +1,101 @@
+#!/bin/sh
+# test: check kvm network
+# A named network on a host with other things: routes, a bridge of the user, an unknown firewall. ferry harms none of them,
+# says what is wrong, and repairs what it can.
+. tests/lib/machine.sh
+skip_all_without_taps
+chmod 711 "$work" # for dnsmasq's user
+export FERRY_DATA_DIR="$work/data"
+at_exit 'cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
+quiet() { "$@" >/dev/null 2>&1; }
+card() { ip link add name "$1" up type veth peer name "far-$1" && ip link set "far-$1" up && ip address add "$2" dev "$1"; }
+echo 0 >/proc/sys/net/ipv4/ip_forward
+
+# ---- subnets ----
+card eth0 192.168.4.10/22
+card vpn0 100.64.0.2/30
+ip route add default via 192.168.4.1
+ip route add 10.0.0.0/8 via 100.64.0.1 table 52
+says "a part of the LAN is refused" 1 "*192.168.6.0/24 is in use*192.168.4.0/22 at eth0*" ferry net create one --subnet 192.168.6.0/24
+says "and so is a part of a VPN's table" 1 "*10.0.0.0/8 at vpn0, in the routing table 52*" ferry net create one --subnet 10.1.0.0/24
+require "ferry chooses a subnet" ferry net create one
+says "outside of both" 0 "*one *up *192.168.0.0/24*" ferry net ls
+card wlan0 192.168.0.77/24
+says "a LAN that comes later is reported" 0 "*one *impaired*overlaps*wlan0*" ferry net ls
+ip link delete br-one
+says "and a start doesn't take it away" 1 "*192.168.0.0/24 is in use*wlan0*" run late idle --net one
+quiet ferry net rm one
+ip route flush table 52
+ip route add 172.16.0.0/12 via 100.64.0.1
+says "a part of a larger route needs only a warning" 0 "warning:*overlaps*172.16.0.0/12*" ferry net create one --subnet 172.16.9.0/24
+quiet ferry net rm one
+
+# ---- the user's bridge ----
+mac_of() { ip -json link show "$1" | jq -r '.[0].address'; }
+bridge_up() { ip link add br0 up type bridge && ip address add 10.9.0.1/24 dev br0; }
+bridge_up
+before=$(mac_of br0)
+require "a network on a bridge without ports" ferry net create office --bridge br0
+require "a machine" run desk "net mode=echo ip=10.9.0.5" --net office
+check "leaves the bridge's address alone" test "$(mac_of br0)" = "$before"
+ip link delete br0
+bridge_up
+ip link add name eth1 address fc:00:00:00:00:01 up master br0 type veth peer name far-eth1
+says "a new bridge lacks the machine" 0 "*tap office-0 of the machine 'desk' isn't connected*ferry net up office*" ferry why desk --interval 10ms
+check "until the network is repaired" ferry net up office
+check "then it answers" await ping -c 1 -W 1 10.9.0.5
+check "and the bridge has its card's address" test "$(mac_of br0)" = fc:00:00:00:00:01
+says "it publishes no port there" 1 "*only where this host is the guest's gateway*" run web idle --net office -p 8080:80
+quiet ferry kill desk
+
+# ---- another firewall ----
+nft 'table inet own { chain in { type filter hook input priority 0; policy drop; iif lo accept; ct state established accept; }
+    chain on { type filter hook forward priority 0; policy drop; }; }'
+nft list table inet own >"$work/rules"
+says "ferry names the chains that drop" 0 "*DHCP requests*'inet own in'*to the outside*'inet own on'*" ferry net create lan --nat --subnet 10.5.0.0/24
+check "and changes none" test "$(nft list table inet own)" = "$(cat "$work/rules")"
+says "doctor knows them" "$(ferry doctor >/dev/null 2>&1; echo $?)" "*network *'lan'*firewall*'inet own on'*" ferry doctor
+says "the check fails" 1 "*the host drops*" ferry net check lan
+ferry net ls --format json | jq -r '.[] | select(.name == "lan") | .differences[].action' >"$work/lines"
+check "the lines that ferry prints" sh -e "$work/lines"
+says "open the firewall" 0 "*lets its guests' packets pass" ferry net check lan
+nft delete table inet own
+
+nft 'table ip filter { chain DOCKER-USER { }; chain FORWARD { type filter hook forward priority 0; policy drop; jump DOCKER-USER; }; }'
+has_openings() { nft list table ip filter | grep -q br-lan; }
+require "a machine starts after Docker" run stray "net mode=rtt proto=icmp ip=10.5.0.9 peer=10.5.0.1 seconds=9999 lost=99999 interval_us=200000" --net lan,ip=10.5.0.5
+check "and opens Docker's chain" has_openings
+says "the setting" 0 off ferry net firewall off
+check "takes that back" not has_openings
+says "then ferry only says what is needed" 0 "*warning:*drops*'ip filter FORWARD'*" ferry net up lan
+quiet ferry net firewall auto
+check "until it may again" has_openings
+nft delete table ip filter
+
+# ---- dropped packets ----
+explains() { ferry why stray --interval 10ms | tr '\n' ' ' | grep "sends from 10.5.0.9, but has 10.5.0.5.*dropped [1-9].*ip=10.5.0.9"; }
+check "ferry why explains the filter's drops" await explains
+quiet ferry kill stray
+
+# ---- published ports ----
+if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's address
+    echoes() { [ "$(echo hello | socat -t 1 - "$1")" = hello ]; }
+    require "a machine publishes ports" run web "net mode=echo ip=dhcp" --net lan -p 8007:7/udp -p 127.0.0.1:9000-9001:6-7/udp
+    check "at the host's address" await echoes udp:192.168.4.10:8007
+    check "and at localhost" await echoes udp:127.0.0.1:9001
+    check "which other addresses don't have" not echoes udp:192.168.4.10:9001
+    says "a port has one machine" 1 "*port 8007 *'web' publishes*" run thief idle --net lan -p 8007:7/udp
+    says "also with --net user" 1 "*port 8007 *'web' publishes*" run thief idle --net user -p 8007:7/udp
+    kill -KILL "$(ferry ps --format json | jq '.[] | select(.name == "web") | .pid')"
+    socat udp-recvfrom:8007,fork exec:cat &
+    at_exit "kill $!"
+    check "after the machine's sudden end, the port is the host's again" await echoes udp:192.168.4.10:8007
+fi
+
+check "the network is removed" await ferry net rm lan
+check "also that on the bridge" await ferry net rm office
+echo 1 >/proc/sys/net/ipv4/ip_forward
+check "NAT needs no setting that is on already" unshare --mount sh -ec 'mount --bind -o ro /proc/sys /proc/sys
+    ferry net create lan --nat; ferry net rm lan'
+check "and a router stays one" test "$(cat /proc/sys/net/ipv4/conf/eth0/forwarding)" = 1
+finish
