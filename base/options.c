@@ -1,5 +1,6 @@
 #include "base/options.h"
 
+#include <assert.h>
 #include <getopt.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,7 +12,7 @@
 #include "base/units.h"
 
 // getopt codes below LETTER_BASE are letters. The others are rows of the table.
-enum { LETTER_BASE = 256 };
+enum { ARGUMENT = 1, LETTER_BASE = 256 };
 
 // What users write before the name of a subcommand.
 static const char *ferry(const struct subcommand *command)
@@ -82,15 +83,40 @@ void options_print_examples(const char *lines)
         printf("  %.*s\n", (int)(end - lines), lines);
 }
 
-void options_print_help(const struct subcommand *command)
+static const struct option_spec *options_find_name(const struct subcommand *command,
+                                                   const char *name)
 {
-    const char *before = command->options_first ? " [OPTION]..." : "";
-    char usage[300];
-    snprintf(usage, sizeof(usage), "Usage: %s%s%s%s%s%s", ferry(command), command->name, before,
-             *command->arguments ? " " : "", command->arguments, *before ? "" : " [OPTION]...");
-    wrapped_text_paragraphs(usage);
-    wrapped_text_paragraphs(command->summary);
-    printf("\n");
+    for (const struct option_spec *o = command->options; o->name; o++) {
+        if (strcmp(o->name, name) == 0)
+            return o;
+    }
+    return NULL;
+}
+
+static void options_print_groups(const struct subcommand *command)
+{
+    bool is_printed[OPTIONS_LIMIT] = {0};
+    for (const struct option_group *group = command->groups; group->heading; group++) {
+        char names[400];
+        snprintf(names, sizeof(names), "%s", group->options);
+        printf("%s:\n", group->heading);
+        for (char *rest = names, *name; (name = strsep(&rest, " "));) {
+            const struct option_spec *option = options_find_name(command, name);
+            assert(option);
+            print_option(command, option);
+            is_printed[option - command->options] = true;
+        }
+        printf("\n");
+    }
+    printf("Other options:\n");
+    for (const struct option_spec *o = command->options; o->name; o++)
+        if (!is_printed[o - command->options])
+            print_option(command, o);
+    print_option(command, &help_option);
+}
+
+static void options_print_table(const struct subcommand *command)
+{
     const struct option_spec *o = command->options;
     for (; o->name && !o->heading; o++)
         if (options_section(command, o) == OPTION_ANYWHERE)
@@ -101,6 +127,21 @@ void options_print_help(const struct subcommand *command)
             print_option(command, o);
     options_print_section(command, OPTION_HERE, "Not for clusters");
     options_print_section(command, OPTION_IN_CLUSTER, "For clusters");
+}
+
+void options_print_help(const struct subcommand *command)
+{
+    const char *before = command->options_first || command->takes_command ? " [OPTION]..." : "";
+    char usage[300];
+    snprintf(usage, sizeof(usage), "Usage: %s%s%s%s%s%s", ferry(command), command->name, before,
+             *command->arguments ? " " : "", command->arguments, *before ? "" : " [OPTION]...");
+    wrapped_text_paragraphs(usage);
+    wrapped_text_paragraphs(command->summary);
+    printf("\n");
+    if (command->groups)
+        options_print_groups(command);
+    else
+        options_print_table(command);
     if (command->details) {
         printf("\n");
         wrapped_text_paragraphs(command->details);
@@ -195,7 +236,9 @@ static void build_tables(const struct subcommand *command, struct getopt_tables 
     char *s = tables->shorts;
     if (command->options_first)
         *s++ = '+';
-    *s++ = ':'; // makes getopt distinguish a missing value from an unknown option
+    else if (command->takes_command)
+        *s++ = '-'; // makes getopt return each argument, with the code ARGUMENT
+    *s++ = ':';     // makes getopt distinguish a missing value from an unknown option
     for (const struct option_spec *o = command->options; o->name && count < OPTIONS_LIMIT; o++) {
         tables->longs[count] = (struct option){
             o->name, o->argument ? required_argument : no_argument, NULL, LETTER_BASE + count};
@@ -243,16 +286,6 @@ static bool is_ambiguous(const struct subcommand *command, const char *word, siz
     return matches > 1;
 }
 
-static const struct option_spec *options_find_name(const struct subcommand *command,
-                                                   const char *name)
-{
-    for (const struct option_spec *o = command->options; o->name; o++) {
-        if (strcmp(o->name, name) == 0)
-            return o;
-    }
-    return NULL;
-}
-
 // Returns what to do instead of an option that only similar tools have, or NULL.
 static const char *find_hint(const struct subcommand *command, const char *option, size_t length)
 {
@@ -264,8 +297,15 @@ static const char *find_hint(const struct subcommand *command, const char *optio
     return NULL;
 }
 
-// Finds words such as docker's "-it" and QEMU's "-smp", which would be several letters here, or a
-// letter with its value. Returns the hint, or NULL.
+// Recognises words such as QEMU's "-smp", which would be several letters here, or a letter with its
+// value. Returns the hint, or NULL.
+static const char *options_find_word_hint(const struct subcommand *command, const char *word)
+{
+    return word && strlen(word) > 2 && *word == '-' && word[1] != '-'
+               ? find_hint(command, word, strlen(word))
+               : NULL;
+}
+
 static const char *find_foreign_word(const struct subcommand *command, char **argv,
                                      const char **word)
 {
@@ -273,9 +313,7 @@ static const char *find_foreign_word(const struct subcommand *command, char **ar
         if (**argv != '-' && command->options_first)
             break;
         *word = *argv;
-        const char *hint = strlen(*argv) > 2 && **argv == '-' && argv[0][1] != '-'
-                               ? find_hint(command, *argv, strlen(*argv))
-                               : NULL;
+        const char *hint = options_find_word_hint(command, *argv);
         if (hint)
             return hint;
     }
@@ -382,19 +420,34 @@ int options_parse(const struct subcommand *command, int argc, char **argv, void 
     return options_parse_given(command, argc, argv, values, arguments, given);
 }
 
-int options_parse_given(const struct subcommand *command, int argc, char **argv, void *values,
-                        char ***arguments, bool given[OPTIONS_LIMIT])
+// Afterwards the arguments begin at argv[optind].
+static int options_read(const struct subcommand *command, int argc, char **argv, void *values,
+                        bool given[OPTIONS_LIMIT])
 {
-    memset(given, 0, OPTIONS_LIMIT * sizeof(*given));
-    const char *word, *foreign = find_foreign_word(command, argv, &word);
+    // Only the loop below finds out where a command begins, whose words aren't options.
+    const char *word,
+        *foreign = command->takes_command ? NULL : find_foreign_word(command, argv, &word);
     if (foreign)
         return options_usage_error(command, "%s: %s", word, foreign);
     struct getopt_tables tables = {0};
+    char *first = NULL; // the first argument, with `takes_command`
     build_tables(command, &tables);
     opterr = 0;
     optind = 0; // makes glibc's getopt start again
-    int code;
-    while ((code = getopt_long(argc, argv, tables.shorts, tables.longs, NULL)) != -1) {
+    for (;;) {
+        word = argv[optind ? optind : 1];
+        foreign = command->takes_command ? options_find_word_hint(command, word) : NULL;
+        if (foreign)
+            return options_usage_error(command, "%s: %s", word, foreign);
+        const int code = getopt_long(argc, argv, tables.shorts, tables.longs, NULL);
+        if (code == ARGUMENT && !first) {
+            first = optarg;
+            continue;
+        }
+        if (code == ARGUMENT)
+            optind--;
+        if (code == ARGUMENT || code == -1)
+            break;
         if (code == 'h') {
             options_print_help(command);
             return STATUS_OK;
@@ -414,6 +467,23 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
         if (options_set(values, option, optarg, &err) != 0)
             return options_usage_error(command, "--%s: %s", option->name, err.message);
     }
+    // In `ferry run debian -- $EMPTY`, the machine must not start without its command.
+    if (first && optind == argc && word && strcmp(word, "--") == 0)
+        return options_usage_error(command, "the command after -- is missing");
+    if (first)
+        argv[--optind] = first;
+    return OPTIONS_GO;
+}
+
+int options_parse_given(const struct subcommand *command, int argc, char **argv, void *values,
+                        char ***arguments, bool given[OPTIONS_LIMIT])
+{
+    memset(given, 0, OPTIONS_LIMIT * sizeof(*given));
+    const int status = options_read(command, argc, argv, values, given);
+    if (status == STATUS_USAGE && command->advise)
+        command->advise(command, argv);
+    if (status != OPTIONS_GO)
+        return status;
     for (const struct option_spec *o = command->options; o->name; o++) {
         const char **value = (const char **)((char *)values + o->offset);
         if (o->environment && !*value)

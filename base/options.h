@@ -122,6 +122,11 @@ struct option_hint {
     const char *option, *hint;
 };
 
+// A part of the help. `options` has their names without dashes, with spaces between.
+struct option_group {
+    const char *heading, *options;
+};
+
 struct method_command;
 struct machine_command;
 struct subcommand {
@@ -139,6 +144,13 @@ struct subcommand {
     // The options end at the first argument: what follows belongs to another command, and may look
     // like options.
     bool options_first;
+    // The same from the second argument on, so options can be before and after the first one.
+    bool takes_command;
+    // The order of the help; ends with {0}. Options that no group names come last. May be NULL.
+    const struct option_group *groups;
+    // Optional: prints more advice after an error in the options. With `takes_command` or
+    // `options_first`, argv still has the user's order.
+    void (*advise)(const struct subcommand *command, char *const *argv);
     // Called as `ferry vm ...`, so that it only finds machines of the cluster.
     bool cluster_only;
     // What the command does, in one of these ways (cli/command.h).

@@ -20,7 +20,7 @@
 #define BENCH_REFUSED_OPTIONS                                                                      \
     "name detach no-wait rm restart report no-cache tty interactive lease debug-exit out format "  \
     "runtime-dir "                                                                                 \
-    "config share publish"
+    "config share publish setup env-file"
 
 enum { BENCH_STATUS_UNABLE = 125 }; // `git bisect run` skips such a commit
 

@@ -114,6 +114,8 @@ int console_connect(const struct runtime_dir *dir, const char *name, struct erro
     int r = machine_client_call(dir, name, "query", &summary, err);
     if (r)
         return r;
+    if (json_object_get(summary, "touches"))
+        machine_client_call(dir, name, "touch", NULL, &(struct error){0});
     if (runtime_dir_path(dir, name, "console.sock", path) != 0)
         return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
     return local_socket_connect(path, err);

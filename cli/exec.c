@@ -11,8 +11,9 @@
 #include "cli/commands.h"
 #include "cli/guest/command_report.h"
 #include "cli/guest/guest_access.h"
-#include "cli/guest/run_command.h"
+#include "cli/guest/run_files.h"
 #include "cli/guest/stop_signals.h"
+#include "cli/text/foreign_line.h"
 #include "cli/text/guest_text.h"
 #include "host/machines/saved_machine.h"
 
@@ -30,7 +31,7 @@ enum {
 struct exec_options {
     struct common_options common;
     struct command_options command;
-    struct run_files inputs, outputs;
+    struct run_files files;
     bool kill;
     uint64_t started_fd; // is closed when the command starts, for `ferry bench --at`; 0: none
 };
@@ -219,9 +220,13 @@ static int exec_by_agent(const struct subcommand *command, const struct exec_opt
     struct error err = {0};
     json_int_t pid = 0;
     json_auto_t *status = NULL;
+    const bool reads = wanted->interactive && !wanted->is_detached;
     if (guest_access_confine(common, GUEST_ACCESS_CALLS, &err) != 0 ||
-        exec_start_command(common, arguments, wanted->interactive, &pid, &err) != 0 ||
-        stop_signals_begin(wanted->timeout_ns, &err) != 0 ||
+        exec_start_command(common, arguments, reads, &pid, &err) != 0)
+        return exec_fail(command, common, &err, arguments[0]);
+    if (wanted->is_detached)
+        return STATUS_OK;
+    if (stop_signals_begin(wanted->timeout_ns, &err) != 0 ||
         exec_await_end(common, arguments[0], pid, &status, &err) != 0)
         return exec_fail(command, common, &err, arguments[0]);
     if (!stop_signals_status())
@@ -232,17 +237,23 @@ static int exec_by_agent(const struct subcommand *command, const struct exec_opt
 
 // ---- ferry-guest ----
 
-static int exec_by_program(const struct subcommand *command, const struct exec_options *o,
+static int exec_open_files(struct exec_options *o, const char *name, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    const bool has_files = o->files.inputs.count || o->files.outputs.count || o->command.report;
+    int r = has_files ? guest_access_read_shares(&o->common, name, &config, err) : 0;
+    return r ? r : run_files_open(&o->files, &o->command, &config, err);
+}
+
+static int exec_by_program(const struct subcommand *command, struct exec_options *o,
                            char **arguments)
 {
     struct guest_access access = {0};
     struct guest_exit end = {0};
     struct command_report report = {0};
-    const struct run_command files = {
-        .options = o->command, .inputs = o->inputs, .outputs = o->outputs};
     struct error err = {0};
     const char *name = arguments[0];
-    int r = run_command_check(&files, &err)
+    int r = exec_open_files(o, name, &err)
                 ?: command_report_open(&report, &o->command, o->common.runtime_dir, name,
                                        arguments + 1, &err);
     if (!r)
@@ -251,9 +262,8 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
         r = guest_access_open(&access, &o->common, name, &err);
     if (r == -ENOTSUP)
         error_prefix(&err, "QEMU's agent has only --interactive and --timeout: use `ferry ssh`");
-    const bool uses_files = o->command.report || o->inputs.count || o->outputs.count;
     if (!r)
-        r = guest_access_confine(&o->common, uses_files ? CALLS_FILES : 0, &err);
+        r = guest_access_confine(&o->common, o->command.report ? CALLS_FILES : 0, &err);
     if (!r && (r = guest_client_await_program(access.client, PROGRAM_START_MS, &err)) == -ETIMEDOUT)
         error_set(&err, ENOTCONN,
                   "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
@@ -265,13 +275,13 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
     if (o->started_fd)
         close((int)o->started_fd);
     if (!r)
-        r = run_command_prepare_files(access.client, &files, &err)
+        r = run_files_copy_inputs(&o->files, access.client, &o->command, &err)
                 ?: command_report_run(&report, access.client, &o->command, arguments + 1, &end,
                                       &err);
     int status = end.status;
     if (r || stop_signals_status())
         status = command_session_fail(command, access.client, &err);
-    else if (!run_command_copy_outputs(command, access.client, &files) && !status)
+    else if (!run_files_copy_outputs(&o->files, access.client, &o->command, command) && !status)
         status = STATUS_FERRY_FAILED;
     if (kills && !guest_client_kill_machine(access.client, KILL_MS))
         fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
@@ -279,15 +289,15 @@ static int exec_by_program(const struct subcommand *command, const struct exec_o
     return command_report_end(&report, command, status);
 }
 
-static int exec_run_command(const struct subcommand *command, const struct exec_options *o,
+static int exec_run_command(const struct subcommand *command, struct exec_options *o,
                             char **arguments, struct error *err)
 {
     const struct command_options *wanted = &o->command;
     json_auto_t *summary = guest_access_query(&o->common, arguments[0]);
     const json_t *program = json_object_get(summary, "guest_program");
     const bool needs_program = *wanted->environment || wanted->directory || wanted->user ||
-                               wanted->terminal || wanted->report || o->inputs.count ||
-                               o->outputs.count || o->kill;
+                               wanted->terminal || wanted->report || o->files.inputs.count ||
+                               o->files.outputs.count || o->kill;
     if (!needs_program && !json_is_true(program) &&
         (!program || json_is_true(json_object_get(summary, "agent"))))
         return exec_by_agent(command, o, arguments);
@@ -301,6 +311,11 @@ static int exec(const struct subcommand *command, void *values, struct error *er
 {
     struct exec_options *o = values;
     char **arguments = o->common.arguments;
+    o->command.is_in_background = o->command.is_detached;
+    if (o->command.is_detached &&
+        (o->files.outputs.count || o->command.report || o->kill || o->command.timeout_ns))
+        return options_usage_error(command, "--out, --report, --timeout and --kill wait for the "
+                                            "command's end, so leave out --detach");
     if (machine_access_find(command, &o->common, arguments[0], err) != 0)
         return exec_fail(command, &o->common, err, arguments[0]);
     // `ferry exec NAME -- COMMAND`: the dashes are only for readability.
@@ -311,24 +326,23 @@ static int exec(const struct subcommand *command, void *values, struct error *er
         return options_usage_error(command, "'%s' is no command: options come before the name",
                                    arguments[1]);
     }
-    return exec_run_command(command, o, arguments, err);
+    const int status = exec_run_command(command, o, arguments, err);
+    run_files_close(&o->files);
+    command_options_free(&o->command);
+    return status;
 }
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("interactive", struct exec_options, command.interactive,
-                "pass standard input to the command", .letter = 'i'),
+    FLAG_OPTION("detach", struct exec_options, command.is_detached,
+                "return when the command runs, and drop its output", .letter = 'd'),
     OPTIONS_COMMAND(struct exec_options, command),
-    TEXT_OPTION("user", "NAME", struct exec_options, command.user,
-                "run the command as this user, in that user's home directory (root)",
-                .letter = 'u'),
+    TEXT_OPTION(
+        "user", "USER[:GROUP]", struct exec_options, command.user,
+        "run the command as this user, by name or number, in that user's home directory (root)",
+        .letter = 'u'),
     TIMEOUT_OPTION("timeout", "TIME", struct exec_options, command.timeout_ns,
                    "end the command after this time, with the exit status 124"),
-    MEMBER_CALL_OPTION(
-        "in", "PATH[:GUESTPATH]", run_command_add_file, struct exec_options, inputs,
-        "first copy a file or directory into the guest, as `ferry run` does; can be repeated"),
-    MEMBER_CALL_OPTION(
-        "out", "PATH[:GUESTPATH]", run_command_add_file, struct exec_options, outputs,
-        "copy a file or directory out of the guest when the command has exited; can be repeated"),
+    OPTIONS_RUN_FILES(struct exec_options, files),
     OPTION_REPORT(struct exec_options, command.report, .scope = OPTION_HERE),
     FLAG_OPTION("kill", struct exec_options, kill,
                 "kill the machine when the command has ended, also on the target of a migration",
@@ -346,7 +360,7 @@ const struct subcommand command_exec = {
     .details = "The command runs without a shell: use `sh -c '...'` for pipes. Ctrl-C ends it.\n"
                "In a machine from an image, ferry-guest runs the command, which continues through "
                "migrations.\n"
-               "Other guests need QEMU's agent. It has only -i and --timeout, takes all input "
+               "Other guests need QEMU's agent. It has only -i, -d and --timeout, takes all input "
                "first, and returns\n"
                "the output at the end, up to 16 MiB each.\n\n"
                "Exit status: the command's own, or 128 + N after signal N. 123: the guest crashed "
@@ -357,6 +371,7 @@ const struct subcommand command_exec = {
                 "ferry exec -it web bash\n",
     .options = options,
     .options_first = true,
+    .advise = foreign_line_print,
     OPTION_VALUES(struct exec_options),
     .act = exec,
 };

@@ -3,21 +3,25 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "cli/cluster/vm_follow.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/guest/command_record.h"
 #include "cli/text/guest_text.h"
 #include "host/machines/machine_log.h"
 
 struct logs_options {
     struct common_options common;
-    bool vmm, follow;
+    bool vmm, console, follow;
     uint64_t tail; // UINT64_MAX: all lines
     struct guest_text text;
 };
 
 static const struct option_spec options[] = {
     FLAG_OPTION("vmm", struct logs_options, vmm, "print ferry's own log about the machine instead"),
+    FLAG_OPTION("console", struct logs_options, console,
+                "print the console's output also if the machine has a command", .excludes = "vmm"),
     FLAG_OPTION("follow", struct logs_options, follow, "keep printing until the machine ends",
                 .letter = 'f'),
     NUMBER_OPTION("tail", "N", struct logs_options, tail,
@@ -38,12 +42,21 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
                      struct error *err)
 {
     struct logs_options *o = opaque;
-    const struct machine_log_request request = {
-        .vmm = o->vmm, .follow = o->follow, .tail = o->tail, .print = logs_print, .opaque = o};
+    auto_close int command = o->vmm || o->console ? -1 : command_record_open(dir, name);
+    // Before the command's start, only the console says what is happening.
+    const bool has_command =
+        command_record_has_started(command) || (o->follow && command_record_is_busy(command));
+    const struct machine_log_request request = {.vmm = o->vmm,
+                                                .command = has_command,
+                                                .follow = o->follow,
+                                                .tail = o->tail,
+                                                .print = logs_print,
+                                                .opaque = o};
     struct error note;
     int r = machine_log_read(dir, name, &request, err);
     guest_text_end(&o->text, stdout);
-    if (!r && o->follow && !o->common.in_cluster && machine_client_has_migrated(dir, name, &note))
+    if (!r && o->follow && !has_command && !o->common.in_cluster &&
+        machine_client_has_migrated(dir, name, &note))
         fprintf(stderr, "note: %s\n", note.message);
     return r;
 }
@@ -79,7 +92,8 @@ static int logs_in_cluster(const char *name, void *opaque, struct error *err)
 const struct subcommand command_logs = {
     .name = "logs",
     .arguments = "NAME",
-    .summary = "prints the console output of a machine (the newest 2 to 4 MiB)",
+    .summary = "prints the output of a machine's command, or of its console",
+    .details = "A machine keeps the newest 2 to 4 MiB of each.",
     .examples = "ferry logs web --follow --tail 20\n"
                 "ferry logs web --vmm\n",
     .options = options,

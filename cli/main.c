@@ -49,6 +49,7 @@ static const struct subcommand *const commands[] = {
     &command_snapshot,
     &command_restore,
     &command_clone,
+    &command_commit,
     &command_backup,
     &command_migrate,
     &command_receive,

@@ -4,16 +4,19 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/ids.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "base/units.h"
 #include "cli/access/agent_access.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/guest/command_record.h"
 #include "cli/text/forwarding_text.h"
 #include "cli/text/output.h"
 #include "cli/text/table.h"
@@ -97,8 +100,11 @@ static int ps_visit(const char *name, bool alive, void *opaque)
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
         summary = describe_dead(o->dir, name);
-    if (summary)
-        json_array_append_new(o->list, summary);
+    if (!summary)
+        return 0;
+    auto_close int command = command_record_open(o->dir, name);
+    command_record_describe(command, summary);
+    json_array_append_new(o->list, summary);
     return 0;
 }
 
@@ -214,6 +220,7 @@ static const struct table_column columns[] = {
     {.title = "ADDRESS", .optional = true, .least = 15}, // only guests with an agent have one
     {.title = "BACKUP", .optional = true, .right = true},
     {.title = "FORWARDING", .optional = true, .least = 24},
+    {.title = "COMMAND", .optional = true, .least = 12},
     {.title = "UUID", .wide = true},
     {0},
 };
@@ -239,9 +246,17 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
         return out;
     }
     if (!lost)
-        return output_text_of(machine, "reason");
+        return command_record_explain(machine, out);
     snprintf(out, size, "%.24s is lost", output_text(lost));
     return out;
+}
+
+static void ps_add_command(struct table *table, const json_t *words)
+{
+    char text[200] = "";
+    for (size_t i = 0; i < json_array_size(words); i++)
+        text_list_add(text, sizeof(text), " ", "%s", output_text(json_array_get(words, i)));
+    table_add(table, "%s", text);
 }
 
 static void ps_add_row(struct table *table, const json_t *machine)
@@ -264,6 +279,7 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, age ? "%s ago" : "%s",
               age ? format_uptime(json_integer_value(age), uptime, sizeof(uptime)) : "");
     table_add(table, "%s", forwarding_text_format(json_object_get(machine, "forwarding"), carried));
+    ps_add_command(table, json_object_get(machine, "command"));
     table_add(table, "%s", output_text_of(machine, "uuid"));
 }
 

@@ -15,6 +15,7 @@
 #include "cli/text/output.h"
 #include "cluster/records/tombstones.h"
 #include "host/machines/forwarding.h"
+#include "host/machines/machine_kill.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
@@ -22,7 +23,7 @@
 
 struct rm_options {
     struct vm_options vm;
-    bool all, yes;
+    bool all, yes, force;
     bool stops; // `ferry vm delete` also removes machines that run
 };
 
@@ -34,6 +35,8 @@ static const struct option_spec options[] = {
     FLAG_OPTION("yes", struct rm_options, yes,
                 "don't ask before deleting snapshots, or disks that may be the only copy",
                 .letter = 'y'),
+    FLAG_OPTION("force", struct rm_options, force,
+                "kill a machine that runs, and ignore one that doesn't exist", .letter = 'f'),
     FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
                 "keep the disks that ferry has made, too", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION(
@@ -115,7 +118,8 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
 }
 
 // Says what will be deleted, and asks if necessary. The removal checks again, under its locks.
-static int rm_confirm(const struct rm_options *o, const char *name, struct error *err)
+static int rm_confirm(const struct rm_options *o, const char *name, bool is_running,
+                      struct error *err)
 {
     auto_inventory struct inventory inventory = {0};
     const struct inventory_disk *surprise = NULL;
@@ -138,7 +142,9 @@ static int rm_confirm(const struct rm_options *o, const char *name, struct error
     if ((surprise && !surprise->made_by_ferry && !has_current) ||
         !saved_machine_exists(o->vm.common.runtime_dir, name))
         surprise = NULL;
-    r = inventory_check_removal(&inventory, machine, err);
+    // A running machine still locks its own disks.
+    r = is_running ? inventory_check_independent(&inventory, machine, err)
+                   : inventory_check_removal(&inventory, machine, err);
     // Two damaged machines must not keep each other from being removed.
     if (!r && has_disks && !machine->has_unknown_needs)
         r = inventory_check_readable(&inventory, machine, err);
@@ -180,18 +186,41 @@ static int rm_end_forwarding(const char *directory, const char *name, struct err
     return r;
 }
 
+static bool rm_is_gone(const struct runtime_dir *dir, const char *runtime_dir, const char *name)
+{
+    return runtime_dir_is_alive(dir, name) == -ENOENT &&
+           !saved_machine_has_directory(runtime_dir, name);
+}
+
+// Whatever refuses the removal must do so while the machine still runs.
+static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o, const char *name,
+                      struct error *err)
+{
+    const bool is_running = runtime_dir_is_alive(dir, name) == 1;
+    if (is_running && !o->force)
+        return error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+    int r = rm_confirm(o, name, is_running, err);
+    if (r || !o->force)
+        return r;
+    if (is_running)
+        r = kill_machine(dir, name, err);
+    saved_machine_stop_restarts(o->vm.common.runtime_dir, name);
+    return r == -ESRCH || r == -ENOENT ? 0 : r;
+}
+
 static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)
 {
-    const struct common_options *common = &((const struct rm_options *)opaque)->vm.common;
-    int r =
-        runtime_dir_is_alive(dir, name) == 1
-            ? error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name)
-            : rm_confirm(opaque, name, err);
+    const struct rm_options *o = opaque;
+    const struct common_options *common = &o->vm.common;
+    if (o->force && name_is_valid(name) && rm_is_gone(dir, common->runtime_dir, name))
+        return 0;
+    int r = rm_prepare(dir, o, name, err);
     // The user's files stay, so an interrupted restore must not leave them half done.
     struct error why = {0};
     if (!r && snapshot_restore_recover(SNAPSHOTS_OF(common->runtime_dir, name), &why) != 0)
         fprintf(stderr, "warning: a restore of '%s' stays incomplete: %s\n", name, why.message);
-    if (!r)
+    // A machine with --rm has removed itself.
+    if (!r && !(o->force && rm_is_gone(dir, common->runtime_dir, name)))
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (!r)
         r = rm_end_forwarding(dir->path, name, err);
@@ -312,7 +341,7 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
 {
     struct rm_options *o = values;
     struct common_options *common = &o->vm.common;
-    o->stops = command->cluster_only;
+    o->stops = command->cluster_only || o->force;
     o->vm.wait |= !command->cluster_only;
     if (o->all == (*common->arguments != NULL))
         return options_usage_error(command, "give names, or --all");
@@ -324,13 +353,6 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
     return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
 }
 
-// Hints for options that users know from docker, virsh and QEMU.
-static const struct option_hint hints[] = {
-    {"-f", "end the machine with `ferry kill NAME` first"},
-    {"--force", "end the machine with `ferry kill NAME` first"},
-    {0},
-};
-
 static const struct machine_command rm_machines = {.here = rm_here, .in_cluster = rm_in_cluster};
 const struct subcommand command_rm = {
     .name = "rm",
@@ -341,7 +363,6 @@ const struct subcommand command_rm = {
     .examples = "ferry rm web\n"
                 "ferry rm --all\n",
     .options = options,
-    .hints = hints,
     OPTION_VALUES(struct rm_options),
     .machines = &rm_machines,
     .act = rm_run,

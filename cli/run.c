@@ -12,6 +12,7 @@
 #include "base/process/terminal.h"
 #include "cli/commands.h"
 #include "cli/console.h"
+#include "cli/guest/background.h"
 #include "cli/guest/run_command.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/options/description_options.h"
@@ -19,6 +20,7 @@
 #include "cli/report/machine_report.h"
 #include "cli/snapshots/snapshots.h"
 #include "cli/start.h"
+#include "cli/text/foreign_line.h"
 #include "cli/text/image_progress.h"
 #include "cli/text/other_names.h"
 #include "cli/text/output.h"
@@ -43,6 +45,7 @@ struct run_options {
     unsigned file_cards; // the first network cards come from --config
     struct run_command command;
     struct boot_cache cache;
+    char login_user[LOGIN_USER_SIZE]; // the first part of --user NAME:GROUP
     bool detach, no_wait;
     int sandbox;
 };
@@ -115,7 +118,7 @@ static const struct option_spec run_options[] = {
     OPTION_REPORT(struct run_options, command.options.report),
     FLAG_OPTION("detach", struct run_options, detach,
                 "run in the background: return when the machine runs, or, with an image, when "
-                "users can log in",
+                "users can log in or the command starts",
                 .letter = 'd'),
     FLAG_OPTION("no-wait", struct run_options, no_wait,
                 "with an image: return when the machine runs"),
@@ -127,6 +130,18 @@ static const struct option_spec run_options[] = {
     OPTION_SANDBOX(struct run_options, sandbox),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
+    {0},
+};
+
+static const struct option_group run_groups[] = {
+    {"Most used", "name detach rm interactive tty memory cpus publish share"},
+    {"A command", "env env-file workdir setup in out timeout no-cache report"},
+    {"A machine from an image", "user ssh-key user-data disk-size no-wait"},
+    {"Devices", "disk net screen no-screen balloon vsock agent"},
+    {"The boot", "kernel initrd append firmware firmware-vars boot"},
+    {"The end", "restart on-reboot on-panic on-triple-fault"},
+    {"CPUs and memory", "cpu cpu-weight cpu-cap cpu-slice cpu-affinity cpu-backend cpu-group "
+                        "io-affinity numa-node prealloc hugepages"},
     {0},
 };
 
@@ -193,36 +208,89 @@ static int check_restart(const struct run_options *o, struct error *err)
                : 0;
 }
 
+// As in docker, -i or -t without a command asks for a shell.
+static bool run_wants_shell(const struct run_options *o)
+{
+    const struct command_options *options = &o->command.options;
+    return !o->command.arguments && !o->detach && (options->interactive || options->terminal);
+}
+
+// A command can also run as a number, or with another group. Only a name becomes the login user.
+static void run_split_user(struct run_options *o)
+{
+    struct login_options *login = &o->new_machine.options.login;
+    o->command.options.user = login->user;
+    if (!login->user || (!o->command.arguments && !run_wants_shell(o)))
+        return;
+    snprintf(o->login_user, sizeof(o->login_user), "%.*s", (int)strcspn(login->user, ":"),
+             login->user);
+    const bool is_number = *o->login_user && !o->login_user[strspn(o->login_user, "0123456789")];
+    login->user = is_number ? NULL : o->login_user;
+}
+
 // Checks that the options suit a run with a command, or one without. Sets *what to the image.
 // Returns OPTIONS_GO, or the exit status after a message.
 static int run_check_form(const struct subcommand *command, struct run_options *o, char **arguments,
                           const char **what)
 {
-    static const char *const only_with[] = {"env", "workdir", "tty",      "interactive",
-                                            "in",  "out",     "no-cache", NULL};
-    static const char *const only_without[] = {"detach",     "no-wait", "restart",
-                                               "debug-exit", "format",  NULL};
-    char **words = o->command.arguments;
+    static const char *const only_with[] = {"env", "env-file", "workdir",  "setup",
+                                            "in",  "out",      "no-cache", NULL};
+    static const char *const only_without[] = {"restart", "debug-exit", NULL};
+    static const char *const only_detached[] = {"no-wait", "format", NULL};
     *what = arguments[0];
-    o->command.options.user = o->new_machine.options.login.user;
     if (*what && arguments[1])
-        return options_usage_error(command, "unexpected argument '%s': a command comes after --",
-                                   arguments[1]);
-    if (words && !*words)
-        return options_usage_error(command, "the command after -- is missing");
-    // In `ferry run -- IMAGE`, the dashes only end the options.
-    if (words && !*what && !words[1] && !o->config.kernel && !o->config.disk_count) {
-        *what = *words;
-        words = o->command.arguments = NULL;
-    }
-    for (const char *const *name = words ? only_without : only_with; *name; name++)
+        o->command.arguments = arguments + 1;
+    run_split_user(o);
+    o->command.options.is_in_background = o->detach;
+    for (const char *const *name = only_with; *name && !o->command.arguments; name++)
+        if (options_is_given(command, o->common.given, *name) && (!*what || !run_wants_shell(o)))
+            return options_usage_error(command, "--%s needs a command: ferry run IMAGE COMMAND",
+                                       *name);
+    for (const char *const *name = only_without; *name && o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name))
-            return options_usage_error(
-                command, "--%s %s", *name,
-                words
-                    ? "can't be used with a command: start the machine first, and use `ferry exec`"
-                    : "needs a command: ferry run IMAGE -- COMMAND");
+            return options_usage_error(command,
+                                       "--%s can't be used with a command: start the machine "
+                                       "first, and use `ferry exec`",
+                                       *name);
+    for (const char *const *name = only_detached; *name && o->command.arguments; name++)
+        if (options_is_given(command, o->common.given, *name) && !o->detach)
+            return options_usage_error(command, "with a command, --%s needs --detach", *name);
     return OPTIONS_GO;
+}
+
+// Call this when the image is known.
+static int run_check_command(struct run_options *o, struct error *err)
+{
+    static const char *const shell[] = {"sh", "-c",
+                                        "! command -v bash >/dev/null || exec bash; exec sh", NULL};
+    if (run_wants_shell(o) && o->new_machine.from_image)
+        o->command.arguments = (char **)shell;
+    else if (run_wants_shell(o))
+        return error_set(err, EINVAL,
+                         "-i and -t are for a command in an image. The console is this terminal "
+                         "anyway, and an initial RAM disk needs --initrd");
+    if (!o->command.arguments)
+        return 0;
+    if (!o->new_machine.from_image)
+        return error_set(err, EINVAL,
+                         "the command '%s' needs an image with cloud-init, which starts ferry's "
+                         "program in the guest: `ferry image import` makes an image from a disk%s",
+                         o->command.arguments[0],
+                         o->command.options.interactive ? ". -i doesn't mean --initrd" : "");
+    if (!o->config.guest_program)
+        return error_set(err, EINVAL,
+                         "a command needs the port of ferry-guest, which --agent off or the "
+                         "imported machine leaves out");
+    return check_restart(o, err) ?: run_command_reboot_at_panic(&o->config, err);
+}
+
+// Without a command, another process writes the report.
+static int run_open_files(struct run_options *o, struct error *err)
+{
+    const char *report = o->command.options.report;
+    if (o->command.arguments || run_wants_shell(o))
+        return run_files_open(&o->command.files, &o->command.options, &o->config, err);
+    return report ? run_report_check_path(report, err) : 0;
 }
 
 // Adds the image or file that the first argument names. That can mean a long download, so
@@ -236,7 +304,9 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     if (run_set_name(o, err) != 0 || check_restart(o, err) != 0 ||
         login_check(&o->new_machine.options.login, err) != 0)
         return STATUS_USAGE;
-    if (run_command_check(&o->command, err) != 0)
+    if (o->command.arguments)
+        run_files_add_program(&o->command.files, &o->command.options, o->command.arguments[0]);
+    if (run_open_files(o, err) != 0)
         return failure;
     if (o->file_cards)
         saved_machine_list(o->common.runtime_dir, run_forget_addresses_of, o, &(struct error){0});
@@ -248,16 +318,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
     image_progress_end(&display);
     if (!r)
         r = new_machine_check_options(&o->new_machine, err);
-    if (!r && o->command.arguments && !o->new_machine.from_image)
-        r = error_set(err, EINVAL,
-                      "a command needs an image with cloud-init, which starts ferry's program in "
-                      "the guest: `ferry image import` makes an image from a disk");
-    if (!r && o->command.arguments && !o->config.guest_program)
-        r = error_set(err, EINVAL,
-                      "a command needs the port of ferry-guest, which --agent off or the imported "
-                      "machine leaves out");
-    if (!r && o->command.arguments)
-        r = run_command_reboot_at_panic(&o->config, err);
+    if (!r)
+        r = run_check_command(o, err);
     if (!r && o->no_wait && !o->detach && !o->new_machine.from_image)
         r = error_set(err, EINVAL,
                       "--no-wait is for images: --detach runs other machines in the background");
@@ -390,6 +452,11 @@ static void run_on_interrupt(int number)
     raise(number);
 }
 
+static enum start_phase run_first_phase(const struct run_options *o)
+{
+    return o->config.kernel || *o->new_machine.boot_files ? START_KERNEL : START_FIRMWARE;
+}
+
 // Waits until users can log in to a machine from an image. Then the terminal becomes its console,
 // unless the machine should stay in the background.
 static int run_log_in(const struct run_options *o)
@@ -401,10 +468,9 @@ static int run_log_in(const struct run_options *o)
     int r = runtime_dir_open(&dir, o->common.runtime_dir, &err);
     if (!r) {
         signal(SIGINT, run_on_interrupt);
-        r = start_phases_show(
-            &dir, name,
-            o->config.kernel || *o->new_machine.boot_files ? START_KERNEL : START_FIRMWARE,
-            ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL, &o->config, &err);
+        r = start_phases_show(&dir, name, run_first_phase(o),
+                              ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL,
+                              &o->config, &err);
         signal(SIGINT, SIG_DFL);
         if (!r && o->config.firmware && !*o->new_machine.image.machine)
             boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);
@@ -417,9 +483,18 @@ static int run_log_in(const struct run_options *o)
 
 static int run_with_command(struct run_options *o)
 {
-    o->command.options.image_digest = o->new_machine.image.digest;
     struct error err = {0};
-    int status = STATUS_OK;
+    o->command.options.image_digest = o->new_machine.image.digest;
+    o->command.first_phase = run_first_phase(o);
+    o->command.format = o->common.format;
+    o->command.no_wait = o->no_wait;
+    o->cache.setup = o->command.setup;
+    int status = o->detach ? background_begin(&o->command.ready, &err) : OPTIONS_GO;
+    if (status != OPTIONS_GO) {
+        new_machine_end(&o->new_machine, &o->config, !err.code);
+        return err.code ? command_session_fail(&command_run, NULL, &err) : status;
+    }
+    status = STATUS_OK;
     if (stop_signals_begin(o->command.options.timeout_ns, &err) != 0 ||
         (!o->command.no_cache &&
          boot_cache_look_up(&o->cache, &o->new_machine, &o->config, &err) != 0) ||
@@ -492,7 +567,6 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     }
     o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults
     new_machine_begin_options(&o.config);
-    argc = run_command_split(&o.command, argc, argv);
     int status = options_parse_given(command, argc, argv, &o, &arguments, o.common.given);
     if (status == OPTIONS_GO)
         status = run_check_form(command, &o, arguments, &what);
@@ -516,13 +590,15 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     }
     if (status == OPTIONS_GO)
         status = o.command.arguments ? run_with_command(&o) : run_machine(&o);
+    run_files_close(&o.command.files);
+    command_options_free(&o.command.options);
     machine_config_free(&o.config);
     return status;
 }
 
 const struct subcommand command_run = {
     .name = "run",
-    .arguments = "[IMAGE|DISK|ISO|KERNEL] [-- COMMAND...]",
+    .arguments = "[IMAGE|DISK|ISO|KERNEL] [COMMAND...]",
     .summary = "starts a machine, or runs a command in a new one",
     .details = "Without --detach the terminal is the guest's console, and the machine ends with "
                "the command.\n"
@@ -542,22 +618,24 @@ const struct subcommand command_run = {
                "| 1, and all errors\n"
                "of ferry are 2.\n\n"
                "A COMMAND runs as root or --user when cloud-init has finished, and the machine "
-               "ends with it. "
-               "Standard\n"
-               "input, output and error and the exit status are the command's. -i and -it are as "
-               "in docker, and\n"
-               "./PROGRAM is copied into the guest. 123: the guest crashed or was reset. 124: the "
-               "timeout.\n"
+               "ends with it. Options may follow IMAGE, but all words after the command's first "
+               "are its own. Output and exit status are the command's; with --detach, `ferry logs` "
+               "and `ferry wait` have them. -it without a command starts a shell, and ./PROGRAM is "
+               "copied into the guest. 123: the guest crashed or was reset. 124: the timeout. "
                "125: ferry failed. 126, 127: the command can't be executed, or was not found. 128 "
                "+ N: signal N.",
     .examples = "ferry run debian\n"
                 "ferry run ubuntu:24.04 --name web -p 8080:80 --memory 2G -d\n"
-                "ferry run debian --rm -- uname -a\n"
+                "ferry run -it --rm debian bash\n"
+                "ferry run --rm --setup 'apt-get update; apt-get install -y jq' debian jq -V\n"
                 "ferry run debian --rm --timeout 10m --in job.fio --out results/ -- fio job.fio\n"
                 "ferry run installer.iso --name new --disk new.img,size=20G -d\n"
                 "ferry run --kernel bzImage --initrd initrd.gz --append console=ttyS0\n",
     .options = run_options,
+    .groups = run_groups,
+    .takes_command = true,
     .hints = other_machine_options,
+    .advise = foreign_line_print,
     .run = run_main,
 };
 
@@ -567,5 +645,6 @@ const struct subcommand snapshot_import = {
     .summary = "starts the machine that `ferry snapshot export` has written to FILE",
     .details = "The options are those of `ferry run`, and override the settings in FILE.",
     .options = run_options,
+    .groups = run_groups,
     .run = run_main,
 };

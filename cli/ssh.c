@@ -12,6 +12,7 @@
 #include "cli/access/machine_access.h"
 #include "cli/cluster/vm_ssh.h"
 #include "cli/commands.h"
+#include "cli/guest/copy_helper.h"
 #include "cli/guest/guest_access.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/text/start_phases.h"
@@ -77,6 +78,8 @@ static int await_server(const struct runtime_dir *dir, const struct machine_conf
         return r;
     if (!ssh_server_find(config, &server))
         return error_set(err, EADDRNOTAVAIL, "'%s' hasn't requested an address by DHCP", name);
+    if (config->guest_program) // keeps the machine out of the cache of booted images
+        machine_client_call(dir, name, "touch", NULL, &(struct error){0});
     inet_ntop(AF_INET, &server.sin_addr, address, sizeof(address));
     r = ssh_way_add(way, err, "-oHostName=%s", address);
     return r ? r : ssh_way_add(way, err, "-oPort=%u", ntohs(server.sin_port));
@@ -250,11 +253,20 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
     const struct guest_copy copy = {.user = o->user ? o->user : "",
                                     .host_path = o->common.arguments[from_machine],
                                     .guest_path = *path ? path : "."};
-    int r = stop_signals_begin(0, err) ?: guest_access_open(&access, &o->common, name, err);
+    struct copy_helper helper = {0};
+    auto_config struct machine_config config = {0};
+    int r = guest_access_read_shares(&o->common, name, &config, err);
     if (!r)
-        r = guest_access_confine(&o->common, from_machine ? CALLS_FILES : CALLS_READ_FILES, err);
+        r = from_machine
+                ? copy_helper_open_target(&helper, copy.host_path, copy.guest_path, &config, err)
+                : copy_helper_open_source(&helper, copy.host_path, &config, err);
     if (!r)
-        r = (from_machine ? guest_copy_out : guest_copy_in)(access.client, &copy, err);
+        r = stop_signals_begin(0, err) ?: guest_access_open(&access, &o->common, name, err);
+    if (!r)
+        r = guest_access_confine(&o->common, 0, err);
+    if (!r)
+        r = copy_helper_copy(&helper, access.client, &copy, err);
+    copy_helper_close(&helper);
     guest_access_close(&access);
     return r == -EINTR ? stop_signals_status() : r;
 }

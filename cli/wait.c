@@ -2,15 +2,20 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "cli/access/daemon_access.h"
 #include "cli/command.h"
 #include "cli/commands.h"
+#include "cli/guest/command_record.h"
 #include "cli/guest/guest_access.h"
 #include "cli/guest/guest_boot.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/report/machine_report.h"
 #include "cli/text/output.h"
+#include "host/machines/saved_machine.h"
+
+enum { COMMAND_POLL_MS = 20 };
 
 struct wait_options {
     struct common_options common;
@@ -44,13 +49,23 @@ static int wait_give_up(struct wait_options *o, const char *name, struct error *
                      o->ready ? "isn't ready" : "hasn't ended");
 }
 
+static enum start_phase wait_first_phase(const struct wait_options *o, const char *name)
+{
+    auto_config struct machine_config config = {0};
+    const bool has_kernel =
+        !o->common.in_cluster && machine_config_init(&config) == 0 &&
+        saved_machine_read(o->common.runtime_dir, name, &config, &(struct error){0}) == 0 &&
+        config.kernel;
+    return has_kernel ? START_KERNEL : START_FIRMWARE;
+}
+
 static int wait_until_ready(const struct runtime_dir *dir, const char *name, struct wait_options *o,
                             struct error *err)
 {
     struct guest_access access;
     int r = guest_access_open(&access, &o->common, name, err);
     if (!r)
-        r = guest_boot_await(access.client, dir, name, err);
+        r = guest_boot_await(access.client, dir, name, wait_first_phase(o, name), err);
     guest_access_close(&access);
     if (r == -EINTR)
         return stop_signals_status() == STATUS_TIMEOUT ? wait_give_up(o, name, err)
@@ -63,11 +78,17 @@ static int wait_until_ready(const struct runtime_dir *dir, const char *name, str
     return r;
 }
 
-static int wait_report(const struct runtime_dir *dir, const char *name, struct wait_options *o,
-                       struct error *err)
+// `command` is from command_record_open().
+static int wait_report(const struct runtime_dir *dir, const char *name, int command,
+                       struct wait_options *o, struct error *err)
 {
+    char text[COMMAND_REASON_SIZE];
     json_auto_t *status = runtime_dir_read_exit(dir, name);
-    if (!status) {
+    const bool has_exit = status != NULL;
+    if (!has_exit) // --rm may have removed the machine
+        status = json_pack("{s:s, s:s}", "name", name, "reason", "killed");
+    const bool has_command_ended = command_record_describe(command, status);
+    if (!has_exit && !has_command_ended) {
         char death[RUNTIME_DEATH_SIZE];
         runtime_dir_read_death(dir, name, death);
         return error_set(err, ESRCH, "the process of '%s' %s", name, death);
@@ -75,8 +96,8 @@ static int wait_report(const struct runtime_dir *dir, const char *name, struct w
     const json_t *number = json_object_get(status, "exit_status");
     json_int_t value = json_integer_value(number);
     o->status = json_is_integer(number) && value >= 0 && value <= 255 ? (int)value : STATUS_FAILED;
-    const char *reason = output_text_of(status, "reason");
-    const bool has_migrated = machine_client_has_migrated(dir, name, err);
+    const char *reason = command_record_explain(status, text);
+    const bool has_migrated = !has_command_ended && machine_client_has_migrated(dir, name, err);
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);
     else if (!has_migrated)
@@ -96,6 +117,7 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
     struct wait_options *o = opaque;
     if (o->ready)
         return wait_until_ready(dir, name, o, err);
+    auto_close int command = command_record_open(dir, name);
     auto_report struct run_report report = {0};
     if (o->report && (run_report_open_named(&report, o->report, o->common.runtime_dir, name, err) ||
                       machine_report_follow(&report, dir, name, o->deadline_ns, err)))
@@ -103,7 +125,15 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
     while (!machine_client_await_end(dir, name, clock_poll_ms(wait_time_left(o))))
         if (!wait_time_left(o))
             return wait_give_up(o, name, err);
-    return wait_report(dir, name, opaque, err);
+    if (command < 0) // the machine may have been starting
+        command = command_record_open(dir, name);
+    // After a migration, the command continues although the machine has ended here.
+    while (command_record_is_busy(command)) {
+        if (!wait_time_left(o))
+            return wait_give_up(o, name, err);
+        clock_sleep_ns(COMMAND_POLL_MS * NSEC_PER_MSEC);
+    }
+    return wait_report(dir, name, command, opaque, err);
 }
 
 static int wait_check_end(void *opaque, const json_t *machine, struct error *err)
@@ -161,9 +191,10 @@ const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
     .summary = "waits until machines end, and prints how they ended",
-    .details = "Exit status: the exit status of the (last) machine, or 1 when it isn't known, as "
-               "after a migration.\n"
-               "For a machine of a cluster: 1 if its start has failed.",
+    .details =
+        "Exit status: that of the (last) machine or of its command, or 1 when it isn't known, as "
+        "after a migration.\n"
+        "For a machine of a cluster: 1 if its start has failed.",
     .examples = "ferry wait job\n"
                 "ferry wait --ready --timeout 5m web\n",
     .options = wait_options,

@@ -5,6 +5,7 @@
 //   DIR/.run-NAME        what the host has given to the process (host/machines/run_record.h)
 //   DIR/NAME/lock        locked by the machine's process while it lives
 //   DIR/NAME/control.sock, console.sock, log, console.log
+//   DIR/NAME/command.json, command.log   of the machine's command (cli/guest/command_record.h)
 //   DIR/NAME/lease.sock  only for a cluster's machine (vmm/control/lease_listener.h)
 //   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
 //   DIR/NAME/restart     locked by a process that will start the machine again
@@ -26,9 +27,11 @@
 #include "base/error.h"
 #include "base/ids.h"
 
-#define RUNTIME_DIR_OF_ROOT "/run/ferry"
-#define RUNTIME_RUN_RECORD  ".run-"
-#define RUNTIME_DAEMON_LOCK ".ferryd.lock"
+#define RUNTIME_DIR_OF_ROOT    "/run/ferry"
+#define RUNTIME_RUN_RECORD     ".run-"
+#define RUNTIME_DAEMON_LOCK    ".ferryd.lock"
+#define RUNTIME_COMMAND_RECORD "command.json"
+#define RUNTIME_COMMAND_LOG    "command.log"
 // For files in DIR itself. The sticky bit keeps systemd-tmpfiles from deleting them when they are
 // old.
 #define RUNTIME_SHARED_FILE_MODE 01600

@@ -326,6 +326,8 @@ static void request_dispatch(struct control_request *request, const char *method
         control_request_reply(request, json_object());
         return;
     }
+    if (connection->service->observe)
+        connection->service->observe(connection->service->opaque, method);
     for (const struct control_service *s = connection->service; s; s = s->more) {
         for (const struct control_method *m = s->methods; m && m->name; m++) {
             if (strcmp(m->name, method) == 0) {

@@ -9,9 +9,10 @@
 
 enum { FILE_TREE_DEPTH_LIMIT = 100, FILE_TREE_SKIPPED = ENOMSG };
 
-// Follows `path` if it is a symbolic link, but no link below it. Returns -FILE_TREE_SKIPPED after
-// sending a tree without the entries that can't be opened.
-int file_tree_send(struct guest_channel *channel, const char *path, struct error *err);
+// Follows no symbolic link below `path`, and `path` itself only with `follows`. Returns
+// -FILE_TREE_SKIPPED after sending a tree without the entries that can't be opened.
+int file_tree_send(struct guest_channel *channel, const char *path, bool follows,
+                   struct error *err);
 
 struct file_tree_target {
     const char *path;
@@ -20,10 +21,16 @@ struct file_tree_target {
     const char *source;
     // Refuse symbolic links that lead out of the copy, and leave a tenth of the free space.
     bool is_untrusted;
+    // `path` is a name in the current directory, and the copy itself. Whatever has that name is
+    // replaced: it is never followed as a link, or opened as a device or a pipe.
+    bool is_resolved;
+    bool needs_directory; // with `is_resolved`: a single file is refused
 };
 // Changes nothing outside the copy, whatever arrives. A file replaces another one only when it is
 // complete. Devices, sockets and refused links are skipped, and make the call fail at the end.
 int file_tree_receive(struct guest_channel *channel, const struct file_tree_target *target,
                       struct error *err);
+// Writes a single file to an open pipe, terminal or log.
+int file_tree_receive_stream(struct guest_channel *channel, int fd, struct error *err);
 // Creates the directories that `path` names before its last slash.
 int file_tree_make_parents(const char *path, struct error *err);

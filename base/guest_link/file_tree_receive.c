@@ -182,9 +182,9 @@ static int tree_receive_other(struct tree_receiver *t, int dir, const struct tre
         error_set(&t->skipped, EPERM, "the symbolic link '%s' leads out of the copy", entry->name);
     else if (t->is_untrusted && tree_has_way_out(t))
         error_set(&t->skipped, EPERM,
-                  "the symbolic link '%s' could lead out through another link in '%s' (use an "
-                  "empty directory)",
-                  entry->name, t->top);
+                  "the symbolic link '%s' could lead out through another link in the target (use "
+                  "an empty directory)",
+                  entry->name);
     else if (symlinkat(entry->link, dir, t->unfinished) != 0)
         return tree_fail(t, errno, entry);
     else
@@ -275,17 +275,6 @@ static void tree_limit_space(struct tree_receiver *t, const char *path)
     t->entries_left = fs.f_files ? fs.f_favail / 10 * 9 : UINT64_MAX;
 }
 
-// /dev/stdout may lead to a log file, which must not be replaced. Returns a descriptor, or -1.
-static int tree_find_own_output(const struct stat *file)
-{
-    struct stat st;
-    for (int fd = STDOUT_FILENO; fd <= STDERR_FILENO; fd++)
-        if (fstat(fd, &st) == 0 && st.st_dev == file->st_dev && st.st_ino == file->st_ino &&
-            !S_ISCHR(st.st_mode))
-            return fd;
-    return -1;
-}
-
 // Like open(), but the wait for a FIFO's reader obeys signals and the deadline.
 static int tree_open_stream(const struct tree_receiver *t, const char *path, mode_t mode)
 {
@@ -312,11 +301,9 @@ static int tree_receive_top(struct tree_receiver *t, struct tree_entry *entry)
         return tree_fail(t, ENAMETOOLONG, entry);
     if (exists && (S_ISREG(st.st_mode) || S_ISDIR(st.st_mode))) // it may be a mount point
         tree_limit_space(t, path);
-    const int own = exists ? tree_find_own_output(&st) : -1;
-    t->is_stream = exists && S_ISREG(entry->mode) && (own >= 0 || !S_ISREG(st.st_mode));
+    t->is_stream = exists && S_ISREG(entry->mode) && !S_ISREG(st.st_mode);
     if (t->is_stream) {
-        auto_close int fd =
-            own >= 0 ? fcntl(own, F_DUPFD_CLOEXEC, 0) : tree_open_stream(t, path, st.st_mode);
+        auto_close int fd = tree_open_stream(t, path, st.st_mode);
         return fd < 0 ? tree_fail(t, errno, entry) : tree_receive_contents(t, fd, entry);
     }
     const char *parent = dirname(path);
@@ -327,25 +314,60 @@ static int tree_receive_top(struct tree_receiver *t, struct tree_entry *entry)
                    : tree_receive_entry(t, dir, entry, 0);
 }
 
+static int tree_receive_resolved(struct tree_receiver *t, const struct file_tree_target *target,
+                                 struct tree_entry *entry)
+{
+    struct stat st;
+    snprintf(t->top, sizeof(t->top), "%s", target->path);
+    snprintf(entry->name, sizeof(entry->name), "%s", target->path);
+    const bool is_directory = lstat(t->top, &st) == 0 && S_ISDIR(st.st_mode);
+    if (is_directory && !S_ISDIR(entry->mode))
+        return error_set_errno(t->err, EISDIR,
+                               "the guest has a file there, and this host's target");
+    if (target->needs_directory && !S_ISDIR(entry->mode))
+        return error_set(t->err, ENOTDIR, "there is no directory '%s'", target->path);
+    tree_limit_space(t, is_directory ? t->top : ".");
+    return tree_receive_entry(t, AT_FDCWD, entry, 0);
+}
+
+static int tree_begin(struct tree_receiver *t, struct guest_channel *channel,
+                      struct tree_entry *entry, struct error *err)
+{
+    *t = (struct tree_receiver){
+        .channel = channel, .bytes_left = UINT64_MAX, .entries_left = UINT64_MAX, .err = err};
+    snprintf(t->unfinished, sizeof(t->unfinished), ".ferry-copy-%d-%" PRIx64, (int)getpid(),
+             clock_monotonic_ns());
+    int r = guest_message_receive(channel, err);
+    return r ? r : tree_read_entry(t, entry);
+}
+
 int file_tree_receive(struct guest_channel *channel, const struct file_tree_target *target,
                       struct error *err)
 {
-    struct tree_receiver t = {.channel = channel,
-                              .is_untrusted = target->is_untrusted,
-                              .bytes_left = UINT64_MAX,
-                              .entries_left = UINT64_MAX,
-                              .err = err};
+    struct tree_receiver t;
     struct tree_entry entry;
-    snprintf(t.unfinished, sizeof(t.unfinished), ".ferry-copy-%d-%" PRIx64, (int)getpid(),
-             clock_monotonic_ns());
-    int r = guest_message_receive(channel, err);
-    if (!r)
-        r = tree_read_entry(&t, &entry);
-    if (!r)
-        r = tree_choose_path(target, S_ISDIR(entry.mode), t.top, err);
-    if (!r)
-        r = tree_receive_top(&t, &entry);
+    int r = tree_begin(&t, channel, &entry, err);
+    t.is_untrusted = target->is_untrusted;
+    if (!r && target->is_resolved)
+        r = tree_receive_resolved(&t, target, &entry);
+    else if (!r)
+        r = tree_choose_path(target, S_ISDIR(entry.mode), t.top, err)
+                ?: tree_receive_top(&t, &entry);
     if (!r && t.skipped.code)
         r = error_set(err, EPERM, "%s: such entries were skipped", t.skipped.message);
     return r;
+}
+
+int file_tree_receive_stream(struct guest_channel *channel, int fd, struct error *err)
+{
+    struct tree_receiver t;
+    struct tree_entry entry;
+    int r = tree_begin(&t, channel, &entry, err);
+    if (r)
+        return r;
+    if (!S_ISREG(entry.mode))
+        return error_set(err, EINVAL, "only a single file can be copied to a pipe or a device");
+    t.is_stream = true;
+    strcpy(entry.name, "the output");
+    return tree_receive_contents(&t, fd, &entry);
 }

@@ -39,43 +39,46 @@ struct tree_source {
 };
 
 static int tree_open_source(struct tree_source *source, int dir, const char *name, unsigned depth,
-                            struct error *err)
+                            bool follows, struct error *err)
 {
-    if (fstatat(dir, name, &source->st, depth ? AT_SYMLINK_NOFOLLOW : 0) != 0)
+    if (fstatat(dir, name, &source->st, follows ? 0 : AT_SYMLINK_NOFOLLOW) != 0)
         return error_set_errno(err, errno, "'%s'", name);
     const bool is_directory = S_ISDIR(source->st.st_mode);
     if (!is_directory && !S_ISREG(source->st.st_mode))
         return 0;
     if (is_directory && depth == FILE_TREE_DEPTH_LIMIT)
         return error_set(err, ELOOP, "'%s' is below too many directories", name);
-    source->fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK | (depth ? O_NOFOLLOW : 0));
+    source->fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK | (follows ? 0 : O_NOFOLLOW));
     if (source->fd < 0 || (is_directory && !(source->children = directory_names(source->fd, "."))))
         return error_set_errno(err, errno, "opening '%s'", name);
+    struct stat opened;
+    if (fstat(source->fd, &opened) != 0 || (opened.st_mode ^ source->st.st_mode) & S_IFMT)
+        return error_set(err, EAGAIN, "'%s' was replaced during the copy", name);
     return 0;
 }
 
 // `skipped` gets the reason why an entry below the top can't be opened.
 static int tree_send_entry(struct guest_channel *channel, int dir, const char *name, unsigned depth,
-                           struct error *skipped, struct error *err)
+                           bool follows, struct error *skipped, struct error *err)
 {
     struct tree_source source = {.fd = -1};
-    int r = tree_open_source(&source, dir, name, depth, depth ? skipped : err);
+    int r = tree_open_source(&source, dir, name, depth, follows, depth ? skipped : err);
     auto_close int fd = source.fd;
     auto_free char **children = source.children;
     if (r)
         return depth ? 0 : r;
     r = tree_send_header(channel, dir, name, &source.st, err);
     for (char **child = children; child && *child && !r; child++)
-        r = tree_send_entry(channel, fd, *child, depth + 1, skipped, err);
+        r = tree_send_entry(channel, fd, *child, depth + 1, false, skipped, err);
     if (!r && S_ISREG(source.st.st_mode))
         r = tree_send_contents(channel, fd, name, err);
     return r ? r : guest_message_send(channel, GUEST_MESSAGE_ENTRY_END, NULL, 0, err);
 }
 
-int file_tree_send(struct guest_channel *channel, const char *path, struct error *err)
+int file_tree_send(struct guest_channel *channel, const char *path, bool follows, struct error *err)
 {
     struct error skipped = {0};
-    int r = tree_send_entry(channel, AT_FDCWD, path, 0, &skipped, err);
+    int r = tree_send_entry(channel, AT_FDCWD, path, 0, follows, &skipped, err);
     return r || !skipped.code ? r
                               : error_set(err, FILE_TREE_SKIPPED, "%s: such entries were skipped",
                                           skipped.message);

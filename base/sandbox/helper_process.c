@@ -92,6 +92,12 @@ static int helper_run(const struct helper_kind *kind, struct error *err)
     return r ? r : kind->run(arguments, err);
 }
 
+void helper_leave_directory(const char *path)
+{
+    if (!path || !*path || *path == '/')
+        (void)!chdir("/");
+}
+
 void helper_ignore_signals(void)
 {
     signal(SIGPIPE, SIG_IGN);
@@ -104,6 +110,7 @@ void helper_ignore_signals(void)
 void helper_main(int argc, char **argv)
 {
     can_start = true;
+    signal(SIGCHLD, SIG_DFL); // if the caller ignores it, no child's status could be awaited
     if (argc != 3 || strcmp(argv[1], HELPER_OPTION) != 0)
         return;
     for (const struct helper_kind *const *at = helper_kinds_begin; at != helper_kinds_end; at++) {

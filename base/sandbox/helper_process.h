@@ -90,3 +90,7 @@ int helper_send(int socket, const void *message, size_t length, int fd);
 int helper_enter_sandbox(const struct sandbox_access *allowed, struct error *err);
 // Ignores the signals that a machine survives. If they ended its helpers, it would lose devices.
 void helper_ignore_signals(void);
+// For helpers that last as long as a machine: the user must be able to unmount the directory in
+// which the command ran. Stays there only if `path`, which the helper opens later, is relative. May
+// be NULL.
+void helper_leave_directory(const char *path);

@@ -115,7 +115,9 @@ static int add_rules(int ruleset, const struct sandbox_access *allowed,
     return r;
 }
 
-static int shut_paths(const struct sandbox_access *allowed, int version, struct error *err)
+// Returns a new descriptor, or -errno with a message.
+static int sandbox_create_ruleset(const struct sandbox_access *allowed, int version,
+                                  struct ruleset *out, struct error *err)
 {
     struct ruleset handled = {.handled_files = EVERYTHING_OF_1};
     size_t size = offsetof(struct ruleset, handled_network);
@@ -136,13 +138,44 @@ static int shut_paths(const struct sandbox_access *allowed, int version, struct 
         handled.scoped = SCOPE_ABSTRACT | SCOPE_SIGNAL;
         size = sizeof(handled);
     }
-    auto_close int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
-    if (ruleset < 0)
-        return error_set_errno(err, errno, "sandbox: creating the landlock rules");
-    int r = add_rules(ruleset, allowed, &handled);
+    *out = handled;
+    int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
+    return ruleset < 0 ? error_set_errno(err, errno, "sandbox: creating the landlock rules")
+                       : ruleset;
+}
+
+// `r` is the result of adding the rules.
+static int sandbox_apply_ruleset(int ruleset, int r, struct error *err)
+{
     if (r == 0 && syscall(SYS_landlock_restrict_self, ruleset, 0) < 0)
         r = -errno;
     return r < 0 ? error_set_errno(err, -r, "sandbox: applying the landlock rules") : 0;
+}
+
+static int shut_paths(const struct sandbox_access *allowed, int version, struct error *err)
+{
+    struct ruleset handled;
+    auto_close int ruleset = sandbox_create_ruleset(allowed, version, &handled, err);
+    if (ruleset < 0)
+        return ruleset;
+    return sandbox_apply_ruleset(ruleset, add_rules(ruleset, allowed, &handled), err);
+}
+
+int sandbox_limit_to_tree(int top, bool writes, struct error *err)
+{
+    const uint64_t changes = OWN | LANDLOCK_ACCESS_FS_MAKE_DIR | LANDLOCK_ACCESS_FS_MAKE_SYM;
+    const int version = landlock_version();
+    struct ruleset handled;
+    if (!version)
+        return 0;
+    auto_close int ruleset =
+        sandbox_create_ruleset(&(struct sandbox_access){0}, version, &handled, err);
+    if (ruleset < 0)
+        return ruleset;
+    int r = prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 ? 0 : -errno;
+    if (!r && top >= 0)
+        r = allow(ruleset, top, writes ? changes : READ, &handled);
+    return sandbox_apply_ruleset(ruleset, r, err);
 }
 
 // ---- capabilities, limits ----

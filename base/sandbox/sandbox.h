@@ -59,5 +59,8 @@ void sandbox_find_abilities(struct sandbox_abilities *abilities);
 // fails that every supported kernel has. Logs a warning for each other part that is missing.
 int sandbox_shut(const struct sandbox_access *allowed, struct error *err);
 void sandbox_filter_main(void);
+// For a helper that copies files: from now on it can only open, and with `writes` change, what is
+// below the directory `top` (-1: nothing). Does nothing on a kernel without landlock.
+int sandbox_limit_to_tree(int top, bool writes, struct error *err);
 // The part of sandbox_shut() that gives up all capabilities but `kept` (1 << CAP_...).
 int sandbox_drop_capabilities(uint64_t kept, struct error *err);

@@ -125,6 +125,7 @@
     X(gnutls_x509_crt_sign2)                                                                       \
     X(gnutls_x509_crt_verify)                                                                      \
     X(gnutls_x509_privkey_export2_pkcs8)                                                           \
+    X(gnutls_x509_privkey_export_ecc_raw)                                                          \
     X(gnutls_x509_privkey_generate)                                                                \
     X(gnutls_x509_privkey_get_key_id)                                                              \
     X(gnutls_x509_privkey_import)                                                                  \
@@ -253,6 +254,7 @@ int gnutls_library_load(struct error *err);
 #define gnutls_x509_crt_sign2                  gnutls_library.gnutls_x509_crt_sign2
 #define gnutls_x509_crt_verify                 gnutls_library.gnutls_x509_crt_verify
 #define gnutls_x509_privkey_export2_pkcs8      gnutls_library.gnutls_x509_privkey_export2_pkcs8
+#define gnutls_x509_privkey_export_ecc_raw     gnutls_library.gnutls_x509_privkey_export_ecc_raw
 #define gnutls_x509_privkey_generate           gnutls_library.gnutls_x509_privkey_generate
 #define gnutls_x509_privkey_get_key_id         gnutls_library.gnutls_x509_privkey_get_key_id
 #define gnutls_x509_privkey_import             gnutls_library.gnutls_x509_privkey_import

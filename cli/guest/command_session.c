@@ -1,5 +1,6 @@
 #include "cli/guest/command_session.h"
 
+#include <fcntl.h>
 #include <poll.h>
 #include <signal.h>
 #include <sys/ioctl.h>
@@ -8,6 +9,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/files/bounded_read.h"
 #include "base/process/terminal.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/text/guest_text.h"
@@ -16,9 +18,10 @@
 
 struct command_session {
     struct guest_channel *channel;
+    const struct command_record *record;
     bool has_input, awaits_taken, is_stopping;
     struct session_output {
-        int fd;
+        int fd; // -1: none
         bool is_filtered;
         struct guest_text text;
     } outputs[2];
@@ -40,6 +43,34 @@ int command_option_add_variable(void *options, const char *text, struct error *e
         if (strncmp(*own, text, length) == 0 && (*own)[length] == '=')
             list[count] = *own;
     return 0;
+}
+
+// The format is docker's: values are taken literally, and # begins a line of comment.
+int command_option_add_variables(void *options, const char *path, struct error *err)
+{
+    struct command_options *o = options;
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    char *text = NULL;
+    size_t length;
+    if (o->variable_file_count == COMMAND_FILES_LIMIT)
+        return error_set(err, EINVAL, "more than %d files", COMMAND_FILES_LIMIT);
+    int r = fd < 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
+    if (r)
+        return error_set_errno(err, -r, "'%s'", path);
+    o->variable_files[o->variable_file_count++] = text;
+    for (char *rest = text, *line; !r && (line = strsep(&rest, "\n"));) {
+        line += strspn(line, " \t");
+        line[strcspn(line, "\r")] = 0;
+        if (*line && *line != '#')
+            r = command_option_add_variable(o, line, err);
+    }
+    return r;
+}
+
+void command_options_free(struct command_options *options)
+{
+    while (options->variable_file_count)
+        free(options->variable_files[--options->variable_file_count]);
 }
 
 // ---- waiting ----
@@ -98,6 +129,9 @@ static int session_print(struct command_session *s, struct session_output *outpu
     char text[GUEST_CHUNK_SIZE + GUEST_TEXT_SPARE];
     if (body->length > GUEST_CHUNK_SIZE)
         return guest_message_refuse(err);
+    command_record_add_output(s->record, body->data, body->length);
+    if (output->fd < 0)
+        return 0;
     if (!output->is_filtered)
         return session_write(s, output->fd, body->data, body->length, err);
     const size_t length = guest_text_filter(&output->text, body->data, body->length, text);
@@ -190,33 +224,47 @@ static int session_exchange(struct command_session *s, int resized, struct guest
     return MIN(r, 0);
 }
 
+static struct session_output session_choose_output(const struct command_options *options, int fd)
+{
+    // A detached command only prints why it can't be executed.
+    if (options->is_in_background && !options->is_detached)
+        return (struct session_output){.fd = -1};
+    if (options->is_aside)
+        fd = STDERR_FILENO;
+    // Only with --tty does the user entrust the terminal to the guest.
+    return (struct session_output){
+        .fd = fd, .is_filtered = !options->terminal && isatty(fd), .text.colours = true};
+}
+
 int command_session_run(struct guest_client *client, const struct command_options *options,
                         char *const *arguments, struct guest_exit *end, struct error *err)
 {
     auto_close int resized = options->terminal ? session_watch_size() : -1;
     const struct winsize size = session_terminal_size();
-    const bool has_keyboard = options->interactive && terminal_is_ours(STDIN_FILENO);
-    struct command_session s = {.has_input = has_keyboard ||
-                                             (options->interactive && !isatty(STDIN_FILENO))};
+    const bool reads = options->interactive && !options->is_in_background;
+    const bool has_keyboard = reads && terminal_is_ours(STDIN_FILENO);
+    struct command_session s = {.record = options->record,
+                                .has_input = has_keyboard || (reads && !isatty(STDIN_FILENO)),
+                                .outputs = {session_choose_output(options, STDOUT_FILENO),
+                                            session_choose_output(options, STDERR_FILENO)}};
+    // In the background, -i keeps the input open, so that a shell waits.
+    const bool keeps_input = options->interactive && options->is_in_background;
     const struct guest_command command = {.arguments = (const char *const *)arguments,
                                           .environment = options->environment,
                                           .user = options->user,
                                           .directory = options->directory,
-                                          .has_input = s.has_input,
+                                          .has_input = s.has_input || keeps_input,
+                                          .is_detached = options->is_detached,
                                           .has_terminal = options->terminal,
                                           .rows = size.ws_row,
                                           .columns = size.ws_col};
-    // Only with --tty does the user entrust the terminal to the guest.
-    for (int fd = STDOUT_FILENO; fd <= STDERR_FILENO; fd++)
-        s.outputs[fd - 1] = (struct session_output){
-            .fd = fd, .is_filtered = !options->terminal && isatty(fd), .text.colours = true};
     if (options->terminal && has_keyboard)
         terminal_make_raw(STDIN_FILENO);
     int r = guest_command_start(client, &command, &s.channel, err);
     if (!r)
         r = session_exchange(&s, resized, end, err);
     terminal_restore();
-    guest_text_end(&s.outputs[0].text, stdout);
+    guest_text_end(&s.outputs[0].text, options->is_aside ? stderr : stdout);
     guest_text_end(&s.outputs[1].text, stderr);
     return guest_client_explain(client, r, err);
 }

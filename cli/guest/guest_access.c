@@ -4,6 +4,7 @@
 #include <sys/socket.h>
 
 #include "cli/guest/stop_signals.h"
+#include "host/machines/running_machine.h"
 
 static void guest_access_close_link(struct guest_access *access)
 {
@@ -82,6 +83,21 @@ json_t *guest_access_query(const struct common_options *common, const char *name
     machine_link_call(&link, "query", NULL, &summary, &ignored);
     machine_link_close(&link);
     return summary;
+}
+
+int guest_access_read_shares(const struct common_options *common, const char *name,
+                             struct machine_config *config, struct error *err)
+{
+    struct machine_link link;
+    if (common->in_cluster) // such machines have none
+        return 0;
+    int r = machine_link_open(&link, common, name, err);
+    if (r)
+        return r;
+    r = running_machine_describe(link.client, common->runtime_dir, name, config,
+                                 &(struct unknown_devices){0}, err);
+    machine_link_close(&link);
+    return r;
 }
 
 bool guest_access_is_possible(const struct common_options *common, const char *name)

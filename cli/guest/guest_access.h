@@ -5,6 +5,7 @@
 #include "base/sandbox/refused_calls.h"
 #include "cli/access/machine_link.h"
 #include "host/guest/guest_requests.h"
+#include "vmm/config/machine_config.h"
 
 struct guest_access {
     struct guest_client *client; // NULL if there is no connection
@@ -27,5 +28,9 @@ int guest_access_confine(const struct common_options *common, unsigned calls, st
 void guest_access_close(struct guest_access *access);
 // Returns the machine's answer to "query" as a new object, or NULL.
 json_t *guest_access_query(const struct common_options *common, const char *name);
+// Fills `config`, which the caller frees, with at least the machine's shared folders. They come
+// from this host's records. Returns 0 or -errno with a message.
+int guest_access_read_shares(const struct common_options *common, const char *name,
+                             struct machine_config *config, struct error *err);
 // Whether the machine runs, and ferry-guest in it.
 bool guest_access_is_possible(const struct common_options *common, const char *name);

@@ -54,8 +54,8 @@ static int guest_boot_step(void *opaque, const struct start_phases *phases, stru
 }
 
 int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir, const char *name,
-                     struct error *err)
+                     enum start_phase first, struct error *err)
 {
     struct guest_boot boot = {.client = client, .begin_ns = clock_monotonic_ns()};
-    return start_phases_await(dir, name, guest_boot_step, &boot, err);
+    return start_phases_await(dir, name, first, guest_boot_step, &boot, err);
 }

@@ -24,7 +24,8 @@
                     .implies = "prealloc"),                                                        \
         FLAG_OPTION(                                                                               \
             "balloon", type, config.balloon,                                                       \
-            "add a balloon: `ferry balloon` can take memory back, and the host gets free pages"),  \
+            "add a balloon: `ferry balloon` can take memory back, and the host gets free pages "   \
+            "(with an image: always, except with --prealloc)"),                                    \
         FLAG_OPTION("no-screen", type, options.no_screen,                                          \
                     "no screen, not even the one that a machine gets for an ISO image",            \
                     .excludes = "screen"),                                                         \

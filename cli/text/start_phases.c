@@ -337,11 +337,12 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     return r;
 }
 
-int start_phases_await(const struct runtime_dir *dir, const char *name, start_phases_step *step,
-                       void *opaque, struct error *err)
+int start_phases_await(const struct runtime_dir *dir, const char *name, enum start_phase first,
+                       start_phases_step *step, void *opaque, struct error *err)
 {
     auto_close int console = start_phases_open_console(dir, name);
     struct view v = {.name = name,
+                     .phases.phase = first,
                      .console = console,
                      .begin = clock_monotonic_ns(),
                      .heard = clock_monotonic_ns(),

@@ -58,8 +58,8 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
 typedef int start_phases_step(void *opaque, const struct start_phases *phases, struct error *err);
 // Like start_phases_show(), but `step` ends the wait, and only a terminal shows the phases. Without
 // `dir`, the console counts as silent.
-int start_phases_await(const struct runtime_dir *dir, const char *name, start_phases_step *step,
-                       void *opaque, struct error *err);
+int start_phases_await(const struct runtime_dir *dir, const char *name, enum start_phase first,
+                       start_phases_step *step, void *opaque, struct error *err);
 
 // Opens a machine's console log, which then stays readable after --rm has removed the machine.
 // Returns a descriptor that the caller closes, or a negative number. `dir` may be NULL.

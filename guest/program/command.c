@@ -13,12 +13,14 @@
 #include "base/clock.h"
 #include "guest/program/requests.h"
 
-enum { PIPE_LIMIT = 1 << 20 }; // the most that a pipe or a terminal holds
+enum { PIPE_LIMIT = 1 << 20 };       // the most that a pipe or a terminal holds
+#define STREAMS_WAIT_NS NSEC_PER_SEC // from a command's exit to the end of its streams
 
 struct command {
     struct guest_channel *channel;
     char **arguments;
-    bool has_input, has_terminal, was_signalled;
+    bool has_input, has_terminal, is_detached, was_signalled;
+    bool is_executed; // with `is_detached`: the child has become the program
     struct winsize size;
     pid_t pid;
     int child_signal;
@@ -27,6 +29,7 @@ struct command {
     // read still gets signals.
     uint8_t input[GUEST_CHUNK_SIZE];
     size_t input_start, input_end;
+    uint64_t output_bytes;
 };
 
 // ---- the start ----
@@ -60,6 +63,7 @@ static int command_read_request(struct command *c, struct error *err)
     command_read_size(c);
     c->arguments = command_read_list(body);
     char **environment = command_read_list(body);
+    c->is_detached = byte_reader_left(body) && byte_reader_u8(body);
     if (!has_directory || body->failed || !c->arguments || !*c->arguments || !environment)
         return guest_message_refuse(err);
     if (c->has_terminal)
@@ -92,7 +96,8 @@ static void command_close_stream(struct command *c, int stream)
     c->ours[stream] = -1;
 }
 
-static void command_execute(const struct command *c)
+// Writes a byte to `failure` if the program can't be executed.
+static void command_execute(const struct command *c, int failure)
 {
     sigset_t none;
     setsid();
@@ -106,6 +111,7 @@ static void command_execute(const struct command *c)
         ioctl(STDIN_FILENO, TIOCSCTTY, 0);
     execvp(c->arguments[0], c->arguments);
     const int code = errno;
+    (void)!write(failure, "", 1);
     fprintf(stderr, "ferry: the guest can't run '%s': %s\n", c->arguments[0], strerror(code));
     _exit(code == ENOENT ? 127 : 126);
 }
@@ -113,14 +119,18 @@ static void command_execute(const struct command *c)
 static int command_start(struct command *c, struct error *err)
 {
     sigset_t child;
+    int failure[2]; // the reading end stays open, so that the child gets no SIGPIPE
     sigemptyset(&child);
     sigaddset(&child, SIGCHLD);
     sigprocmask(SIG_BLOCK, &child, NULL);
     c->child_signal = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK);
-    if (c->child_signal < 0 || !command_open_streams(c) || (c->pid = fork()) < 0)
+    if (c->child_signal < 0 || !command_open_streams(c) || pipe2(failure, O_CLOEXEC) != 0 ||
+        (c->pid = fork()) < 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
     if (c->pid == 0)
-        command_execute(c);
+        command_execute(c, failure[1]);
+    close(failure[1]);
+    c->is_executed = c->is_detached && read(failure[0], &(char){0}, 1) == 0;
     // A terminal stays open here: closing its last descriptor would hang it up too early.
     for (int i = 0; i < 3 && !c->has_terminal; i++)
         close(c->theirs[i]);
@@ -187,6 +197,7 @@ static int command_pass_output(struct command *c, int stream, ssize_t enough, st
     int r = 0;
     for (ssize_t n = 1; !r && n > 0 && enough > 0 && c->ours[stream] >= 0; enough -= n) {
         n = read(c->ours[stream], chunk, sizeof(chunk));
+        c->output_bytes += n > 0 ? (size_t)n : 0;
         if (n > 0)
             r = guest_message_send(c->channel, type, chunk, (size_t)n, err);
         else if (n == 0 || errno != EAGAIN)
@@ -228,6 +239,63 @@ static uint64_t command_ns_of(struct timeval time)
     return (uint64_t)time.tv_sec * NSEC_PER_SEC + (uint64_t)time.tv_usec * 1000;
 }
 
+static bool command_has_output(const struct command *c)
+{
+    return c->ours[STDOUT_FILENO] >= 0 || c->ours[STDERR_FILENO] >= 0;
+}
+
+static void command_release_terminal(struct command *c)
+{
+    for (int i = 0; i < 3 && c->has_terminal; i++)
+        close(c->theirs[i]);
+}
+
+// A filter such as tee may still have the last lines. A server in the background never closes the
+// streams, so both the wait and the bytes have a limit. A slow client doesn't use up the wait.
+static int command_finish_output(struct command *c, struct error *err)
+{
+    uint64_t waited_ns = 0;
+    int r = 0;
+    for (int i = STDOUT_FILENO; i <= STDERR_FILENO && !r; i++)
+        r = command_pass_output(c, i, PIPE_LIMIT, err);
+    command_release_terminal(c);
+    const uint64_t limit = c->output_bytes + PIPE_LIMIT;
+    while (!r && command_has_output(c) && waited_ns < STREAMS_WAIT_NS && c->output_bytes < limit) {
+        struct pollfd fds[] = {{.fd = c->ours[1], .events = POLLIN},
+                               {.fd = c->ours[2], .events = POLLIN}};
+        const uint64_t begin = clock_monotonic_ns();
+        poll(fds, 2, clock_poll_ms(STREAMS_WAIT_NS - waited_ns));
+        waited_ns += clock_monotonic_ns() - begin;
+        for (int i = 0; i < 2 && !r; i++)
+            if (fds[i].revents)
+                r = command_pass_output(c, i + 1, 1, err);
+    }
+    return r;
+}
+
+// Background processes would die of SIGPIPE at their next line. So a process outlives the session,
+// and drops their output until they have ended.
+static void command_discard_output(struct command *c)
+{
+    if (!command_has_output(c) || fork() != 0)
+        return;
+    close(c->channel->fd);
+    (void)!chdir("/");
+    if (!c->is_detached)
+        command_close_stream(c, STDIN_FILENO);
+    while (command_has_output(c)) {
+        struct pollfd fds[] = {{.fd = c->ours[1], .events = POLLIN},
+                               {.fd = c->ours[2], .events = POLLIN}};
+        poll(fds, 2, -1);
+        for (int i = 0; i < 2; i++) {
+            const ssize_t n = fds[i].revents ? read(fds[i].fd, c->input, sizeof(c->input)) : 1;
+            if (n == 0 || (n < 0 && errno != EAGAIN))
+                command_close_stream(c, i + 1);
+        }
+    }
+    _exit(0);
+}
+
 int request_run(struct guest_channel *channel, struct error *err)
 {
     struct command c = {.channel = channel};
@@ -236,7 +304,9 @@ int request_run(struct guest_channel *channel, struct error *err)
     int status = 0, r = request_become_user(channel, err) ?: command_read_request(&c, err);
     const uint64_t begin = clock_monotonic_ns();
     if (!r)
-        r = command_start(&c, err) ?: command_await_exit(&c, &status, &usage, err);
+        r = command_start(&c, err);
+    if (!r && !c.is_executed)
+        r = command_await_exit(&c, &status, &usage, err);
     if (r)
         return r;
     byte_writer_u8(&body, WIFSIGNALED(status) ? 128 + WTERMSIG(status) : WEXITSTATUS(status));
@@ -246,8 +316,10 @@ int request_run(struct guest_channel *channel, struct error *err)
     byte_writer_u64(&body, (uint64_t)usage.ru_maxrss * 1024);
     if (c.was_signalled)
         kill(-c.pid, SIGKILL);
-    // Background processes may keep the streams open, so their end isn't awaited.
-    for (int i = STDOUT_FILENO; i <= STDERR_FILENO && !r; i++)
-        r = command_pass_output(&c, i, PIPE_LIMIT, err);
+    if (c.is_executed)
+        command_release_terminal(&c);
+    else
+        r = command_finish_output(&c, err);
+    command_discard_output(&c);
     return r ? r : guest_message_send_writer(channel, GUEST_MESSAGE_EXIT, &body, err);
 }

@@ -1,5 +1,6 @@
 #include "guest/program/requests.h"
 
+#include <ctype.h>
 #include <fcntl.h>
 #include <grp.h>
 #include <limits.h>
@@ -41,16 +42,54 @@ static const struct passwd *user_find(const char *name)
     return NULL;
 }
 
+// Returns false if `text` isn't a user or group ID.
+static bool user_parse_id(const char *text, unsigned *id)
+{
+    char *end;
+    const unsigned long number = strtoul(text, &end, 10);
+    *id = (unsigned)number;
+    return isdigit((unsigned char)*text) && !*end && number < UINT_MAX;
+}
+
+static bool user_find_group(const char *name, gid_t *id)
+{
+    auto_fclose FILE *file = fopen("/etc/group", "re");
+    for (const struct group *group; file && (group = fgetgrent(file));)
+        if (strcmp(name, group->gr_name) == 0) {
+            *id = group->gr_gid;
+            return true;
+        }
+    return user_parse_id(name, id);
+}
+
+// As in docker, a user with a chosen group gets no other groups. Returns 0, or -1 with errno.
+static int user_take_rights(const struct passwd *user, bool has_group, gid_t group)
+{
+    if (user->pw_uid == getuid() && (!has_group || group == getgid()))
+        return 0;
+    if (has_group ? setgroups(1, &group) || setgid(group) : user_set_groups(user))
+        return -1;
+    return setuid(user->pw_uid);
+}
+
 int request_become_user(struct guest_channel *channel, struct error *err)
 {
-    char given[LOGIN_NAME_MAX];
+    char given[2 * LOGIN_NAME_MAX], *group_name = given;
+    gid_t group = 0;
     if (!byte_reader_string(&channel->body, given, sizeof(given)))
         return guest_message_refuse(err);
+    strsep(&group_name, ":");
     const char *name = *given ? given : getenv("FERRY_LOGIN_USER");
+    // As in docker, a number needs no account.
+    struct passwd unlisted = {.pw_name = given, .pw_dir = (char *)"/"};
     const struct passwd *user = user_find(name);
-    if (!user)
+    if (!user && !user_parse_id(name, &unlisted.pw_uid))
         return error_set(err, ENOENT, "/etc/passwd has no user '%s'", name);
-    if (user->pw_uid != getuid() && (user_set_groups(user) || setuid(user->pw_uid)))
+    if (!user)
+        user = &unlisted;
+    if (group_name && !user_find_group(group_name, &group))
+        return error_set(err, ENOENT, "/etc/group has no group '%s'", group_name);
+    if (user_take_rights(user, group_name != NULL, group) != 0)
         return error_set_errno(err, errno, "changing to the user '%s'", name);
     setenv("HOME", user->pw_dir, 1);
     setenv("USER", user->pw_name, 1);
@@ -71,7 +110,7 @@ static int request_files(struct guest_channel *channel, struct error *err)
         return error_set(err, ENAMETOOLONG, "the path is too long");
     const struct file_tree_target target = {.path = path, .source = *source ? source : NULL};
     return channel->type == GUEST_MESSAGE_PUT   ? file_tree_receive(channel, &target, err)
-           : channel->type == GUEST_MESSAGE_GET ? file_tree_send(channel, path, err)
+           : channel->type == GUEST_MESSAGE_GET ? file_tree_send(channel, path, true, err)
                                                 : file_tree_make_parents(path, err);
 }
 

@@ -9,6 +9,6 @@ void request_serve(int fd, bool owns_kernel);
 
 int request_run(struct guest_channel *channel, struct error *err);
 int request_freeze(struct guest_channel *channel, bool owns_kernel, struct error *err);
-// Reads a user's name or number from the request ("": the login user). Takes on that user's rights,
-// home directory and variables.
+// Reads USER[:GROUP], as names or numbers, from the request ("": the login user). Takes on that
+// user's rights, home directory and variables.
 int request_become_user(struct guest_channel *channel, struct error *err);

@@ -11,6 +11,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/machines/copy_identity.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/removal_proof.h"
@@ -297,12 +298,11 @@ static int restoring_renew_seed(struct restoring *s, const char *directory, stru
     const char *user = json_field_text(json_object_get(s->backup->record, "login"), "user");
     struct login_options options = {.user = seed_user_is_valid(user) ? user : NULL};
     struct machine_config *config = &s->config;
-    // login_create() adds the seed as a further disk, so it gets a description without disks.
+    // The seed is added as a further disk, so the call gets a description without disks.
     const unsigned count = config->disk_count;
     const struct disk_config first = config->disks[0];
     config->disk_count = 0;
-    machine_config_clear_oem_strings(config); // they contain the original's keys
-    int r = login_create(config, directory, &options, err);
+    int r = copy_identity_create(config, directory, &options, err);
     if (config->disk_count)
         free(config->disks[0].path);
     config->disks[0] = first;

@@ -7,6 +7,7 @@
 #include "devices/block/block_create.h"
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
+#include "host/machines/copy_identity.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"
@@ -48,7 +49,6 @@ static int clone_create_login(struct new_clone *c, const json_t *seed, struct er
     char directory[PATH_MAX];
     struct machine_config *config = &c->config;
     struct login_options options = {.user = json_string_value(json_object_get(seed, "user")),
-                                    .is_of_clone = true,
                                     .made = &c->login};
     const struct disk_config *old =
         machine_config_find_disk(config, (unsigned)json_field_number(seed, "number"));
@@ -59,7 +59,7 @@ static int clone_create_login(struct new_clone *c, const json_t *seed, struct er
     machine_config_remove_disk(config, index);
     int r = saved_machine_path(c->from->runtime_dir, config->name, NULL, directory, err);
     if (!r)
-        r = login_create(config, directory, &options, err);
+        r = copy_identity_create(config, directory, &options, err);
     login_keys_free(&options.keys);
     if (r)
         return r;

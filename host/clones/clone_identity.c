@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "host/guest/guest_identity.h"
 #include "host/guest/guest_requests.h"
+#include "host/machines/copy_identity.h"
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -44,18 +45,6 @@ static void clone_identity_renew_card(struct net_config *net, json_t *notes)
     machine_config_forget_addresses(net);
 }
 
-static void clone_identity_drop_credentials(struct machine_config *config)
-{
-    unsigned kept = 0;
-    for (unsigned i = 0; i < config->oem_string_count; i++) {
-        if (seed_is_credential(config->oem_strings[i]))
-            free(config->oem_strings[i]);
-        else
-            config->oem_strings[kept++] = config->oem_strings[i];
-    }
-    config->oem_string_count = kept;
-}
-
 int clone_identity_renew(struct machine_config *config, const char *name, json_t *notes,
                          struct error *err)
 {
@@ -63,7 +52,7 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
     config->temporary = false;
     for (unsigned i = 0; i < config->net_count; i++)
         clone_identity_renew_card(&config->nets[i], notes);
-    clone_identity_drop_credentials(config);
+    copy_identity_drop_credentials(config);
     if (uuid_generate_random(&config->uuid) != 0)
         return error_set(err, EIO, "can't get random bytes for a UUID");
     machine_config_choose_macs(config);

@@ -356,6 +356,8 @@ static int template_of_described(struct clone_template *t, const struct template
         json_pack("{s:s, s:s, s:O*}", "kind", request->cache_key ? "cache" : "machine", "source",
                   request->image ? request->image : request->machine, "key", request->cache_key);
     r = template_copy_machine(t, request, &home, client, err);
+    if (!r && request->approve)
+        r = request->approve(request->opaque, err);
     if (!r)
         r = disk_files_delete_directory(work, "snapshots", NULL, err);
     return r ? r : template_write_record(t, err);

@@ -27,6 +27,8 @@ struct template_request {
     // Optional, for a running machine: called just before and after the template's point in time.
     int (*freeze)(void *opaque, struct error *err);
     void (*thaw)(void *opaque);
+    // Optional: called when the machine has been copied. An error discards the template.
+    int (*approve)(void *opaque, struct error *err);
     void *opaque;
     // Optional: the template belongs to the cache, under this key and this image's name.
     json_t *cache_key;

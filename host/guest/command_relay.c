@@ -7,6 +7,7 @@
 static int command_relay_prepare(void *arguments, struct error *err)
 {
     helper_ignore_signals();
+    helper_leave_directory(NULL);
     return gnutls_library_load(err);
 }
 

@@ -99,7 +99,7 @@ int guest_copy_in(struct guest_client *client, const struct guest_copy *copy, st
     int r = request_begin_files(client, GUEST_MESSAGE_PUT, copy->user, copy->guest_path,
                                 copy->is_exact ? "" : basename(source), &session, err);
     if (!r)
-        r = file_tree_send(session, copy->host_path, err);
+        r = copy->carry(copy->opaque, session, err);
     if (r == -FILE_TREE_SKIPPED) // the other files must still arrive
         return request_end(client, session, 0, err) ?: r;
     // A program that has stopped reading has usually sent the reason.
@@ -111,12 +111,9 @@ int guest_copy_in(struct guest_client *client, const struct guest_copy *copy, st
 int guest_copy_out(struct guest_client *client, const struct guest_copy *copy, struct error *err)
 {
     struct guest_channel *session;
-    const struct file_tree_target target = {.path = copy->host_path,
-                                            .source = copy->is_exact ? NULL : copy->guest_path,
-                                            .is_untrusted = true};
     int r = request_begin_files(client, GUEST_MESSAGE_GET, copy->user, copy->guest_path, "",
                                 &session, err);
-    return request_end(client, session, r ?: file_tree_receive(session, &target, err), err);
+    return request_end(client, session, r ?: copy->carry(copy->opaque, session, err), err);
 }
 
 // ---- commands ----
@@ -143,6 +140,7 @@ int guest_command_start(struct guest_client *client, const struct guest_command 
     byte_writer_u16(&body, command->columns);
     request_write_list(&body, command->arguments);
     request_write_list(&body, command->environment);
+    byte_writer_u8(&body, command->is_detached);
     return request_begin(client, GUEST_MESSAGE_RUN, &body, -1, session, err);
 }
 

@@ -21,12 +21,15 @@ int guest_make_directory(struct guest_client *client, const char *user, const ch
 
 struct guest_copy {
     const char *user; // whose rights and home directory apply; NULL: root; "": the login user
-    const char *host_path, *guest_path;
+    const char *host_path, *guest_path; // only a copy into the guest needs the first, for its name
     // The target is the copy's own path, and its parents are created. Otherwise the copy goes into
     // the target if that is a directory, as with cp.
     bool is_exact;
+    // Does this host's part, with file_tree_send() or file_tree_receive(), and returns its result.
+    int (*carry)(void *opaque, struct guest_channel *session, struct error *err);
+    void *opaque;
 };
-// Copy a file or a directory. The guest can't make the second call write outside the target.
+// Copy a file or a directory.
 int guest_copy_in(struct guest_client *client, const struct guest_copy *copy, struct error *err);
 int guest_copy_out(struct guest_client *client, const struct guest_copy *copy, struct error *err);
 
@@ -35,6 +38,7 @@ struct guest_command {
     const char *const *environment; // NAME=VALUE; ends with NULL
     const char *user, *directory;   // NULL: root, and the user's home directory
     bool has_input, has_terminal;
+    bool is_detached; // GUEST_MESSAGE_EXIT comes as soon as the command runs
     uint16_t rows, columns;
 };
 // Starts a command. The caller exchanges the further messages on *session.

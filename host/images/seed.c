@@ -171,6 +171,8 @@ static json_t *seed_make_machine_id_part(const struct seed *seed)
         json_sprintf("#!/bin/sh\n"
                      "id=%s\n"
                      "[ -e /etc/machine-id ] && ! grep -qx $id /etc/machine-id || exit 0\n"
+                     // During a first boot, systemd mounts a read-only file there.
+                     "! grep -q ' /etc/machine-id ' /proc/mounts || umount /etc/machine-id\n"
                      "echo $id >/etc/machine-id\n"
                      "[ ! -f /var/lib/dbus/machine-id ] || echo $id >/var/lib/dbus/machine-id\n"
                      "systemctl --no-block try-restart systemd-journald 2>/dev/null || true\n",

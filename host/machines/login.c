@@ -11,6 +11,7 @@
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "base/tls/ssh_key.h"
 #include "host/images/seed.h"
 #include "host/images/work_files.h"
 #include "host/machines/machine_options.h"
@@ -149,7 +150,10 @@ static int login_make_key(const char *directory, const char *name, struct error 
     const char *arguments[] = {"ssh-keygen", "-q",    "-t", "ed25519", "-N", "",
                                "-C",         "ferry", "-f", path,      NULL};
     int r = file_path(directory, name, path, err);
-    return r ? r : run_program(arguments, "openssh-client", err);
+    if (r)
+        return r;
+    return getpwuid(getuid()) ? run_program(arguments, "openssh-client", err)
+                              : ssh_key_create(path, "ferry", err);
 }
 
 static int login_read_file(const char *directory, const char *name, char **text, struct error *err)

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
+#include <sys/file.h>
 #include <sys/inotify.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -69,11 +70,12 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
     enum { ALIVE_CHECK_MS = 300 };
     auto_close int watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
     int r = 0;
-    if (watch_fd < 0 || inotify_add_watch(watch_fd, path, IN_MODIFY) < 0) {
+    if (watch_fd < 0 || inotify_add_watch(watch_fd, path, IN_MODIFY | IN_CLOSE_WRITE) < 0) {
         r = error_set_errno(err, errno, "watching '%s'", path);
         return r;
     }
-    auto_close int process = machine_client_open_process(dir, name, NULL);
+    // A command outlasts its machine's process after a migration. Its writer locks the log.
+    auto_close int process = request->command ? -1 : machine_client_open_process(dir, name, NULL);
     struct pollfd ready[] = {{.fd = watch_fd, .events = POLLIN}, {.fd = process, .events = POLLIN}};
     bool alive = true;
     while (alive && !r) {
@@ -86,7 +88,8 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
             ;
         // Check first whether the machine is alive, then read. In the other order, the last output
         // of a machine that ends in between would be lost.
-        alive = runtime_dir_is_alive(dir, name) == 1;
+        alive = request->command ? flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK
+                                 : runtime_dir_is_alive(dir, name) == 1;
         r = machine_log_print_rest(fd, at, request, err);
     }
     return r;
@@ -116,14 +119,16 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
             err, ENOENT,
             "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
             name);
-    if (runtime_dir_path(dir, name, request->vmm ? "log" : "console.log", path) != 0)
+    const bool is_console = !request->vmm && !request->command;
+    const char *other = request->vmm ? "log" : RUNTIME_COMMAND_LOG;
+    if (runtime_dir_path(dir, name, is_console ? "console.log" : other, path) != 0)
         return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
     auto_close int fd = regular_file_open(AT_FDCWD, path);
     if (fd < 0)
         return error_set_errno(err, -fd, "opening '%s'", path);
     uint64_t lines = request->tail;
     off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
-    int r = request->vmm || !lines ? 0 : machine_log_print_earlier(dir, name, lines, request, err);
+    int r = !is_console || !lines ? 0 : machine_log_print_earlier(dir, name, lines, request, err);
     if (!r)
         r = machine_log_print_rest(fd, &at, request, err);
     if (!r && request->follow)

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/text/text_list.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/boot/boot_disk.h"
 #include "vmm/cpu/cpu_model.h"
@@ -24,6 +25,9 @@ int machine_option_set_initrd(void *config, const char *text, struct error *err)
 
 int machine_option_set_append(void *config, const char *text, struct error *err)
 {
+    if (text_list_has("stdin stdout stderr STDIN STDOUT STDERR", ' ', text))
+        return error_set(err, EINVAL,
+                         "this is the kernel's command line, not docker's -a: -i passes input on");
     return machine_config_set_text(&((struct machine_config *)config)->append, text, err);
 }
 

@@ -36,13 +36,13 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
         "boot this kernel instead of the disk: bzImage, or ELF with a PVH note, or multiboot",     \
         .letter = 'k'),                                                                            \
         MEMBER_CALL_OPTION("initrd", "FILE", machine_option_set_initrd, type, config,              \
-                           "initial RAM disk (the module of a multiboot kernel)", .letter = 'i'),  \
+                           "initial RAM disk (the module of a multiboot kernel)"),                 \
         MEMBER_CALL_OPTION("append", "TEXT", machine_option_set_append, type, config,              \
                            "the kernel's command line (console=ttyS0 for Linux)", .letter = 'a'),  \
         MEMBER_CALL_OPTION("cpus", "N", machine_option_set_cpus, type, config,                     \
                            "virtual CPUs, 1 to 64 (1)", .letter = 'c'),                            \
-        MEMORY_OPTION("memory", "SIZE", type, config.memory, "RAM; 1024 means 1024M (512M)",       \
-                      .letter = 'm'),                                                              \
+        MEMORY_OPTION("memory", "SIZE", type, config.memory,                                       \
+                      "RAM; 1024 means 1024M (512M; with an image: 1G)", .letter = 'm'),           \
         MEMBER_CALL_OPTION(                                                                        \
             "cpu", "MODEL", machine_option_set_cpu, type, config,                                  \
             "CPU model: host, common (a cluster's default), what `ferry cpu-model` prints, or "    \
@@ -66,7 +66,8 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "macvtap=CARD, the LAN at a card of the host, which itself can't reach the guest; "    \
             "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] through passt, "  \
             "without privileges; socket=PATH[,listen] to another machine; or none. Each may have " \
-            "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none)",     \
+            "mac=ADDRESS, and LIMIT as for disks, for each direction; can be repeated (none; "     \
+            "with an image: user)",                                                                \
             .letter = 'n')
 
 // For tests of ferry, and for hosts that can't run ordinary kernels.

@@ -6,9 +6,11 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "base/text/hex.h"
 #include "host/clones/clone.h"
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/machine_program.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
@@ -60,12 +62,30 @@ static json_t *boot_cache_list_keys(const struct login_keys *given)
     return lines;
 }
 
+// A script needn't be valid UTF-8.
+static json_t *boot_cache_list_scripts(const char *const *scripts)
+{
+    json_t *list = json_array();
+    for (; scripts && *scripts; scripts++) {
+        const size_t length = strlen(*scripts);
+        auto_free char *text = malloc(2 * length + 1);
+        if (!text || json_array_append_new(list, json_string(hex_format((const uint8_t *)*scripts,
+                                                                        length, text))) != 0) {
+            json_decref(list);
+            return NULL;
+        }
+    }
+    return list;
+}
+
 // The key has the whole description, so that no future setting can be forgotten.
-static json_t *boot_cache_make_key(const struct new_machine *machine,
+static json_t *boot_cache_make_key(const struct boot_cache *cache,
+                                   const struct new_machine *machine,
                                    const struct machine_config *config)
 {
     char program[PATH_MAX];
-    if (machine_program_find(program, &(struct error){0}) != 0)
+    json_auto_t *setup = boot_cache_list_scripts(cache->setup);
+    if (!setup || machine_program_find(program, &(struct error){0}) != 0)
         return NULL;
     struct machine_config anonymous = *config;
     snprintf(anonymous.name, sizeof(anonymous.name), "vm");
@@ -82,6 +102,7 @@ static json_t *boot_cache_make_key(const struct new_machine *machine,
         {"disk_size", json_integer((json_int_t)machine->options.disk_size)},
         {"user", json_string(login_find_user(&machine->options.login))},
         {"keys", boot_cache_list_keys(&machine->options.login.keys)},
+        {"setup", json_incref(setup)},
         {"resolver", template_stamp_file("/etc/resolv.conf")},
         {"ferry", template_stamp_file(PROGRAM_SELF)},
         {"ferry_machine", template_stamp_file(program)},
@@ -112,14 +133,14 @@ int boot_cache_look_up(struct boot_cache *cache, struct new_machine *machine,
         return r;
     const struct image *image = &machine->image;
     memcpy(cache->image, *image->name ? image->name : image->digest, sizeof(cache->image));
-    cache->key = boot_cache_make_key(machine, config);
+    cache->key = boot_cache_make_key(cache, machine, config);
     cache->is_hit =
         template_find(&cache->found, machine->runtime_dir, cache->key, &(struct error){0}) == 0;
     // A template gets random MAC addresses, so that those of a later machine with the same name
     // differ.
     if (!cache->is_hit)
         return machine_config_add_macs(config, err);
-    machine->options.login.is_of_clone = true;
+    machine->is_copy = true;
     machine->options.login.made = &cache->login;
     return boot_cache_keep_private_macs(cache, config, err);
 }
@@ -152,13 +173,32 @@ int boot_cache_introduce(struct boot_cache *cache, struct guest_client *client,
     return r ? error_prefix(err, "continuing from a cached boot (--no-cache boots instead)") : 0;
 }
 
+// The key doesn't cover what other commands have done, such as `ferry device add` or `ferry exec`.
+static int boot_cache_check_untouched(void *opaque, struct error *err)
+{
+    enum { OWN_TOUCHES = 1 }; // the caller's connection to ferry-guest
+    const struct template_request *request = opaque;
+    struct runtime_dir dir;
+    json_auto_t *summary = NULL;
+    int r = runtime_dir_open(&dir, request->runtime_dir, err);
+    if (r)
+        return r;
+    r = machine_client_call(&dir, request->machine, "query", &summary, err);
+    runtime_dir_close(&dir);
+    if (!r && json_field_number(summary, "touches") != OWN_TOUCHES)
+        r = error_set(err, EBUSY, "another command has used '%s' meanwhile", request->machine);
+    return r;
+}
+
 int boot_cache_fill(const struct boot_cache *cache, const char *name, struct error *err)
 {
     struct clone_template made = {0};
-    const struct template_request request = {.runtime_dir = cache->found.runtime_dir,
-                                             .machine = name,
-                                             .cache_key = cache->key,
-                                             .image = cache->image};
+    struct template_request request = {.runtime_dir = cache->found.runtime_dir,
+                                       .approve = boot_cache_check_untouched,
+                                       .machine = name,
+                                       .cache_key = cache->key,
+                                       .image = cache->image};
+    request.opaque = &request;
     int r = cache->key ? template_open(&made, &request, err) : 0;
     template_close(&made, r != 0);
     return r == -EALREADY ? 0 : r;

@@ -12,6 +12,8 @@
 
 // With {0}, the machine does without the cache.
 struct boot_cache {
+    // The caller's scripts that run before boot_cache_fill(); ends with NULL. May be NULL.
+    const char *const *setup;
     json_t *key; // NULL: this boot can't be cached
     char image[IMAGE_NAME_SIZE];
     struct clone_template found;
@@ -30,7 +32,8 @@ int boot_cache_spawn(struct boot_cache *cache, struct machine_config *config,
 int boot_cache_introduce(struct boot_cache *cache, struct guest_client *client,
                          const struct machine_config *config, struct error *err);
 // After a miss: makes the template, when the guest has booted and before it gets any file or
-// command. A failure doesn't harm the machine.
+// command. The caller must have connected to ferry-guest exactly once. Refuses a machine that
+// anything else has touched. A failure doesn't harm the machine.
 int boot_cache_fill(const struct boot_cache *cache, const char *name, struct error *err);
 // Call this when the machine has ended. Deletes a suspect template, so that the next run boots.
 void boot_cache_close(struct boot_cache *cache);

@@ -13,6 +13,7 @@
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
+#include "host/machines/copy_identity.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
@@ -420,7 +421,11 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
         return r;
     machine_config_choose_macs(config); // the seed needs the MAC addresses
     const bool has_seed = new_machine_needs_seed(machine);
-    r = has_seed ? login_create(config, machine->directory, &machine->options.login, err) : 0;
+    // Only the catalogue's images are known never to have been a machine.
+    const bool is_copy = machine->is_copy || !*machine->image.distribution;
+    if (has_seed)
+        r = (is_copy ? copy_identity_create : login_create)(config, machine->directory,
+                                                            &machine->options.login, err);
     return r || !machine->imported ? r
                                    : imported_machine_arrange_disks(machine, config, has_seed, err);
 }

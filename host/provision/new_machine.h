@@ -87,6 +87,7 @@ struct new_machine {
     // Set by new_machine_prepare().
     bool from_iso;
     bool from_image;
+    bool is_copy;     // its disk begins as that of a cached boot
     bool from_export; // the image is an exported snapshot, whose guest may have no login
     struct image_store store;
     struct image image;        // held until new_machine_end()

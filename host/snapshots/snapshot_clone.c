@@ -10,6 +10,7 @@
 #include "base/files/file_range.h"
 #include "devices/block/block_overlay.h"
 #include "host/images/image_store.h"
+#include "host/machines/copy_identity.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
@@ -166,9 +167,7 @@ static int clone_renew_login(struct clone *c, struct error *err)
                                                                                           : NULL};
     if (r || (!c->had_seed && !options.user))
         return r;
-    machine_config_clear_oem_strings(&c->config); // they contain the original machine's keys
-    options.is_of_clone = true;
-    r = login_create(&c->config, c->directory, &options, err);
+    r = copy_identity_create(&c->config, c->directory, &options, err);
     login_keys_free(&options.keys);
     return r;
 }

@@ -30,7 +30,7 @@ has_more_than() { [ "$(stat -c %s "$work/output")" -gt "$1" ]; }
 flows() { await has_more_than $(($(stat -c %s "$work/output") + 30000)); }
 : >"$work/output"
 while [ ! -e "$work/enough" ] && head -c 20000 /dev/urandom; do sleep 2; done | tee "$work/input" |
-    once --name job --out "$work/result" -- sh -c 'cat; hostname >result; exit 3' >"$work/output" &
+    once -i --name job --out "$work/result" -- sh -c 'cat; hostname >result; exit 3' >"$work/output" &
 client=$!
 require "data flows" flows
 receive b

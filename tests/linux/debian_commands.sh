@@ -18,7 +18,7 @@ printf '#!/bin/sh\necho ready >/etc/from-user\n' >"$work/user-data"
 echo "a file" >"$work/file"
 : >"$work/output"
 while [ ! -e "$work/enough" ] && head -c 40000 /dev/urandom; do sleep 3; done | tee "$work/input" |
-    ferry run "$1" --name job --no-cache --user anna --memory 512M --disk-size 3G --net none --user-data "$work/user-data" \
+    ferry run "$1" -i --name job --no-cache --user anna --memory 512M --disk-size 3G --net none --user-data "$work/user-data" \
         --in "$work/file" --out "$work/results/" -- sh -c 'cat file /etc/from-user >results/both; cat; exit 3' >"$work/output" &
 client=$!
 require "Debian runs the command" flows

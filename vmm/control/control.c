@@ -8,6 +8,7 @@
 #include "base/control/control_server.h"
 #include "base/control/control_subscribers.h"
 #include "base/text/hex.h"
+#include "base/text/text_list.h"
 #include "devices/pvpanic.h"
 #include "vmm/control/console_hub.h"
 #include "vmm/control/control_agent.h"
@@ -33,6 +34,7 @@ struct control {
     struct control_screen *screen;
     struct control_devices *devices;
     bool asked_to_end;
+    unsigned touches;    // see control_count_touch()
     char waits_for[600]; // why the machine does not start yet; "" if it does not wait
 };
 
@@ -118,9 +120,11 @@ static json_t *machine_summary(const struct control *control)
     if (summary && machine_has_agent_port(control->machine))
         json_object_set_new(summary, "agent",
                             json_boolean(machine_agent_is_open(control->machine)));
-    if (summary && config->guest_program)
+    if (summary && config->guest_program) {
         json_object_set_new(summary, "guest_program",
                             json_boolean(machine_guest_is_open(control->machine)));
+        json_object_set_new(summary, "touches", json_integer(control->touches));
+    }
     const char *waits_for =
         control->waits_for[0] ? control->waits_for : machine_space_reason(control->machine);
     if (summary && waits_for)
@@ -387,7 +391,24 @@ static void control_memory_read(void *opaque, struct control_request *request, j
     free(bytes);
 }
 
+// Counts the calls that may change the guest. The cache of booted images takes only a machine
+// without them. A new method counts unless it is listed here.
+static void control_count_touch(void *opaque, const char *method)
+{
+    static const char harmless[] = "query inspect stats memory.read screenshot pause resume";
+    struct control *control = opaque;
+    if (!text_list_has(harmless, ' ', method) && strncmp(method, "snapshot", 8) != 0)
+        control->touches++;
+}
+
+// For clients that reach the guest in another way, such as SSH. The call itself is counted.
+static void control_touch(void *opaque, struct control_request *request, json_t *params)
+{
+    control_request_reply(request, json_object());
+}
+
 static const struct control_method machine_methods[] = {
+    {"touch", control_touch},
     {"query", query},
     {"inspect", control_inspect},
     {"stats", stats},
@@ -483,8 +504,10 @@ int control_create(struct control **out, uv_loop_t *loop, int listen_fd, struct 
     if (!control)
         return error_set(err, ENOMEM, "control socket: out of memory");
     control->machine = machine;
-    control->service = (struct control_service){
-        .methods = machine_methods, .features = machine_features, .opaque = control};
+    control->service = (struct control_service){.methods = machine_methods,
+                                                .observe = control_count_touch,
+                                                .features = machine_features,
+                                                .opaque = control};
     int r = control_devices_create(&control->devices, loop, control, machine, err);
     if (r == 0)
         r = control_balloon_create(&control->balloon, loop, control, machine, err);

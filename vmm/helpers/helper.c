@@ -77,6 +77,7 @@ static int connect_port(const char *path, uint32_t port)
 static int helper_vsock_run(void *path, struct error *err)
 {
     struct virtio_vsock_connect request;
+    helper_leave_directory(path);
     for (;;) {
         ssize_t n = recv(HELPER_SOCKET, &request, sizeof(request), 0);
         if (n < 0 && errno == EINTR)

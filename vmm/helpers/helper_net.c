@@ -184,6 +184,7 @@ static int helper_net_serve(struct net_helper h)
 static int helper_stream_run(void *arguments, struct error *err)
 {
     const char *path = arguments;
+    helper_leave_directory(path);
     return helper_net_serve(
         (struct net_helper){.path = path, .listen_fd = *path ? -1 : HELPER_FIRST_FD});
 }

@@ -489,6 +489,7 @@ static int helper_passt_run(void *opaque, struct error *err)
                              .machine_end = -1,
                              .listener = -1,
                              .ender = -1};
+    helper_leave_directory(arguments->machine_path);
     while (h.control >= 0) {
         if (helper_passt_start_both(&h))
             helper_passt_serve(&h);

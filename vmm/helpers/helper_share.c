@@ -258,6 +258,7 @@ static int helper_share_serve(void *arguments, struct error *err)
     int r = helper_share_prepare(share, &listener, &connection, err);
     if (r)
         return r;
+    helper_leave_directory(NULL);
     if (pipe2(errors, O_CLOEXEC | O_NONBLOCK) < 0)
         return error_set_errno(err, errno, "starting virtiofsd");
     pid_t child = helper_share_spawn(&servers[share->server], listener, errors[1]);

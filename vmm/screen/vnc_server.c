@@ -296,6 +296,7 @@ static int vnc_watchdog(void *name, struct error *err)
                                            .fds = {MACHINE_FD, VIEWER_FD},
                                            .fd_count = 2};
     struct helper_child server;
+    helper_leave_directory(NULL);
     int r = helper_child_start(&request, &server, err);
     if (!r)
         r = vnc_await_ready(server.socket, err);

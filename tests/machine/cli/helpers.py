@@ -37,6 +37,7 @@ KINDS = {
     "ferry-base-hash": Kind(files=("/base", "/disk")),
     "ferry-commands": Kind(),
     "ferry-connect": Kind(),
+    "ferry-copy": Kind(files=("/results",), capable=True),
     "ferry-digest": Kind(files=("/base", "/members/1")),
     "ferry-download": Kind(files=("/source",), variables=("http_proxy",), own_user=True),
     "ferry-front": Kind(2, own_user=True),
@@ -214,6 +215,11 @@ def import_archive():
     run("ferry image import a.ova --name archive")
 
 
+def copy_files():
+    start("ferry run missing --out results/ true")
+    await_kinds("copy")
+
+
 def list_backups():
     os.mkdir("repository")
     for location in "repository", "rest:http://127.0.0.1:1":
@@ -276,7 +282,7 @@ def main():
     for program in "ferry", "ferry-machine", "ferryd", "ferry-heartbeat":
         shutil.copy(ROOT / "build/defects" / program, "bin")
     run("ip address add 10.9.0.1/24 dev lo")
-    for step in download_in_cluster, import_archive, list_backups, migrate, use_shared_disks, use_devices:
+    for step in download_in_cluster, import_archive, copy_files, list_backups, migrate, use_shared_disks, use_devices:
         step()
     folders = [folder for folder in ROOT.iterdir() if folder.name not in ("build", "tests", "page")] + [ROOT / "tests/lib/defects"]
     defined = {name for folder in folders for path in folder.glob("**/*.c")

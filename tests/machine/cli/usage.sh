@@ -20,7 +20,7 @@ says "the command of a similar tool in a group" 2 "ferry: vm: there is no comman
 says "a typing error in a group" 2 "*did you mean \`ferry cluster token\`?*" ferry cluster tokne
 says "two words for one" 2 "*use \`ferry image import\`*" ferry import disk.img
 says "the option of a similar tool" 2 "ferry: run: unknown option --volume: use --share*" ferry run --volume=/a:/b x
-says "its short form" 2 "ferry: rm: unknown option -f: end the machine*" ferry rm -f web
+says "its short form" 2 "ferry: run: unknown option -v: use --share*ferry run --share /a:/b x" ferry run -v /a:/b x
 # Each command would take twice as long with GnuTLS, and each machine 500 KiB more.
 check "GnuTLS is loaded only when it is needed" sh -c '
     LD_TRACE_LOADED_OBJECTS=1 ferry >"$1" && grep -q libuv "$1" && ! grep gnutls "$1"' - "$work/libraries"
@@ -40,13 +40,25 @@ long_lines() {
         done
     done | awk 'length > 80'
 }
+says "the common options of run come first" 0 "*Most used:*--name*--rm*A command:*--setup*Other options:*--help*" ferry run --help
+# Prints the commands in hints that don't exist, or lack an option that the hint names.
+wrong_hints() {
+    tr -d '\n' <cli/text/other_names.c | sed 's/"  *"//g' | grep -o '`ferry [^`]*`' | tr -d '`' | sort -u | while read -r hint; do
+        command=$(echo "$hint" | sed -E 's/ ([^a-z]|debian|net0).*//')
+        [ "$command" = "ferry help" ] || $command --help >"$work/help" || echo "$hint"
+        for option in $(echo "$hint" | sed 's/ -- .*//' | grep -o ' --[a-z-]*'); do
+            grep -q -e "$option" "$work/help" || echo "$hint"
+        done
+    done
+}
+says "the commands in hints exist" 0 "" wrong_hints
 check "help fits 80 columns" [ -z "$(long_lines)" ]
 says "the methods of the API are listed" 0 "*vm.pause *Pauses a machine*" ferry api
 says "and their parameters checked" 2 "ferry: api: \"name\" is missing*" ferry api vm.pause
 says "an option for all machines" 2 "*use \`ferry stop \$(ferry ps -q)\`*" ferry stop --all
 says "missing value" 2 "ferry: run: option --kernel needs a value*" ferry run --kernel
 says "value where none belongs" 2 "ferry: run: option --detach takes no value*" ferry run --detach=yes
-says "too many arguments" 2 "ferry: run: unexpected argument 'b'*" ferry run a b
+says "too many arguments" 2 "ferry: logs: unexpected argument 'b'*" ferry logs a b
 says "missing argument" 2 "ferry: pause: an argument is missing*" ferry pause
 says "options may be shortened" 2 "ferry: run: --memory: '3x'*" ferry run --mem 3x
 says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
@@ -56,7 +68,7 @@ says "neither a file nor an image" 1 "ferry: run: there is no file './nowhere'*"
 says "bad name" 2 "ferry: run: 'Web!' is not a machine name*" ferry run --name 'Web!' --kernel x
 says "which is explained in words" 2 "*a name has 1 to 40 lower-case letters*" ferry run --name 'Web!' --kernel x
 says "QEMU's single dash" 2 "ferry: run: -name: write --name, with two dashes*" ferry run -name web
-says "docker's -it" 2 "ferry: run: -it: leave it out*" ferry run -it debian
+says "docker's -it without an image" 2 "ferry: run: -i and -t are for a command in an image*" ferry run -it "$GUEST"
 says "an image that is mistyped" 1 "*did you mean 'debian'?*" ferry run debain
 says "a timeout without a unit is in seconds" 1 "*no machine named 'nobody'*" ferry stop --timeout 10 nobody
 says "bad size" 2 "ferry: run: --memory: '12Q' is not a size*" ferry run --kernel x --memory 12Q

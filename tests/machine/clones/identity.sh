@@ -51,6 +51,19 @@ echo '#cloud-config' >"$work/user-data"
 says "nor user data" 0 booted start_of --user-data "$work/user-data"
 says "which isn't cached" 0 4 templates length
 
+# The guests share /root, so the file counts how often the script has run.
+setup='echo set up >&2; echo once >>count'
+says "--setup runs before the command" 0 "set up?once" job --rm --setup "$setup" cat count
+says "and not again" 0 "once" job --rm --setup "$setup" cat count
+says "a failed script is the end" 125 "*--setup 'exit 4' has failed with the status 4" job --rm --setup 'exit 4' echo never
+says "and isn't cached" 0 5 templates length
+job --rm --name touched --setup ': >waits; until [ -e go ]; do sleep 0.05; done' true 2>"$work/errors" &
+await test -e "$guest_home/waits"
+ferry exec touched touch go
+check "a machine that another command has touched runs its command" wait $!
+says "but isn't cached" 0 "*isn't cached: another command has used 'touched'*" cat "$work/errors"
+says "so there is no new template" 0 5 templates length
+
 FERRY_TEMPLATE_CACHE=$(templates '.[0].stored_bytes * 1.5 | floor')
 export FERRY_TEMPLATE_CACHE
 says "with a limit for one template" 0 cached start_of

@@ -16,6 +16,14 @@ says "input needs -i" 0 "b" sh -c 'echo a | ferry exec web cat; echo b | ferry e
 says "unread input does no harm" 0 "y" sh -c 'yes | ferry exec -i web head -n 1'
 says "nor does unread output" 0 "y" sh -c 'ferry exec web yes | head -n 1'
 says "background processes aren't awaited" 0 "" ferry exec web sh -c 'sleep 1000 &'
+says "a filter's last lines arrive" 1 "late: error" ferry exec web bash -c 'exec > >(read -r l; echo "late: $l"); echo error; exit 1'
+serve='until [ -e go ]; do sleep 0.05; done; head -c 200000 /dev/zero && : >$0'
+says "a server starts in the background" 0 "" ferry exec web sh -c "($serve) &" first
+says "and another with -d" 0 "" ferry exec -d web sh -c "$serve" second
+: >"$guest_home/go"
+check "both survive their output" await ls "$guest_home/first" "$guest_home/second"
+says "-d reports a missing command" 127 "*can't run 'missing'*" ferry exec -d web missing
+says "a missing group" 125 "*no group 'staff'*" ferry exec -u 0:staff web true
 says "a terminal has its size" 0 "* 57" on_terminal_of 57 ferry exec -t web stty size
 says "without -t, the guest can't control the terminal" 0 "ab" on_terminal_of 80 ferry exec web printf 'a\033]0;title\007b'
 

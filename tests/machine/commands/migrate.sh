@@ -19,7 +19,7 @@ has_relay() {
 
 : >"$work/output"
 while [ ! -e "$work/enough" ] && head -c 50000 /dev/urandom; do sleep 0.02; done | tee "$work/input" |
-    ferry run $command_image --rm --name job --out "$work/result" -- sh -c 'cat; echo done >result; exit 7' >"$work/output" &
+    ferry run $command_image --rm -i --name job --out "$work/result" -- sh -c 'cat; echo done >result; exit 7' >"$work/output" &
 client=$!
 here=a
 for there in b a b; do

@@ -11,7 +11,7 @@ nothing_is_left() { [ "$(ferry ps -a --format json | jq length)" = 0 ] && [ -z "
 
 # ---- streams and statuses ----
 head -c 400000 /dev/urandom >input
-$once -- sh -c 'cat; echo problem >&2; exit 3' <input >output 2>errors
+$once -i -- sh -c 'cat; echo problem >&2; exit 3' <input >output 2>errors
 says "the status and standard error are the command's" 0 "3 problem" echo $? "$(cat errors)"
 check "and so are input and output" cmp input output
 check "nothing is left" nothing_is_left
@@ -23,7 +23,10 @@ says "a crashed guest" 123 "*the guest has crashed*" $once --append "test=crash 
 says "a failure of ferry" 125 "*--in: 'missing'*" $once --in missing -- true
 says "a kernel alone is refused" 125 "*needs an image with cloud-init*" ferry run "$GUEST" -- true
 says "options of commands need one" 2 "*--out needs a command*" $once --out x
-says "a command needs its dashes" 2 "*a command comes after --*" $once uname
+says "a command needs no dashes, and keeps its own options" 0 "-smp --rm -h" $once echo -smp --rm -h
+says "dashes without a command are refused" 2 "*the command after -- is missing*" $once --
+says "only -i reads the input" 0 "rest" sh -c "echo rest | { $once cat; cat; }"
+says "-i isn't --initrd" 125 "*-i doesn't mean --initrd" ferry run "$GUEST" -i input
 
 # ---- files ----
 mkdir jobs && echo job >jobs/a
@@ -84,6 +87,7 @@ cp "$GUEST" vmlinux
 ferry run $command_image --kernel vmlinux --name kept -- true
 says "Linux gets its root file system" 0 "*panic=-1 root=/dev/vda console=ttyS0 test=program*" ferry inspect kept
 check "without --rm, the machine stays, stopped" is_state kept ended
+says "with its command and its status" 0 "*kept *ended (exited 0) * true" ferry ps -a
 run idle idle >/dev/null
 says "wait has a timeout" 124 "*'idle' hasn't ended*" ferry wait --timeout 100ms idle
 says "and so has run without a command" 124 "*timeout has expired*" ferry run "$GUEST" --append test=idle -m 32M --timeout 100ms

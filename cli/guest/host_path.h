@@ -1,0 +1,25 @@
+// A path of this host that a command reads or writes for a guest. In a shared folder, the guest can
+// replace each name by a symbolic link at any time. So no link is followed below such a folder,
+// while the user's own links elsewhere work as usual.
+//
+// Functions return 0, or a descriptor, or -errno with a message.
+#pragma once
+
+#include <limits.h>
+
+#include "vmm/config/machine_config.h"
+
+struct host_path {
+    int anchor;          // the shared folder, or else the deepest directory that exists
+    char rest[PATH_MAX]; // relative to the anchor; "." for the anchor itself
+    bool is_shared;
+};
+
+// `config` has the machine's shared folders. The caller closes the anchor after a success.
+int host_path_open(struct host_path *place, const char *path, const struct machine_config *config,
+                   struct error *err);
+// Opens the directory that contains the path's last component, and writes that component to `name`.
+// With `creates`, it makes missing directories on the way. Refuses symbolic links. The caller must
+// not follow `name` either, which may become a link afterwards.
+int host_path_open_parent(const struct host_path *place, bool creates, char name[NAME_MAX + 1],
+                          struct error *err);

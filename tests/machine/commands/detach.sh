@@ -1,0 +1,61 @@
+#!/bin/sh
+# test: quick kvm
+# A machine keeps its command's status and output: run -d, logs, wait, ps, rm -f and commit.
+. tests/lib/machine.sh
+. tests/lib/guest_program.sh
+start_guest_programs
+mkdir "$work/here" && cd "$work/here" || exit
+waits='until [ -e go ]; do sleep 0.05; done; rm go'
+go() { : >"$guest_home/go"; }
+
+says "-d prints the name, and holds no pipe" 0 job sh -c 'flock lock "$@" 3>&1 | cat' - \
+    ferry run $command_image -d --name job --out result --report run.json sh -c "echo out; $waits; echo error >&2; echo 1 >result; exit 3"
+check "nor a lock" flock -n lock true
+filters() { sed -n 's/^Seccomp_filters:\s*//p' "/proc/$1/status"; }
+has_filter() {
+    for pid in $(grep -lsx ferry /proc/[0-9]*/comm | cut -d/ -f3); do
+        ! readlink "/proc/$pid/fd/2" | grep -q "^$work/.*command.log" || [ "$(filters "$pid")" -le "$(filters $$)" ] || return 0
+    done
+    return 1
+}
+check "the process in the background has a system call filter" has_filter
+says "ps shows the command" 0 "*COMMAND*job *running * sh -c echo out*" ferry ps
+ferry logs -f job >followed &
+await grep -q out followed
+go
+says "wait has its status" 3 "job: exited 3" ferry wait job
+wait $!
+says "logs -f has its output and errors" 0 "out?error" cat followed
+says "the console has a log of its own" 0 "*agent*" ferry logs --console job
+says "ps has the status" 0 "exited 3 sh" sh -c 'ferry ps -a --format json | jq -r ".[0] | \"\(.reason) \(.exit_status) \(.command[0])\""'
+says "results and the report arrive" 0 "1 3" echo "$(cat result)" "$(jq .exit_status run.json)"
+
+says "commit makes an image" 0 "*mine" ferry commit job mine
+check "with the whole disk" cmp "$work/tiny.raw" "$(ferry image inspect mine | jq -r .path)"
+says "but not under a distribution's name" 1 "*choose another name" ferry commit job debian
+require "the hint for export works" sh -c "$(ferry export job 2>&1 | cut -d'`' -f2 | sed 's/NAME/job/; s/FILE/whole.raw/')"
+check "and gives the whole disk" cmp "$work/tiny.raw" whole.raw
+require "a machine starts from the image" ferry run mine ${command_image#tiny} --name copy -d --no-wait
+check "and gets its own machine ID" grep -aq /etc/machine-id "$(ferry inspect copy | jq -r '.disks[1].path')"
+says "a running machine can be committed" 0 "*other" ferry commit copy other
+
+require "the first machine starts again" ferry start job
+says "without its command" 0 null sh -c "ferry ps --format json | jq '.[] | select(.name == \"job\") | .command'"
+check "rm -f removes running machines, and ignores missing ones" ferry rm -f job copy nobody
+says "so none is left" 0 "" ferry ps -aq
+
+says "a caller may ignore SIGCHLD" 4 "" env --ignore-signal=CHLD ferry run $command_image --rm sh -c 'exit 4'
+says "-d reports a failed start" 125 "*--setup 'false' has failed*" ferry run $command_image -d --rm --setup false true
+says "-dit keeps a shell waiting" 0 shell ferry run $command_image -dit --name shell sh
+check "which gets no end of input" ferry exec shell sleep 0.3
+ferry kill shell >/dev/null
+says "a killed command has no status of its own" 125 "shell: killed" ferry wait shell
+
+ferry run $command_image -d --rm --name brief sh -c "$waits; exit 7" >/dev/null
+ferry wait brief >waited &
+has_record_open() { readlink /proc/$1/fd/* | grep -q command.json; }
+await has_record_open $!
+go
+wait $!
+says "wait gets the status although --rm removes the machine" 0 "7 brief: exited 7" echo $? "$(cat waited)"
+finish

@@ -1,0 +1,32 @@
+#!/bin/sh
+# test: quick kvm
+# --in, --out, --report and ferry cp follow none of the links that a guest makes in a shared folder.
+# The container has that folder as /root, as Linux would after mounting it.
+. tests/lib/machine.sh
+. tests/lib/guest_program.sh
+start_guest_programs
+mkdir "$work/private" && echo secret >"$work/private/key" && ln -s "$guest_home" "$work/own" && cd "$guest_home" || exit
+once="ferry run $command_image --rm --share $guest_home:/root"
+is_untouched() { [ "$(ls -A "$work/private")" = key ] && [ "$(cat "$work/private/key")" = secret ]; }
+
+check "a build may make its directory again" $once --out "$work/own/build/dist/:/tmp/dist" sh -c 'echo honest >/tmp/dist/a; rm -r build'
+says "and its results arrive, through the user's own link" 0 honest cat build/dist/a
+says "a link in place of the target is refused" 125 "*'dist' is a symbolic link in a shared folder*" \
+    $once --out dist/:/tmp/dist --report build/run.json \
+    sh -c ": >/tmp/dist/a; rm -r dist build; ln -s $work/private dist; ln -s $work/private build; ln -s $work/private/key input"
+invariant "nothing outside has changed" is_untouched
+for option in "--in input" "--in dist/key" "--in $work/own/dist/key" "--out dist/a" "--out input" "--out dist/new/" "--report dist/a"; do
+    says "the next run refuses ${option#*/own/}" 125 "*symbolic link in a shared folder*" $once $option true
+done
+
+require "a machine shares the folder" ferry run $command_image --name web -d --no-wait --share "$guest_home:/root"
+says "exec doesn't read through a link" 125 "*symbolic link in a shared folder*" ferry exec --in input web true
+mkdir late
+says "nor write through one" 125 "*symbolic link in a shared folder*" \
+    ferry exec --out late/key:/etc/passwd web sh -c "rmdir late; ln -s $work/private late"
+says "nor does cp" 1 "*symbolic link in a shared folder*" ferry cp web:/etc/passwd dist
+says "in either direction" 1 "*symbolic link in a shared folder*" ferry cp input web:/tmp/
+check "a path that leaves the folder doesn't pass its links" ferry cp web:/etc/passwd dist/../../passwd
+check "so the file arrives beside the folder" test -f ../passwd
+invariant "still nothing outside has changed" is_untouched
+finish
