@@ -17,10 +17,10 @@
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "cli/access/screen_link.h"
-#include "cli/access/vnc_login.h"
 #include "cli/command.h"
 #include "cli/commands.h"
 #include "migrate/channel.h"
+#include "vmm/screen/vnc_login.h"
 
 // TigerVNC's viewer. Other programs that are called vncviewer don't support Unix sockets.
 static const char viewer_program[] = "xtigervncviewer";

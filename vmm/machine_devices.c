@@ -254,8 +254,10 @@ static int create_disk_device(struct machine *m, unsigned index, struct block_ba
                               struct io_thread *thread, const char *id, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
-    struct virtio_blk_options config = {
-        .backend = connected, .queues = m->config.cpus, .limits = disk->limits};
+    struct virtio_blk_options config = {.backend = connected,
+                                        .serial = *disk->serial ? disk->serial : NULL,
+                                        .queues = m->config.cpus,
+                                        .limits = disk->limits};
     int rc = connected ? 0 : create_backend(m, index, &config.backend, err);
     if (rc < 0)
         return rc;

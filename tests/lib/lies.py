@@ -30,7 +30,7 @@ SSH_CONNECTION="- - 127.0.0.1 -" FERRY_RUNTIME_DIR=${0%/*}/$2 exec sh -c "$3"
 # The test's own list of what the other side may choose. All other members of a description count as the host's.
 OF_THE_GUEST = set("""cpus memory cpu firmware boot append oem_strings virtio_console guest_agent rng balloon screen debug_exit
     guest_program slots
-    on_reboot on_triple_fault on_panic id slot sector_size mac queues cid uuid history""".split())
+    on_reboot on_triple_fault on_panic id slot sector_size serial mac queues cid uuid history""".split())
 
 
 def members(value, path=()):

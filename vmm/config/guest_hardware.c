@@ -9,7 +9,8 @@
 #include "vmm/config/machine_slots.h"
 
 // The allow lists of devices. That of the settings is CONFIG_GUEST_SETTINGS.
-static const char *const guest_disk_members[] = {"id", "slot", "read_only", "sector_size", NULL};
+static const char *const guest_disk_members[] = {"id",          "slot",   "read_only",
+                                                 "sector_size", "serial", NULL};
 static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", NULL};
 
 // The values are checked by the code that checks a user's description. For that, they go into a
@@ -83,11 +84,12 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
     hardware->vsock_cid = trial->vsock.cid;
     for (unsigned i = 0; i < trial->disk_count; i++) {
         const struct disk_config *disk = &trial->disks[i];
-        hardware->disks[hardware->disk_count++] =
-            (struct guest_disk){.number = disk->number,
-                                .slot = disk->slot,
-                                .read_only = disk->read_only,
-                                .sector_size = disk->sector_size};
+        struct guest_disk *seen = &hardware->disks[hardware->disk_count++];
+        *seen = (struct guest_disk){.number = disk->number,
+                                    .slot = disk->slot,
+                                    .read_only = disk->read_only,
+                                    .sector_size = disk->sector_size};
+        memcpy(seen->serial, disk->serial, sizeof(seen->serial));
     }
     hardware->has_net_none = trial->net_count && trial->nets[0].kind == NET_NONE;
     for (unsigned i = 0; i < trial->net_count && !hardware->has_net_none; i++) {
@@ -141,9 +143,11 @@ void guest_hardware_free(struct guest_hardware *hardware)
 
 static json_t *guest_disk_to_json(const struct guest_disk *disk)
 {
-    return json_pack("{s:o, s:o*, s:b, s:o*}", "id", json_sprintf("disk%u", disk->number), "slot",
-                     disk->slot ? json_integer(disk->slot) : NULL, "read_only", disk->read_only,
-                     "sector_size", disk->sector_size ? json_integer(disk->sector_size) : NULL);
+    return json_pack("{s:o, s:o*, s:b, s:o*, s:s*}", "id", json_sprintf("disk%u", disk->number),
+                     "slot", disk->slot ? json_integer(disk->slot) : NULL, "read_only",
+                     disk->read_only, "sector_size",
+                     disk->sector_size ? json_integer(disk->sector_size) : NULL, "serial",
+                     *disk->serial ? disk->serial : NULL);
 }
 
 static json_t *guest_card_to_json(const struct guest_card *card)
@@ -171,6 +175,7 @@ void guest_disk_apply(const struct guest_disk *seen, struct disk_config *disk)
     disk->slot = seen->slot;
     disk->read_only = seen->read_only;
     disk->sector_size = seen->sector_size;
+    memcpy(disk->serial, seen->serial, sizeof(disk->serial));
 }
 
 void guest_card_apply(const struct guest_card *seen, struct net_config *net)

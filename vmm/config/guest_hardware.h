@@ -12,6 +12,7 @@ struct guest_disk {
     unsigned number, slot;
     bool read_only;
     uint32_t sector_size;
+    char serial[DISK_SERIAL_SIZE];
 };
 
 struct guest_card {

@@ -29,6 +29,7 @@ enum {
     MACHINE_CPUS_LIMIT = 64,
     MACHINE_DISKS_LIMIT = 16,
     DISK_BACKING_LIMIT = 8,
+    DISK_SERIAL_SIZE = 41,
     MACHINE_NETS_LIMIT = 8,
     MACHINE_NET_QUEUES_LIMIT = 8, // queue pairs of one card
     MACHINE_OEM_STRINGS_LIMIT = 16,
@@ -60,6 +61,7 @@ struct disk_config {
     bool read_only;
     enum block_cache cache;
     uint32_t sector_size; // sector size for the guest: 512 or 4096; 0 = that of the image
+    char serial[DISK_SERIAL_SIZE]; // the guest sees its first 20 characters; "": the disk's ID
     struct rate_limits limits;
     struct reconnect_delay reconnect_delay; // of an NBD disk
 };
@@ -284,6 +286,8 @@ int machine_config_check_raw(const struct machine_config *config, const char *wh
                              struct error *err);
 // Returns -ENOTSUP with the message that `what`, such as "a cluster", can't use this qcow2 file.
 int disk_config_refuse_qcow2(const char *path, const char *what, struct error *err);
+// Sets the serial number. Returns 0, or -EINVAL with a message. `text` may be NULL, which fails.
+int disk_config_set_serial(struct disk_config *disk, const char *text, struct error *err);
 // Whether the machine reaches the disk by NBD, and so has a socket instead of a file.
 bool disk_config_is_served(const struct disk_config *disk);
 // Refuses options that don't fit the disk's format: -EINVAL with a message.

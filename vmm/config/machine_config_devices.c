@@ -27,6 +27,18 @@ static int read_id_or_slot(const char *kind, const char *key, const json_t *valu
     return 1;
 }
 
+int disk_config_set_serial(struct disk_config *disk, const char *text, struct error *err)
+{
+    static const char allowed[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.+ ";
+    if (!text || text[strspn(text, allowed)] || strlen(text) >= sizeof(disk->serial))
+        return error_set(err, EINVAL,
+                         "serial: must have up to %d letters, digits, spaces and - _ . +",
+                         DISK_SERIAL_SIZE - 1);
+    strcpy(disk->serial, text);
+    return 0;
+}
+
 // Reads one key of a disk.
 static int read_disk_key(struct disk_config *disk, const char *key, const json_t *value,
                          struct error *err)
@@ -63,6 +75,8 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
         disk->cache = (enum block_cache)cache;
         return 0;
     }
+    if (strcmp(key, "serial") == 0)
+        return disk_config_set_serial(disk, text, err);
     if (strcmp(key, "sector_size") == 0) {
         json_int_t size = json_integer_value(value);
         for (const uint32_t *known = config_sector_sizes; *known; known++)
@@ -144,6 +158,8 @@ json_t *disk_config_to_json(const struct disk_config *disk)
     r |= json_object_set_new(object, "cache", json_string(config_disk_cache_names[disk->cache]));
     if (disk->sector_size)
         r |= json_object_set_new(object, "sector_size", json_integer(disk->sector_size));
+    if (*disk->serial)
+        r |= json_object_set_new(object, "serial", json_string(disk->serial));
     if (disk->reconnect_delay.limited)
         r |= json_object_set_new(object, "reconnect_delay_ns",
                                  json_integer((json_int_t)disk->reconnect_delay.ns));

@@ -83,6 +83,8 @@ static bool set_disk_option(struct disk_config *disk, const char *option)
         return false;
     if (strncmp(option, "sector", length) == 0 && length == 6)
         return set_sector_size(disk, value);
+    if (strncmp(option, "serial=", 7) == 0)
+        return disk_config_set_serial(disk, value, NULL) == 0;
     if (strncmp(option, "reconnect-delay", length) == 0 && length == 15)
         return set_reconnect_delay(disk, value);
     if (strncmp(option, "size", length) == 0 && length == 4)
@@ -127,7 +129,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
             r = error_set(err, EINVAL,
                           "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
                           "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
-                          "sector=4096, format=raw, format=qcow2, backing=FILE, "
+                          "sector=4096, serial=TEXT, format=raw, format=qcow2, backing=FILE, "
                           "reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
                           "; a comma in a path is written twice)",
                           text, option);

@@ -118,13 +118,9 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
     config->vsock.cid = hardware->vsock_cid;
     for (unsigned i = 0; i < hardware->disk_count && !r; i++) {
         const struct guest_disk *seen = &hardware->disks[i];
-        struct disk_config disk = {.number = seen->number,
-                                   .slot = seen->slot,
-                                   .read_only = seen->read_only,
-                                   .sector_size = seen->sector_size,
-                                   .identity = offer->disks[i].identity,
-                                   .is_raw = true,
-                                   .path = strdup("")};
+        struct disk_config disk = {
+            .identity = offer->disks[i].identity, .is_raw = true, .path = strdup("")};
+        guest_disk_apply(seen, &disk);
         r = config_add_disk(config, &disk, err);
     }
     for (unsigned i = 0; i < hardware->card_count && !r; i++) {

@@ -1,4 +1,4 @@
-#include "cli/access/vnc_login.h"
+#include "vmm/screen/vnc_login.h"
 
 #include <dlfcn.h>
 #include <fcntl.h>
