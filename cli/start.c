@@ -9,6 +9,7 @@
 #include "cli/text/output.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 
 struct start_options {
     struct vm_options vm;
@@ -36,6 +37,22 @@ static const struct option_spec options[] = {
     {0},
 };
 
+// Continues a guest that `virsh managedsave` has stopped.
+static int start_from_memory(const char *runtime_dir, const char *name, int format,
+                             struct error *err)
+{
+    struct runtime_dir dir;
+    const struct saved_memory request = {.dir = &dir, .runtime_dir = runtime_dir, .machine = name};
+    if (runtime_dir_open(&dir, runtime_dir, err))
+        return STATUS_FAILED;
+    const int r = saved_memory_continue(&request, err);
+    runtime_dir_close(&dir);
+    if (r)
+        return STATUS_FAILED;
+    output_running(&format, name);
+    return STATUS_OK;
+}
+
 static int start_one(const struct start_options *o, const char *name,
                      const struct subcommand *command)
 {
@@ -48,7 +65,9 @@ static int start_one(const struct start_options *o, const char *name,
                                     .opaque = &format,
                                     .force = o->force,
                                     .sandbox_off = o->sandbox == SANDBOX_OFF};
-    int status = machine_spawn_saved(name, &request, &err);
+    int status = !o->attach && saved_memory_find(request.runtime_dir, name) == SAVED_MEMORY_OWN_FILE
+                     ? start_from_memory(request.runtime_dir, name, format, &err)
+                     : machine_spawn_saved(name, &request, &err);
     if (err.code)
         command_fail(command, &err);
     return status;

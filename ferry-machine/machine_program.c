@@ -181,7 +181,15 @@ static int machine_program_start_new(struct parsed_request *parsed, struct error
         r = start_request_manage(config, parsed->request.lease, err);
     if (!r && !checked)
         r = machine_config_check(config, err);
-    return r ? start_failure_status(config) : machine_launch(config, &parsed->request, err);
+    const char *memory = text_of(parsed->document, "memory_file");
+    if (!r && memory)
+        r = snapshot_open(&parsed->request.snapshot, memory, err);
+    if (r)
+        return start_failure_status(config);
+    const int status = machine_launch(config, &parsed->request, err);
+    if (memory)
+        snapshot_close(parsed->request.snapshot);
+    return status;
 }
 
 static int machine_program_listen(struct receiver *receiver, json_t *answer, struct error *err)

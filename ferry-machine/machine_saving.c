@@ -10,6 +10,7 @@
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/next_start.h"
+#include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/machine_migration.h"
 
@@ -178,6 +179,8 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
         request->force ? 0 : saved_migration_check(request->runtime_dir, saving->config->name, err);
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(request->runtime_dir, saving->config->name), err);
+    if (!r && !request->snapshot)
+        r = saved_memory_admit_boot(request->runtime_dir, saving->config->name, err);
     if (!r)
         r = machine_saving_take_disks(saving, err);
     if (!r)

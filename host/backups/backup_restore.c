@@ -435,6 +435,7 @@ static int restoring_exchange_disk(struct machine_config *config, void *opaque, 
     }
     disk->read_only = restored.read_only;
     disk->sector_size = restored.sector_size;
+    strcpy(disk->serial, restored.serial);
     disk->size = 0;
     return machine_config_set_text(&disk->base, NULL, err)
                ?: machine_config_set_text(&disk->path, restored.path, err);

@@ -291,14 +291,21 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
 
 // ---- where the machine comes from ----
 
-int machine_spawn(const struct machine_config *config, const struct start_request *request,
-                  struct error *err)
+int machine_spawn_with_memory(const struct machine_config *config, const char *path,
+                              const struct start_request *request, struct error *err)
 {
     struct spawn_document d = spawn_begin(request);
     d.failure = start_failure_status(config);
     spawn_set_description(&d, config);
     spawn_set(&d, d.object, "checked", json_true());
+    spawn_set_text(&d, d.object, "memory_file", path);
     return spawn_send(&d, request, err);
+}
+
+int machine_spawn(const struct machine_config *config, const struct start_request *request,
+                  struct error *err)
+{
+    return machine_spawn_with_memory(config, NULL, request, err);
 }
 
 int machine_spawn_saved(const char *name, const struct start_request *request, struct error *err)

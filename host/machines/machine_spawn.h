@@ -25,5 +25,8 @@ int machine_spawn_saved(const char *name, const struct start_request *request, s
 // Starts a machine from the snapshot in the file `path`, as machine_launch_snapshot() does.
 int machine_spawn_snapshot(const char *path, const struct start_request *request,
                            struct error *err);
+// The same with this host's description of the machine that has written the file.
+int machine_spawn_with_memory(const struct machine_config *config, const char *path,
+                              const struct start_request *request, struct error *err);
 // Waits for machines from other hosts (receiver_command.h). Needs receiver->request.command.
 int machine_spawn_receiver(const struct receiver *receiver, struct error *err);

@@ -27,6 +27,8 @@ static void next_start_merge_disk(struct disk_config *next, const struct disk_co
         next->cache = later->cache;
     if (now->sector_size != later->sector_size)
         next->sector_size = later->sector_size;
+    if (strcmp(now->serial, later->serial) != 0)
+        strcpy(next->serial, later->serial);
     if (now->reconnect_delay.limited != later->reconnect_delay.limited ||
         now->reconnect_delay.ns != later->reconnect_delay.ns)
         next->reconnect_delay = later->reconnect_delay;

@@ -185,6 +185,7 @@ static void imported_restore_disk(struct disk_config *disk, const struct guest_d
 {
     disk->number = original->number;
     disk->slot = original->slot;
+    strcpy(disk->serial, original->serial);
     if (original->sector_size)
         disk->sector_size = original->sector_size;
     if (!original->read_only || !disk->base)

@@ -8,6 +8,7 @@
 #include "host/machines/machine_spawn.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
 
 // `client` is NULL if the machine doesn't run.
@@ -113,7 +114,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     const struct snapshot_home home = {.runtime_dir = request->runtime_dir,
                                        .machine = machine,
                                        .is_running = runtime_dir_is_alive(dir, machine) == 1,
-                                       .without_memory = request->disks_only};
+                                       .without_memory = request->disks_only,
+                                       .with_hardware = request->with_hardware};
     struct snapshot_restore restore;
     int r = machine_snapshot_check_at_home(&home, err);
     if (r)
@@ -139,6 +141,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     if (!r)
         json_array_extend(notes, restore.notes);
     snapshot_restore_end(&restore);
+    if (!r) // saved memory belongs to the disks that were replaced
+        r = saved_memory_discard(request->runtime_dir, machine, err);
     if (!r && restore.has_memory && restore.was_running && !request->stays_paused)
         r = machine_client_call(dir, machine, "resume", NULL, err);
     return r ? r : restore.has_memory;

@@ -10,6 +10,7 @@ struct machine_snapshot {
     const char *runtime_dir; // the command's option; may be NULL
     const char *machine, *name;
     bool disks_only;
+    bool with_hardware; // for a restore, as in struct snapshot_home
     bool stays_paused; // after a restore, even if the guest ran when the snapshot was taken
     // For a new snapshot. freeze() is the `prepare` of snapshot_copy_running(). thaw() is called
     // after the copying, even if freeze() wasn't.

@@ -132,13 +132,16 @@ static int describe_disks_only(struct restore_plan *plan, const struct snapshot_
         const struct disk_config *then =
             machine_config_find_disk(&source->then, sorted.disks[i].number);
         const struct disk_config *now = snapshot_source_find_disk(source, then);
+        if (then->read_only && source->home.with_hardware)
+            now = describe_find_read_only(source, then);
         if (!then->read_only)
             r = describe_writable_disk(plan, source, then, notes, err);
         else if (now)
             r = snapshot_describe_disk(config, now, then->number, err);
     }
     const unsigned restored = config->disk_count;
-    for (unsigned i = 0; i < source->present.disk_count && !r; i++) {
+    const unsigned candidates = source->home.with_hardware ? 0 : source->present.disk_count;
+    for (unsigned i = 0; i < candidates && !r; i++) {
         const struct disk_config *now = &source->present.disks[i];
         const struct disk_config *kept = machine_config_find_path(config, now->path);
         if (!kept && !machine_config_find_disk(config, now->number))
@@ -146,6 +149,37 @@ static int describe_disks_only(struct restore_plan *plan, const struct snapshot_
     }
     describe_keep_slots(plan, source, restored);
     return r;
+}
+
+// A snapshot from another host can't choose this host's files and networks, so only the cards that
+// were added since are removed then.
+static int describe_former_hardware(struct machine_config *config,
+                                    const struct snapshot_source *source, struct error *err)
+{
+    const struct machine_config *then = &source->then;
+    config_members members = CONFIG_GUEST_SETTINGS & ~CONFIG_FIRMWARE;
+    if (source->has_own_paths)
+        members |= CONFIG_NETS | CONFIG_SHARES | CONFIG_VSOCK;
+    // The record's path of the UEFI variables is only a label.
+    if (source->has_own_paths && (then->firmware != FIRMWARE_UEFI || config->firmware_vars))
+        members |= CONFIG_FIRMWARE | CONFIG_KERNEL | CONFIG_INITRD;
+    int r = machine_config_take(config, then, members, err);
+    if (!r && config->firmware != source->present.firmware && config->firmware != FIRMWARE_UEFI)
+        r = machine_config_set_text(&config->firmware_vars, NULL, err);
+    for (unsigned i = machine_config_card_count(config); i-- > 0;)
+        if (!machine_config_find_net(then, config->nets[i].number))
+            machine_config_remove_net(config, i);
+    return r;
+}
+
+// Takes the disks that are gone out of the boot order.
+static void describe_prune_boot(struct machine_config *config)
+{
+    unsigned kept = 0;
+    for (unsigned i = 0; i < config->boot_count; i++)
+        if (machine_config_find_disk(config, config->boot[i]))
+            config->boot[kept++] = config->boot[i];
+    config->boot_count = kept;
 }
 
 // ---- the hardware that the memory needs ----
@@ -290,7 +324,11 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
                          "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
                          "use --disks-only",
                          why.message);
+    if (!memory && source->home.with_hardware &&
+        describe_former_hardware(&plan->config, source, err))
+        return -ENOMEM;
     int r = memory ? 0 : describe_disks_only(plan, source, notes, err);
+    describe_prune_boot(&plan->config);
     for (unsigned i = 0; i < source->present.disk_count && !r; i++)
         if (!machine_config_find_path(&plan->config, source->present.disks[i].path))
             json_array_append_new(
