@@ -10,7 +10,10 @@
 #include "libvirt/rpc/xml_writer.h"
 #include "libvirt/session.h"
 
-enum { OPEN_READ_ONLY = 1, OPEN_NO_ALIASES = 2, PROTOCOL_LEVEL = 9000000, MODEL_SIZE = 32 };
+enum { OPEN_READ_ONLY = 1, OPEN_NO_ALIASES = 2, MODEL_SIZE = 32 };
+// Clients choose their defaults by the versions of libvirt and QEMU. Below QEMU 1.2, for example,
+// virt-install asks for a raw volume even if it has a backing file.
+enum { LIBVIRT_VERSION = 9000000, QEMU_VERSION = 7002000 };
 enum {
     FEATURE_MIGRATION_V3 = 6,
     FEATURE_DESCRIPTORS = 8,
@@ -30,7 +33,7 @@ static int connection_open(struct libvirt_call *call)
                             "ferry serves qemu:///system and qemu:///session, not '%s'", uri);
     int r = runtime_dir_open(&session->dir, call->runtime_dir, call->err);
     session->uri = strstr(uri, "/session") ? "qemu:///session" : "qemu:///system";
-    session->is_read_only = call->flags & OPEN_READ_ONLY;
+    session->is_read_only |= call->flags & OPEN_READ_ONLY;
     session->is_open = r == 0;
     return r;
 }
@@ -68,16 +71,7 @@ static int connection_get_uri(struct libvirt_call *call)
 
 static int connection_get_version(struct libvirt_call *call)
 {
-    char text[] = "." FERRY_VERSION;
-    uint64_t version = 0;
-    for (char *at = text; *at == '.';)
-        version = version * 1000 + strtoull(at + 1, &at, 10);
-    return libvirt_reply_u64(call, version);
-}
-
-static int connection_get_level(struct libvirt_call *call)
-{
-    return libvirt_reply_u64(call, PROTOCOL_LEVEL);
+    return libvirt_reply_u64(call, (uint64_t)call->procedure->variant);
 }
 
 // ---- the host ----
@@ -177,8 +171,10 @@ const struct libvirt_procedure libvirt_host_procedures[] = {
     {3, "ConnectGetType", "", .run = connection_get_type,
      .note = "QEMU, so that clients choose virtio"},
     {110, "ConnectGetURI", "", .run = connection_get_uri},
-    {4, "ConnectGetVersion", "", .run = connection_get_version, .note = "ferry's version"},
-    {157, "ConnectGetLibVersion", "", .run = connection_get_level, .note = "9.0.0"},
+    {4, "ConnectGetVersion", "", .run = connection_get_version, .variant = QEMU_VERSION,
+     .note = "7.2.0, so that clients choose as they do for that QEMU"},
+    {157, "ConnectGetLibVersion", "", .run = connection_get_version, .variant = LIBVIRT_VERSION,
+     .note = "9.0.0"},
     {5, "ConnectGetMaxVcpus", "o", .run = connection_get_constant, .variant = MACHINE_CPUS_LIMIT},
     {59, "ConnectGetHostname", "", .run = node_get_name},
     {7, "ConnectGetCapabilities", "", .run = capabilities_of_host},

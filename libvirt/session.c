@@ -98,6 +98,9 @@ static int session_admit(struct libvirt_call *call, const struct libvirt_header 
             call, LIBVIRT_NOT_SUPPORTED,
             "ferry doesn't serve extensions of libvirt's protocol, such as QEMU's monitor");
     call->procedure = libvirt_procedure_find(number);
+    if (!call->procedure && libvirt_procedure_name_missing(number))
+        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED, "ferry doesn't serve vir%s",
+                            libvirt_procedure_name_missing(number));
     if (!call->procedure)
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
                             "ferry doesn't serve libvirt's procedure %u", number);
@@ -179,10 +182,13 @@ static int session_poll(struct libvirt_session *session, struct byte_writer *buf
     return r || !fds[CLIENT].revents ? r : session_receive(session, buffer);
 }
 
-void libvirt_session_run(int client, const char *runtime_dir)
+void libvirt_session_run(int client, const char *runtime_dir, bool is_read_only)
 {
-    struct libvirt_session session = {
-        .client = client, .runtime_dir = runtime_dir, .streams.client = client, .watcher = -1};
+    struct libvirt_session session = {.client = client,
+                                      .runtime_dir = runtime_dir,
+                                      .is_read_only = is_read_only,
+                                      .streams.client = client,
+                                      .watcher = -1};
     struct byte_writer buffer = {0};
     int r = 0;
     signal(SIGPIPE, SIG_IGN);

@@ -27,4 +27,4 @@ struct libvirt_session {
 };
 
 // Serves a blocking socket until the client leaves. The process must end afterwards.
-void libvirt_session_run(int client, const char *runtime_dir);
+void libvirt_session_run(int client, const char *runtime_dir, bool is_read_only);

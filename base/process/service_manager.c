@@ -50,16 +50,15 @@ void service_manager_notify(const struct service_manager *manager, const char *l
                   (const struct sockaddr *)&manager->address, manager->length);
 }
 
-int service_manager_take_socket(void)
+unsigned service_manager_take_sockets(void)
 {
-    enum { FIRST_FD = 3 };
-    const char *process = getenv("LISTEN_PID");
-    uint64_t pid;
-    const bool is_ours = process && getenv("LISTEN_FDS") &&
-                         units_parse_number(process, INT32_MAX, &pid) == 0 &&
-                         pid == (uint64_t)getpid();
+    const char *process = getenv("LISTEN_PID"), *sockets = getenv("LISTEN_FDS");
+    uint64_t pid, count = 0;
+    const bool is_ours = process && sockets && units_parse_number(process, INT32_MAX, &pid) == 0 &&
+                         pid == (uint64_t)getpid() &&
+                         units_parse_number(sockets, INT16_MAX, &count) == 0;
     unsetenv("LISTEN_PID");
     unsetenv("LISTEN_FDS");
     unsetenv("LISTEN_FDNAMES");
-    return is_ours ? FIRST_FD : -1;
+    return is_ours ? (unsigned)count : 0;
 }

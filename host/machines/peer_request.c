@@ -5,6 +5,7 @@
 
 #include "devices/block/block_nbd.h"
 #include "host/machines/saved_machine.h"
+#include "host/networks/network.h"
 #include "vmm/grants.h"
 
 static int peer_request_refuse(const char *device, const char *claim, struct error *err)
@@ -13,6 +14,23 @@ static int peer_request_refuse(const char *device, const char *claim, struct err
                      "%s asks for %s, which the source of `virsh migrate` can't choose: use `ferry "
                      "migrate`, which logs in at the target",
                      device, claim);
+}
+
+bool peer_request_is_libvirts_network(const char *name)
+{
+    json_auto_t *notes = network_read_notes(name);
+    return json_is_true(json_object_get(notes, NETWORK_NOTE_OF_LIBVIRT));
+}
+
+// Fills `card` if the claimed card needs nothing that belongs to this host.
+static bool peer_request_admit_card(const struct machine_offer *offer, unsigned index,
+                                    struct net_config *card)
+{
+    if (!machine_offer_plain_card(offer, index, card))
+        return false;
+    if (card->kind == NET_NAMED && !machine_offer_card_is_plain(offer, index))
+        card->rules.is_router = peer_request_is_libvirts_network(card->interface);
+    return machine_offer_card_is(offer, index, card);
 }
 
 static int peer_request_grant_cards(const struct machine_offer *offer,
@@ -27,8 +45,7 @@ static int peer_request_grant_cards(const struct machine_offer *offer,
         char claim[200];
         if (machine_offer_card_is(offer, i, own))
             card = *own;
-        else if (!machine_offer_card_is_plain(offer, i) ||
-                 !machine_offer_plain_card(offer, i, &card))
+        else if (!peer_request_admit_card(offer, i, &card))
             return peer_request_refuse(NET_ID(seen->number),
                                        machine_offer_format_card(offer, i, claim, sizeof(claim)),
                                        err);

@@ -3,6 +3,7 @@
 #include <sys/socket.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "vmm/screen/vnc_server.h"
 
 enum { CALL_MS = 30000, RGB_SIZE = 3 };
@@ -34,6 +35,37 @@ int screen_client_vnc(struct control_client *machine, const char *name, struct e
     int r = screen_client_check(machine, err);
     auto_close int stream = r ? r : screen_client_connect(machine, "screen.watch", err);
     return stream < 0 ? stream : vnc_server_start(stream, name, err);
+}
+
+static bool screen_client_send_key(int stream, uint32_t key, bool down)
+{
+    const struct screen_message message = {SCREEN_KEY, {(uint16_t)key, down}};
+    return send(stream, &message, sizeof(message), MSG_NOSIGNAL) == sizeof(message);
+}
+
+int screen_client_press(struct control_client *machine, const uint32_t *keys, unsigned count,
+                        uint64_t hold_ns, struct error *err)
+{
+    const struct timeval limit = {.tv_sec = CALL_MS / 1000};
+    int r = screen_client_check(machine, err);
+    auto_close int stream = r ? r : screen_client_connect(machine, "screen.watch", err);
+    if (stream < 0)
+        return stream;
+    bool is_sent = true;
+    for (unsigned i = 0; i < count && is_sent; i++)
+        is_sent = screen_client_send_key(stream, keys[i], true);
+    clock_sleep_ns(hold_ns);
+    for (unsigned i = count; i-- > 0 && is_sent;)
+        is_sent = screen_client_send_key(stream, keys[i], false);
+    // The machine closes the stream when it has passed all keys on. Until then it sends pictures.
+    const uint64_t deadline = clock_monotonic_ns() + CALL_MS * NSEC_PER_MSEC;
+    char picture[1 << 16];
+    ssize_t length = 1;
+    shutdown(stream, SHUT_WR);
+    setsockopt(stream, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof(limit));
+    while (is_sent && length > 0 && clock_monotonic_ns() < deadline)
+        length = recv(stream, picture, sizeof(picture), 0);
+    return length ? error_set(err, EIO, "the machine has not taken the keys") : 0;
 }
 
 int screen_client_picture(struct control_client *machine, struct error *err)

@@ -11,6 +11,10 @@ int screen_client_check(const struct control_client *machine, struct error *err)
 // screen_client_vnc() starts a VNC server for one viewer, so no other thread may run.
 int screen_client_picture(struct control_client *machine, struct error *err);
 int screen_client_vnc(struct control_client *machine, const char *name, struct error *err);
+// Presses the keys (devices/screen/keys.h) in order, holds them, and releases them. Returns 0 or
+// -errno with a message.
+int screen_client_press(struct control_client *machine, const uint32_t *keys, unsigned count,
+                        uint64_t hold_ns, struct error *err);
 
 // Receives one picture, whose pixels become three bytes each: red, green and blue. Returns 0 or
 // -errno with a message. The caller frees the pixels in either case.

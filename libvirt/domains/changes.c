@@ -5,9 +5,10 @@
 #include "devices/net/net_mac.h"
 #include "host/machines/device_calls.h"
 #include "libvirt/domains/definition.h"
+#include "libvirt/domains/metadata.h"
 #include "libvirt/procedures.h"
 
-enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, RESIZE_IN_BYTES = 1 };
+enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, FORCE = 4, RESIZE_IN_BYTES = 1 };
 
 // Completes call->flags with those that the procedure implies. Without any, the current state is
 // meant.
@@ -25,24 +26,33 @@ static int change_choose(struct libvirt_call *call, const struct domain *domain)
 
 // Clients know a disk by its target, and a card by its MAC address.
 struct change_device {
-
-    const struct disk_config *disk; // NULL for a card
+    const struct disk_config *disk; // NULL for a card, and for an empty CD-ROM drive
     const struct net_config *card;
     const char *key;
     char name[DOMAIN_TARGET_SIZE];
+    uint64_t boot_order; // 0: none
+    bool replaces;       // it is a medium for a drive that the domain has
 };
 
-static struct change_device change_get_device(const struct domain_config *described)
+// `described` has the device of `xml`.
+static struct change_device change_get_device(const struct domain *domain,
+                                              const struct domain_xml *xml,
+                                              const struct domain_config *described)
 {
-    struct change_device device = {.key = "mac"};
+    struct change_device device = {.key = "target", .boot_order = xml->boot_orders[0]};
+    void *drive = json_object_iter(json_object_get(xml->labels, "drives"));
     if (described->config.disk_count) {
         device.disk = &described->config.disks[0];
-        device.key = "target";
         memcpy(device.name, described->targets[device.disk->number], sizeof(device.name));
+    } else if (drive) {
+        snprintf(device.name, sizeof(device.name), "%s", json_object_iter_key(drive));
     } else {
+        device.key = "mac";
         device.card = &described->config.nets[0];
         net_mac_format(device.card->mac, device.name);
     }
+    device.replaces =
+        drive && json_object_get(json_object_get(domain->labels, "drives"), device.name);
     return device;
 }
 
@@ -51,7 +61,7 @@ static bool change_find(const struct domain_config *described, const struct chan
                         char id[DEVICE_ID_SIZE])
 {
     const struct disk_config *disk =
-        device->disk ? domain_find_target(described, device->name) : NULL;
+        device->card ? NULL : domain_find_target(described, device->name);
     const struct net_config *card =
         device->card ? domain_find_card(described, device->card->mac) : NULL;
     if (disk)
@@ -59,16 +69,6 @@ static bool change_find(const struct domain_config *described, const struct chan
     if (card)
         device_id_format("net", card->number, id);
     return disk || card;
-}
-
-// Whether the guest must find the disk with the target `first` before the one with `second`: vdb
-// comes before vdc, and vdz before vdaa. Targets of different buses have no order.
-static bool change_comes_before(const char *first, const char *second)
-{
-    if (strncmp(first, second, 2) != 0)
-        return false;
-    return strlen(first) == strlen(second) ? strcmp(first, second) < 0
-                                           : strlen(first) < strlen(second);
 }
 
 // Moves the last disk before the first one with a later target. A former slot that contradicts this
@@ -79,8 +79,8 @@ static void change_order_disk(struct domain_config *next)
     const unsigned last = config->disk_count - 1;
     struct disk_config disk = config->disks[last];
     unsigned at = 0;
-    while (at < last && !change_comes_before(next->targets[disk.number],
-                                             next->targets[config->disks[at].number]))
+    while (at < last && !domain_target_comes_before(next->targets[disk.number],
+                                                    next->targets[config->disks[at].number]))
         at++;
     if (at == last || (disk.read_only && disk.slot > config->disks[last - 1].slot))
         return;
@@ -101,60 +101,88 @@ static void change_share_slot(const struct domain *domain, struct machine_config
         added->nets[0].slot = machine_config_find_net(saved, added->nets[0].number)->slot;
 }
 
+static void change_add_to_boot(struct machine_config *config, const struct change_device *device)
+{
+    if (!device->boot_order || config->kernel)
+        return;
+    const unsigned at = (unsigned)MIN(device->boot_order - 1, config->boot_count);
+    memmove(&config->boot[at + 1], &config->boot[at],
+            (config->boot_count++ - at) * sizeof(*config->boot));
+    config->boot[at] = device->disk->number;
+}
+
 // Makes `next` a checked copy of the description with the device.
 static int change_add(struct libvirt_call *call, const struct domain_config *described,
                       const struct change_device *device, struct domain_config *next)
 {
     char id[DEVICE_ID_SIZE];
-    if (change_find(described, device, id))
+    const bool exists = change_find(described, device, id);
+    if (exists && !(device->replaces && domain_find_target(described, device->name)->read_only))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "%s %s already exists", device->key,
                             device->name);
     int r = domain_config_copy(next, described, call->err);
+    if (!r && exists)
+        r = machine_config_remove_device(&next->config, id, call->err);
     if (!r && device->disk) {
         memcpy(next->targets[device->disk->number], device->name, DOMAIN_TARGET_SIZE);
         r = machine_config_append_disk(&next->config, device->disk, device->disk->number,
                                        call->err);
-        if (!r)
+        if (!r) {
             change_order_disk(next);
-    } else if (!r) {
+            change_add_to_boot(&next->config, device);
+        }
+    } else if (!r && device->card) {
         r = machine_config_append_net(&next->config, device->card, device->card->number, call->err);
     }
     return r ? r : machine_config_check(&next->config, call->err);
 }
 
+// `config` has only the device. A drive's former medium is unplugged once the new one is checked.
 static int change_plug(struct libvirt_call *call, const struct domain *domain,
-                       struct machine_config *config)
+                       const struct change_device *device, struct machine_config *config)
 {
     json_auto_t *result = NULL;
-    int r = definition_provide_networks(call, config);
-    if (r)
-        return r;
-    if (!config->disk_count)
-        return device_call_add_net(domain->client, config, 0, true, &result, call->err);
-    r = device_create_disks(call->runtime_dir, config, call->err);
-    return r < 0 ? r
-                 : device_call_add_disk(domain->client, config, 0, true, false, &result, call->err);
+    char former[DEVICE_ID_SIZE];
+    if (device->card)
+        return definition_provide_networks(call, config)
+                   ?: device_call_add_net(domain->client, config, 0, true, &result, call->err);
+    if (device->disk && device_create_disks(call->runtime_dir, config, call->err) < 0)
+        return -call->err->code;
+    if (change_find(domain->running, device, former) &&
+        device_call_remove(domain->client, former, call->flags & FORCE, DEVICE_REMOVE_NS,
+                           call->err))
+        return error_prefix(call->err, "ejecting the medium");
+    return device->disk
+               ? device_call_add_disk(domain->client, config, 0, true, false, &result, call->err)
+               : 0;
 }
 
-static int change_attach(struct libvirt_call *call, struct domain *domain)
+static int change_attach(struct libvirt_call *call, struct domain *domain, bool is_update)
 {
     auto_domain_xml struct domain_xml xml = {0};
     auto_domain_config struct domain_config added = {0}, running = {0}, saved = {0};
     char id[DEVICE_ID_SIZE];
-    if (change_choose(call, domain) ||
-        domain_xml_read_device(call, call->arguments[1].text, &xml) ||
-        definition_complete_device(call, domain, &xml, &added))
+    if (change_choose(call, domain) || domain_xml_read_device(call, call->arguments[1].text, &xml))
         return -EINVAL;
-    const struct change_device device = change_get_device(&added);
+    if (is_update && !change_get_device(domain, &xml, &xml.described).replaces)
+        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
+                            "ferry only updates the medium of a CD-ROM drive that the domain has: "
+                            "detach and attach other devices");
+    if (definition_complete_device(call, domain, &xml, &added))
+        return -EINVAL;
+    const struct change_device device = change_get_device(domain, &xml, &added);
     const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
     if ((is_saved && change_add(call, domain->saved, &device, &saved)) ||
         (is_live && change_add(call, domain->running, &device, &running)))
         return -EINVAL;
-    if (is_live && is_saved)
+    if (is_live && is_saved && (device.disk || device.card))
         change_share_slot(domain, &saved.config, &added.config);
-    int r = is_live ? change_plug(call, domain, &added.config) : 0;
+    int r = is_live ? change_plug(call, domain, &device, &added.config) : 0;
     if (r || !domain->saved)
         return r;
+    json_auto_t *labels = json_pack("{s:O, s:O}", "drives", json_object_get(xml.labels, "drives"),
+                                    "filters", json_object_get(xml.labels, "filters"));
+    json_object_update_recursive(domain->labels, labels);
     if (is_saved)
         r = definition_save(call, domain, &saved);
     else
@@ -163,6 +191,16 @@ static int change_attach(struct libvirt_call *call, struct domain *domain)
     if (r && is_live && change_find(&running, &device, id))
         device_call_remove(domain->client, id, true, DEVICE_REMOVE_NS, &(struct error){0});
     return r;
+}
+
+static int change_attach_device(struct libvirt_call *call, struct domain *domain)
+{
+    return change_attach(call, domain, false);
+}
+
+static int change_update_device(struct libvirt_call *call, struct domain *domain)
+{
+    return change_attach(call, domain, true);
 }
 
 static int change_detach(struct libvirt_call *call, struct domain *domain)
@@ -174,21 +212,27 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
         change_choose(call, domain) ?: domain_xml_read_device(call, call->arguments[1].text, &xml);
     if (r)
         return r;
-    const struct change_device device = change_get_device(&xml.described);
+    const struct change_device device = change_get_device(domain, &xml, &xml.described);
     const bool is_live = call->flags & DOMAIN_LIVE, is_saved = call->flags & DOMAIN_CONFIG;
-    if ((is_live && !change_find(domain->running, &device, plugged)) ||
-        (is_saved && !change_find(domain->saved, &device, saved)))
+    const bool unplugs = is_live && change_find(domain->running, &device, plugged);
+    const bool removes = is_saved && change_find(domain->saved, &device, saved);
+    if (!device.replaces && (is_live != unplugs || is_saved != removes))
         return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device has the %s '%s'", device.key,
                             device.name);
-    if (is_live && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
+    // The other disks keep their targets, also if no client has chosen them.
+    if (unplugs && domain->saved && domain_save_labels(call, domain, domain->running))
+        return -EIO;
+    if (unplugs && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
         return error_prefix(call->err, "ferry device remove");
     if (!is_saved)
         return 0;
+    json_object_del(json_object_get(domain->labels, "drives"), device.name);
     r = domain_config_copy(&next, domain->saved, call->err);
+    if (!r && removes)
+        r = machine_config_remove_device(&next.config, saved, call->err);
     if (!r)
-        r = machine_config_remove_device(&next.config, saved, call->err)
-                ?: definition_save(call, domain, &next);
-    return r && is_live
+        r = definition_save(call, domain, &next);
+    return r && unplugs
                ? error_prefix(call->err,
                               "the device is unplugged, but will be back at the next start")
                : r;
@@ -244,15 +288,18 @@ static int change_cpus(struct libvirt_call *call, struct domain *domain)
                                    CONFIG_CPUS);
 }
 
-// ---- the title and the description ----
+// ---- the title, the description and <metadata> ----
+
+enum { LABEL_DESCRIPTION, LABEL_TITLE, LABEL_METADATA };
 
 static const char *change_find_label(struct libvirt_call *call)
 {
-    static const char *const keys[] = {"description", "title"};
-    if (call->arguments[1].number < sizeof(keys) / sizeof(keys[0]))
+    static const char *const keys[] = {[LABEL_DESCRIPTION] = "description",
+                                       [LABEL_TITLE] = "title",
+                                       [LABEL_METADATA] = "metadata"};
+    if (call->arguments[1].number <= LABEL_METADATA)
         return keys[call->arguments[1].number];
-    libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                 "ferry keeps <metadata> as a whole: read and edit it in the domain's XML");
+    libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown type of metadata");
     return NULL;
 }
 
@@ -260,26 +307,38 @@ static int change_get_label(struct libvirt_call *call, struct domain *domain)
 {
     const char *key = change_find_label(call);
     if (!key)
-        return -ENOTSUP;
+        return -EINVAL;
     const char *text = json_field_text(domain->labels, key);
-    return *text ? libvirt_reply_text(call, text)
-                 : libvirt_fail(call, LIBVIRT_NO_METADATA, "the domain has no %s", key);
+    json_auto_t *value = call->arguments[1].number == LABEL_METADATA
+                             ? metadata_get(text, call->arguments[2].text ?: "")
+                             : json_string(text);
+    return json_string_length(value)
+               ? libvirt_reply_text(call, json_string_value(value))
+               : libvirt_fail(call, LIBVIRT_NO_METADATA, "the domain has no such %s", key);
 }
 
 static int change_set_label(struct libvirt_call *call, struct domain *domain)
 {
-    const char *key = change_find_label(call);
+    const char *key = change_find_label(call), *text = call->arguments[2].text ?: "";
     if (!key)
-        return -ENOTSUP;
-    json_object_set_new(domain->labels, key, json_string(call->arguments[2].text ?: ""));
+        return -EINVAL;
+    json_t *value =
+        call->arguments[1].number == LABEL_METADATA
+            ? metadata_set(json_field_text(domain->labels, key), text,
+                           call->arguments[3].text ?: "", call->arguments[4].text ?: "", call->err)
+            : json_string(text);
+    if (json_object_set_new(domain->labels, key, value) != 0)
+        return -EINVAL;
     return change_choose(call, domain) ?: domain_save_labels(call, domain, NULL);
 }
 
 const struct libvirt_procedure libvirt_change_procedures[] = {
-    {8, "DomainAttachDevice", "Ds", .on_domain = change_attach, DOMAIN_EDITS,
+    {8, "DomainAttachDevice", "Ds", .on_domain = change_attach_device, DOMAIN_EDITS,
      .variant = DOMAIN_LIVE, .note = "disks and network cards"},
-    {160, "DomainAttachDeviceFlags", "Dsf", .on_domain = change_attach, DOMAIN_EDITS,
+    {160, "DomainAttachDeviceFlags", "Dsf", .on_domain = change_attach_device, DOMAIN_EDITS,
      .flags = BOTH},
+    {174, "DomainUpdateDeviceFlags", "Dsf", .on_domain = change_update_device, DOMAIN_EDITS,
+     .flags = BOTH | FORCE, .note = "a CD-ROM's medium: its read-only disk is replaced"},
     {13, "DomainDetachDevice", "Ds", .on_domain = change_detach, DOMAIN_EDITS,
      .variant = DOMAIN_LIVE,
      .note = "fails unless the guest releases the device within 30 seconds"},
@@ -297,8 +356,7 @@ const struct libvirt_procedure libvirt_change_procedures[] = {
     {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,
      .flags = BOTH | MAXIMUM,
      .note = "the saved description has one number, which is also the maximum"},
-    {265, "DomainGetMetadata", "Duof", .on_domain = change_get_label, .flags = BOTH,
-     .note = "the title and the description"},
+    {265, "DomainGetMetadata", "Duof", .on_domain = change_get_label, .flags = BOTH},
     {264, "DomainSetMetadata", "Duooof", .on_domain = change_set_label, DOMAIN_EDITS, .flags = BOTH,
      .note = "the running and the saved domain share them"},
     {0},

@@ -4,61 +4,26 @@
 
 #include "base/cleanup.h"
 #include "base/log.h"
+#include "devices/net/net_mac.h"
 #include "host/machines/device_calls.h"
 #include "host/machines/machine_client.h"
+#include "host/machines/removal_proof.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "host/networks/network.h"
 #include "host/snapshots/snapshots.h"
 #include "libvirt/domains/transient.h"
+#include "libvirt/domains/variables.h"
 #include "libvirt/networks/networks.h"
 #include "libvirt/storage/volume.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 
-#define VARIABLES_FILE "uefi-variables"
-
 // ISO images get the last PCI slots. So the cards keep their slots, and their names in the guest,
 // when the installer is removed.
 enum { LAST_SLOT = 30, MEDIA_SLOTS = 4 };
 
-bool definition_has_own_variables(const struct machine_config *config)
-{
-    return config->firmware_vars && strcmp(basename(config->firmware_vars), VARIABLES_FILE) == 0;
-}
-
 // ---- networks and volumes ----
-
-// Replaces the name of a bridge in the card by that of its network.
-static int definition_match_bridge(const char *name, void *opaque)
-{
-    struct net_config *card = opaque;
-    struct network network;
-    return network_read(&network, name, &(struct error){0}) == 0 &&
-           strcmp(network.bridge, card->interface) == 0 &&
-           machine_config_set_text(&card->interface, name, NULL) == 0;
-}
-
-// ferry connects cards to a bridge of the host through a named network.
-static int definition_resolve_bridge(struct libvirt_call *call, struct net_config *card)
-{
-    const char *bridge = card->interface;
-    struct network network = {0};
-    int r = network_list(definition_match_bridge, card, call->err);
-    if (r > 0)
-        return 0;
-    if (r == 0 && !if_nametoindex(bridge))
-        return error_set(call->err, ENODEV, "this host has no bridge '%.40s'", bridge);
-    if (r == 0) {
-        snprintf(network.bridge, sizeof(network.bridge), "%s", bridge);
-        network_xml_derive_name(bridge, network.name);
-        r = network_create(&network, call->err);
-    }
-    if (r < 0)
-        return error_prefix(call->err,
-                            "making a network for the bridge '%s' (ferry net create NAME --bridge)",
-                            bridge);
-    return machine_config_set_text(&card->interface, network.name, call->err);
-}
 
 // Replaces the names of volumes, networks and bridges.
 static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
@@ -72,7 +37,8 @@ static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
             r = libvirt_fail(call, LIBVIRT_INVALID_XML,
                              "an <interface> doesn't name its network, bridge, tap or socket");
         else if (xml->is_bridge[card->number])
-            r = definition_resolve_bridge(call, card);
+            r = virtual_network_of_bridge(card->interface, name, call->err)
+                    ?: machine_config_set_text(&card->interface, name, call->err);
         else if (card->kind == NET_NAMED)
             r = machine_config_set_text(&card->interface,
                                         network_xml_derive_name(card->interface, name), call->err);
@@ -106,6 +72,19 @@ struct merging {
     unsigned known_backing; // one bit for each disk that has kept its backing files
 };
 
+// Whether `before` allows all backing files of `disk`.
+static bool definition_has_backing(const struct disk_config *before, const struct disk_config *disk)
+{
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++) {
+        bool is_allowed = false;
+        for (unsigned k = 0; k < DISK_BACKING_LIMIT && before->backing[k]; k++)
+            is_allowed |= strcmp(disk->backing[i], before->backing[k]) == 0;
+        if (!is_allowed)
+            return false;
+    }
+    return true;
+}
+
 static int definition_inherit_disk(struct disk_config *disk, const struct disk_config *before,
                                    struct error *err)
 {
@@ -117,8 +96,10 @@ static int definition_inherit_disk(struct disk_config *disk, const struct disk_c
     disk->sector_size = disk->sector_size ?: before->sector_size;
     disk->limits = before->limits;
     disk->reconnect_delay = before->reconnect_delay;
-    const bool keeps_backing = disk->is_qcow2 && !disk->backing[0];
-    int r = machine_config_set_text(&disk->base, before->base, err);
+    const bool keeps_backing = disk->is_qcow2 && definition_has_backing(before, disk);
+    if (keeps_backing)
+        disk_config_clear_backing(disk);
+    int r = disk->base ? 0 : machine_config_set_text(&disk->base, before->base, err);
     for (unsigned i = 0; keeps_backing && i < DISK_BACKING_LIMIT && before->backing[i] && !r; i++)
         r = disk_config_allow_backing(disk, before->backing[i], err);
     return r;
@@ -155,9 +136,13 @@ static int definition_inherit_card(const struct merging *m, struct net_config *c
     card->queues = before->queues;
     card->listens = before->listens;
     card->limits = before->limits;
+    const uint32_t address = card->rules.address;
     card->rules = before->rules;
-    if (card->kind == NET_NAMED && strcmp(card->interface, before->interface) != 0)
+    if (card->kind == NET_NAMED && strcmp(card->interface, before->interface) != 0) {
         card->rules.address = 0;
+        card->rules.is_router = false;
+    }
+    card->rules.address = address ?: card->rules.address;
     return machine_config_set_text(&card->forwards, before->forwards, m->call->err)
                ?: machine_config_set_text(&card->allow, before->allow, m->call->err);
 }
@@ -177,6 +162,28 @@ static int definition_inherit(struct merging *m)
                                             m->call->err);
             }
     return r;
+}
+
+// As with libvirt, a card in one of libvirt's networks has no filter without <filterref>. But a
+// filter that ferry's commands have given to a card stays, unless a client has seen the <filterref>
+// and has removed it. The label "filters" has the MAC addresses of the cards with that element.
+static void definition_choose_filter(const struct merging *m, struct net_config *card,
+                                     bool has_filter)
+{
+    char mac[NET_MAC_TEXT_SIZE];
+    const struct net_config *before = domain_find_card(m->domain->saved, card->mac);
+    if (card->kind != NET_NAMED)
+        return;
+    net_mac_format(card->mac, mac);
+    const bool has_ferrys_filter =
+        before && before->kind == NET_NAMED && !before->rules.is_router &&
+        !json_object_get(json_object_get(m->domain->labels, "filters"), mac);
+    if (has_filter) {
+        card->rules.is_router = false;
+        json_object_set(json_object_get(m->xml->labels, "filters"), mac, json_true());
+    } else if (!has_ferrys_filter && virtual_network_is_libvirts(card->interface)) {
+        card->rules.is_router = true;
+    }
 }
 
 enum taken { TAKEN_DISK_NUMBER, TAKEN_CARD_NUMBER, TAKEN_DISK_SLOT };
@@ -311,53 +318,28 @@ static int definition_complete(struct libvirt_call *call, const struct domain *d
         return -ENOMEM;
     definition_number(&m);
     definition_order_boot(&m);
-    return storage_complete_disks(call, config, m.known_backing) ?: definition_identify(&m);
+    int r = storage_complete_disks(call, config, m.known_backing) ?: definition_identify(&m);
+    for (unsigned i = 0; i < config->net_count && !r; i++)
+        definition_choose_filter(&m, &config->nets[i], xml->has_filter[i]);
+    return r;
+}
+
+static void definition_log(const struct domain *domain, const struct domain_xml *xml)
+{
+    const json_t *line;
+    size_t i;
+    json_array_foreach (xml->dropped, i, line)
+        log_info("%s: dropped: %s", domain->machine, json_string_value(line));
+    json_array_foreach (json_object_get(xml->labels, "messages"), i, line)
+        log_warning("%s: %s", domain->machine, json_string_value(line));
 }
 
 int definition_complete_device(struct libvirt_call *call, const struct domain *domain,
                                struct domain_xml *xml, struct domain_config *added)
 {
+    definition_log(domain, xml);
     return definition_begin_devices(domain, &added->config, call->err)
                ?: definition_complete(call, domain, xml, CONFIG_DEVICES, added);
-}
-
-static int definition_complete_firmware(struct libvirt_call *call, const struct domain *domain,
-                                        struct machine_config *config)
-{
-    const char *kept = domain->saved ? domain->saved->config.firmware_vars : NULL;
-    char path[PATH_MAX];
-    if (config->firmware != FIRMWARE_UEFI || config->firmware_vars)
-        return 0;
-    return saved_machine_path(call->runtime_dir, domain->machine, VARIABLES_FILE, path, call->err)
-               ?: machine_config_set_text(&config->firmware_vars, kept ? kept : path, call->err);
-}
-
-// Whether the saved domain has a disk with this disk's target in the same slot.
-static bool definition_keeps_place(const struct domain_config *saved,
-                                   const struct domain_config *merged,
-                                   const struct disk_config *disk)
-{
-    for (unsigned i = 0; saved && i < saved->config.disk_count; i++) {
-        const struct disk_config *old = &saved->config.disks[i];
-        if (strcmp(saved->targets[old->number], merged->targets[disk->number]) == 0)
-            return old->slot == disk->slot;
-    }
-    return false;
-}
-
-// Whether the XML asks for another order of the first `count` disks. After hot plug or `ferry set`,
-// unchanged targets may be in another order than their slots, and the guest relies on the slots.
-static bool definition_reorders(const struct domain *domain, const struct domain_config *merged,
-                                unsigned count)
-{
-    const struct disk_config *disks = merged->config.disks;
-    for (unsigned i = 0; i < count; i++)
-        for (unsigned k = i + 1; k < count; k++)
-            if (disks[k].slot < disks[i].slot &&
-                !(definition_keeps_place(domain->saved, merged, &disks[i]) &&
-                  definition_keeps_place(domain->saved, merged, &disks[k])))
-                return true;
-    return false;
 }
 
 // A disk with another file at the same target takes the former file's slot.
@@ -389,9 +371,9 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
         config->on_triple_fault = ON_TRIPLE_FAULT_RESET;
     if (cpu_model_parse(xml->described.config.cpu_model, &model, call->err) ||
         definition_complete(call, domain, xml, DOMAIN_XML_MEMBERS, merged) ||
-        definition_complete_firmware(call, domain, config))
+        variables_choose(call, domain, xml, config))
         return -EINVAL;
-    // The disks are in the order of their targets now. ISO images are last, and keep their slots.
+    // The disks are in the order that the XML asks for. ISO images are last, and keep their slots.
     unsigned count = 0;
     while (count < config->disk_count &&
            !xml->is_cdrom[xml->described.config.disks[count].number] &&
@@ -399,10 +381,8 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
         count++;
     definition_keep_slots(domain, merged);
     machine_slots_assign(config);
-    if (definition_reorders(domain, merged, count))
-        machine_slots_follow_order(config, count);
-    for (const char *line = xml->dropped, *end; (end = strchr(line, '\n')); line = end + 1)
-        log_info("%s: dropped: %.*s", domain->machine, (int)(end - line), line);
+    machine_slots_follow_order(config, count);
+    definition_log(domain, xml);
     return machine_config_check(config, call->err);
 }
 
@@ -483,6 +463,8 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
         r = domain_save_labels(call, domain, described)
                 ?: saved_machine_write(call->runtime_dir, &described->config, call->err);
     close(record);
+    if (!r) // an earlier removal of this UUID no longer proves that the machine is gone
+        removal_proof_record(call->runtime_dir, &domain->uuid, false);
     if (r && is_ours)
         saved_machine_remove(call->runtime_dir, domain->machine, &(struct error){0});
     return r;
@@ -519,8 +501,9 @@ static bool definition_has_sent_snapshots(const struct libvirt_call *call, const
 }
 
 static int definition_check_removal(struct libvirt_call *call, const struct domain *domain,
-                                    bool has_just_migrated)
+                                    unsigned allowed)
 {
+    const bool has_just_migrated = allowed & REMOVE_MIGRATED;
     auto_inventory struct inventory inventory = {0};
     int r = saved_machine_inventory(call->runtime_dir, domain->machine, INVENTORY_EVERYTHING,
                                     &inventory, call->err);
@@ -541,12 +524,16 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
                                 "made it: use `ferry rm %s` if you want that",
                                 disk->path, domain->machine);
     }
-    if (json_array_size(machine->snapshots) &&
-        !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
+    if (!(allowed & REMOVE_MEMORY) && saved_memory_find(call->runtime_dir, domain->machine))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain has snapshots, whose data would be deleted with it: use "
-                            "`virsh snapshot-delete` or `ferry rm %s` if you want that",
-                            domain->machine);
+                            "the domain has saved memory, which would be lost with it: start the "
+                            "domain, or use --managed-save");
+    if (json_array_size(machine->snapshots) && !(allowed & REMOVE_SNAPSHOTS) &&
+        !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
+        return libvirt_fail(
+            call, LIBVIRT_WRONG_STATE,
+            "the domain has snapshots, whose data would be deleted with it: use "
+            "`virsh snapshot-delete`, or `virsh undefine --snapshots-metadata`, if you want that");
     return inventory_check_removal(&inventory, machine, call->err);
 }
 
@@ -587,10 +574,21 @@ static int definition_hide(struct libvirt_call *call, const struct domain *domai
     return domain_save_labels(call, domain, NULL) ?: 1;
 }
 
-int definition_remove(struct libvirt_call *call, const struct domain *domain,
-                      bool has_just_migrated)
+static int definition_remove_snapshots(struct libvirt_call *call, const struct domain *domain)
 {
-    int r = definition_check_removal(call, domain, has_just_migrated);
+    const struct snapshot_home *home = SNAPSHOTS_OF(call->runtime_dir, domain->machine);
+    json_auto_t *names = snapshot_list_names(home, call->err);
+    int r = names ? 0 : -EIO;
+    for (size_t i = json_array_size(names); i-- > 0 && !r;)
+        r = snapshot_discard(home, json_string_value(json_array_get(names, i)), call->err);
+    return r ? r : snapshot_merge(home, call->err);
+}
+
+int definition_remove(struct libvirt_call *call, const struct domain *domain, unsigned allowed)
+{
+    int r = definition_check_removal(call, domain, allowed);
+    if (!r && domain->running && allowed & REMOVE_SNAPSHOTS)
+        r = definition_remove_snapshots(call, domain);
     if (r || domain->running)
         return r ?: definition_make_transient(call, domain);
     r = definition_hide(call, domain);
@@ -598,6 +596,58 @@ int definition_remove(struct libvirt_call *call, const struct domain *domain,
         return r < 0 ? r : 0;
     // The user's files stay, so an interrupted restore must not leave them half done.
     r = snapshot_restore_recover(SNAPSHOTS_OF(call->runtime_dir, domain->machine), call->err);
+    if (!r && json_is_true(json_object_get(domain->labels, DOMAIN_KEEPS_VARIABLES)) &&
+        saved_migration_read(call->runtime_dir, domain->machine) != SAVED_MIGRATED)
+        r = variables_keep(call, &domain->saved->config);
     return r ? r
              : saved_machine_remove_whole(call->dir, call->runtime_dir, domain->machine, call->err);
+}
+
+// ---- another name ----
+
+// Fails if the machine needs a file in its data directory, other than its UEFI variables.
+static int definition_check_rename(struct libvirt_call *call, const struct domain *domain)
+{
+    const struct machine_config *config = &domain->saved->config;
+    const char *const images[] = {config->kernel, config->initrd};
+    char directory[PATH_MAX];
+    int r = saved_migration_check(call->runtime_dir, domain->machine, call->err)
+                ?: saved_machine_path(call->runtime_dir, domain->machine, "", directory, call->err);
+    for (size_t i = 0; i < sizeof(images) / sizeof(images[0]) && !r; i++)
+        if (images[i] && strncmp(images[i], directory, strlen(directory)) == 0)
+            r = libvirt_fail(call, LIBVIRT_WRONG_STATE, "'%s' would be deleted with the domain",
+                             images[i]);
+    return r ? r : definition_check_removal(call, domain, 0);
+}
+
+// A machine keeps its name. So the domain becomes a new machine with the same identity and files.
+int definition_rename(struct libvirt_call *call, const struct domain *domain,
+                      struct domain *renamed)
+{
+    auto_domain_config struct domain_config described = {0};
+    if (definition_check_rename(call, domain))
+        return error_prefix(call->err, "renaming undefines the domain and defines it again");
+    int r = snapshot_restore_recover(SNAPSHOTS_OF(call->runtime_dir, domain->machine), call->err)
+                ?: domain_config_copy(&described, domain->saved, call->err)
+                ?: variables_keep(call, &described.config);
+    if (!r && variables_are_own(&described.config)) { // the guest has never run
+        char path[PATH_MAX];
+        r = saved_machine_path(call->runtime_dir, renamed->machine,
+                               basename(described.config.firmware_vars), path, call->err)
+                ?: machine_config_set_text(&described.config.firmware_vars, path, call->err);
+    }
+    if (r)
+        return r;
+    machine_config_rename(&described.config, renamed->machine);
+    renamed->uuid = domain->uuid;
+    renamed->labels = json_deep_copy(domain->labels);
+    r = definition_save(call, renamed, &described);
+    if (r)
+        return r;
+    r = saved_machine_remove_whole(call->dir, call->runtime_dir, domain->machine, call->err);
+    if (r && saved_machine_exists(call->runtime_dir, domain->machine))
+        saved_machine_remove_whole(call->dir, call->runtime_dir, renamed->machine,
+                                   &(struct error){0});
+    removal_proof_record(call->runtime_dir, &domain->uuid, false); // the machine isn't gone
+    return r;
 }

@@ -22,12 +22,21 @@ int definition_save(struct libvirt_call *call, const struct domain *domain,
 // Replaces these members of the saved description by those of `changes`.
 int definition_change(struct libvirt_call *call, const struct domain *domain,
                       const struct machine_config *changes, config_members members);
-// Removes a stopped domain, or makes a running one transient. Fails if a disk or a snapshot would
-// be deleted. `has_just_migrated`: those that the target has received may be deleted.
-int definition_remove(struct libvirt_call *call, const struct domain *domain,
-                      bool has_just_migrated);
-// Whether the UEFI variables are in the machine's data directory.
-bool definition_has_own_variables(const struct machine_config *config);
 
+// What a removal may delete with the domain.
+enum {
+    REMOVE_MIGRATED = 1, // the disks and snapshots that the target has just received
+    REMOVE_SNAPSHOTS = 2,
+    REMOVE_MEMORY = 4, // of `virsh managedsave`, and the record that `virsh restore` needs
+};
+// Removes a stopped domain, or makes a running one transient. Fails if a disk would be deleted, or
+// something that `allowed` lacks.
+int definition_remove(struct libvirt_call *call, const struct domain *domain, unsigned allowed);
+// Gives a stopped domain the name of `renamed`, which is locked, and doesn't exist yet.
+int definition_rename(struct libvirt_call *call, const struct domain *domain,
+                      struct domain *renamed);
+
+// The label of an undefined domain whose UEFI variables outlive it.
+#define DOMAIN_KEEPS_VARIABLES "keeps_variables"
 // The label of an undefined domain that ferry keeps until it migrates back.
 #define DOMAIN_HIDDEN "hidden"

@@ -12,8 +12,10 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "libvirt/domains/definition.h"
 #include "libvirt/domains/transient.h"
+#include "vmm/config/machine_slots.h"
 
 #define LABELS_FILE "description.libvirt"
 
@@ -58,14 +60,36 @@ static void domain_offer_target(struct domain_config *described, const struct di
         strcpy(own, target);
 }
 
-// Chooses the first free name from the disk's number on: vda, ..., vdz, vdaa.
+bool domain_target_comes_before(const char *first, const char *second)
+{
+    if (strncmp(first, second, 2) != 0)
+        return false;
+    return strlen(first) == strlen(second) ? strcmp(first, second) < 0
+                                           : strlen(first) < strlen(second);
+}
+
+// Whether a disk before `disk` has a later target than this one.
+static bool domain_target_is_too_early(const struct domain_config *described,
+                                       const struct disk_config *disk, const char *target)
+{
+    for (const struct disk_config *other = described->config.disks; other < disk; other++)
+        if (domain_target_comes_before(target, described->targets[other->number]))
+            return true;
+    return false;
+}
+
+// Chooses the first free name after those of the earlier disks: vda, ..., vdz, vdaa. If that search
+// fails, because a client has chosen a name such as vdzzz, any free name will do.
 static void domain_choose_target(struct domain_config *described, const struct disk_config *disk)
 {
-    for (unsigned number = disk->number; !*described->targets[disk->number]; number++) {
+    enum { NAMES = LETTERS * (LETTERS + 1) };
+    for (unsigned tries = 0; !*described->targets[disk->number]; tries++) {
+        const unsigned number = tries % NAMES;
         const char first[] = {(char)(number < LETTERS ? 0 : 'a' + number / LETTERS - 1), 0};
         char target[DOMAIN_TARGET_SIZE];
         snprintf(target, sizeof(target), "vd%s%c", first, 'a' + number % LETTERS);
-        domain_offer_target(described, disk, target);
+        if (tries >= NAMES || !domain_target_is_too_early(described, disk, target))
+            domain_offer_target(described, disk, target);
     }
 }
 
@@ -79,13 +103,17 @@ int domain_describe(struct domain_config *described, const struct machine_config
     int r = machine_config_copy(own, config, err);
     if (r)
         return r;
+    machine_slots_sort_disks(own);
     const struct disk_config *end = own->disks + own->disk_count;
     for (const struct disk_config *disk = own->disks; disk < end; disk++)
         domain_offer_target(described, disk,
                             json_field_text(targets, uuid_format(&disk->identity.uuid, uuid)));
     // The ID counts for a disk that has got a new UUID, as from `ferry disk convert`.
-    for (const struct disk_config *disk = own->disks; disk < end; disk++)
-        domain_offer_target(described, disk, json_field_text(targets, DISK_ID(disk->number)));
+    for (const struct disk_config *disk = own->disks; disk < end; disk++) {
+        const char *target = json_field_text(targets, DISK_ID(disk->number));
+        if (!domain_target_is_too_early(described, disk, target))
+            domain_offer_target(described, disk, target);
+    }
     for (const struct disk_config *disk = own->disks; disk < end; disk++)
         domain_choose_target(described, disk);
     if (own->net_count && !machine_config_card_count(own))
@@ -150,13 +178,12 @@ json_t *domain_read_labels(const char *runtime_dir, const char *machine, const s
                : json_object();
 }
 
-int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
-                       const struct domain_config *described)
+// Adds the targets of `described`, which may be NULL, to the labels.
+static void domain_note_targets(json_t *labels, const struct domain_config *described)
 {
-    char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
-    json_auto_t *news = json_pack("{s:s, s:s, s:{}}", "uuid", uuid_format(&domain->uuid, uuid),
-                                  "name", domain->name, "targets");
-    json_t *targets = json_object_get(news, "targets");
+    char uuid[UUID_TEXT_SIZE];
+    json_object_update_missing_new(labels, json_pack("{s:{}}", "targets"));
+    json_t *targets = json_object_get(labels, "targets");
     for (unsigned i = 0; described && i < described->config.disk_count; i++) {
         const struct disk_config *disk = &described->config.disks[i];
         const char *target = described->targets[disk->number];
@@ -165,6 +192,15 @@ int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
                                 json_string(target));
         json_object_set_new(targets, DISK_ID(disk->number), json_string(target));
     }
+}
+
+int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
+                       const struct domain_config *described)
+{
+    char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
+    json_auto_t *news =
+        json_pack("{s:s, s:s}", "uuid", uuid_format(&domain->uuid, uuid), "name", domain->name);
+    domain_note_targets(domain->labels, described);
     int r = saved_machine_path(call->runtime_dir, domain->machine, NULL, directory, call->err);
     if (r)
         return r;
@@ -177,14 +213,19 @@ int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
 
 // ---- opening ----
 
+int domain_open_locks(const struct libvirt_call *call)
+{
+    return openat(call->dir->fd, ".libvirt.lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC,
+                  RUNTIME_SHARED_FILE_MODE);
+}
+
 // Each name has one byte of a shared file, so that a domain can be locked before it exists. Returns
 // a descriptor, or -errno with a message.
 static int domain_lock(const struct libvirt_call *call, const char *machine, int command)
 {
     struct flock range = {
         .l_type = F_WRLCK, .l_start = crc32c(0, machine, strlen(machine)), .l_len = 1};
-    const int fd = openat(call->dir->fd, ".libvirt.lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC,
-                          RUNTIME_SHARED_FILE_MODE);
+    const int fd = domain_open_locks(call);
     if (fd >= 0 && fcntl(fd, command, &range) == 0)
         return fd;
     int r = error_set_errno(call->err, errno, "locking '%s'", machine);
@@ -283,11 +324,14 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
         domain->labels = NULL;
         return error_set(call->err, ENOENT, "'%s' has migrated to another host", domain->machine);
     }
-    if (!r && uuid_equal(&saved.uuid, &domain->uuid) &&
-        domain_keep(&domain->saved, &saved, domain->labels, call->err))
-        return -ENOMEM;
     if (domain->id >= 0 && domain_keep(&domain->running, domain->client ? &running : &saved,
                                        domain->labels, call->err))
+        return -ENOMEM;
+    // A target must mean the same disk in both descriptions, also if no client has chosen it.
+    json_auto_t *labels = json_deep_copy(domain->labels);
+    domain_note_targets(labels, domain->running);
+    if (!r && uuid_equal(&saved.uuid, &domain->uuid) &&
+        domain_keep(&domain->saved, &saved, labels, call->err))
         return -ENOMEM;
     domain->is_persistent = domain->saved && !saved.temporary && !transient_is_set(domain->labels);
     domain_choose_name(domain);
@@ -320,7 +364,7 @@ static int domain_reap(struct libvirt_call *call, struct domain *domain)
     int r = domain->lock || lock >= 0 ? domain_read(call, domain) : -ENOENT;
     if (r || domain->running || domain->is_persistent)
         return r;
-    domain->is_persistent = definition_remove(call, domain, false) != 0;
+    domain->is_persistent = definition_remove(call, domain, 0) != 0;
     call->code = 0;
     if (domain->is_persistent) {
         transient_set(domain, false);
@@ -457,11 +501,13 @@ const struct domain_end *domain_find_end(const char *reason)
 
 uint32_t domain_state_reason(const struct libvirt_call *call, const struct domain *domain)
 {
-    enum { UNKNOWN, BOOTED = 1, BY_USER = 1, IO_ERROR = 5 };
+    enum { UNKNOWN, BOOTED = 1, BY_USER = 1, IO_ERROR = 5, SAVED = 5 };
     if (domain->state == DOMAIN_RUNNING)
         return BOOTED;
     if (domain->state == DOMAIN_PAUSED)
         return json_object_get(domain->summary, "waits_for") ? IO_ERROR : BY_USER;
+    if (!domain->running && saved_memory_find(call->runtime_dir, domain->machine))
+        return SAVED;
     json_auto_t *end = domain->running ? NULL : runtime_dir_read_exit(call->dir, domain->machine);
     return end ? domain_find_end(json_field_text(end, "reason"))->of_state : UNKNOWN;
 }

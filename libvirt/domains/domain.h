@@ -11,11 +11,13 @@ enum { DOMAIN_NAME_SIZE = 200, DOMAIN_TARGET_SIZE = 24, DOMAIN_DISK_NUMBERS = 10
 enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which description a call means
 enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_SHUT_OFF = 5 };
 
-// A description as clients see it: each disk has a target, such as "vda", each card has its MAC
-// address, and the network "none" is left out. Initialise with {0}.
+// A description as clients see it: the disks are in the guest's order, and each has a target, such
+// as "vda". Each card has its MAC address, and the network "none" is left out. Initialise with {0}.
 struct domain_config {
     struct machine_config config;
     char targets[DOMAIN_DISK_NUMBERS][DOMAIN_TARGET_SIZE]; // by the numbers of the disks
+    // The format of each disk's last backing file, after storage_trim_backing(); otherwise NULL.
+    const char *last_formats[DOMAIN_DISK_NUMBERS];
 };
 
 static inline void domain_config_free(struct domain_config *described)
@@ -39,6 +41,9 @@ struct domain {
     json_t *summary;               // the result of "query"
     struct control_client *client; // NULL: the machine doesn't run, or doesn't answer
     int lock;                      // 0: none
+    // Only set for writing the XML.
+    unsigned vnc_port; // 0: nothing listens
+    bool shows_password;
 };
 
 void domain_close(struct domain *domain);
@@ -49,6 +54,9 @@ void domain_derive_name(const char *name, bool allows_dots, char out[NAME_LIMIT 
 // Returns -ENOENT if there is no such machine. With `lock`, other clients can't change or create
 // the domain until domain_close(). Removes a transient domain that has ended.
 int domain_open(struct libvirt_call *call, const char *machine, bool lock, struct domain *domain);
+// Opens the file whose bytes stand for domains and their VNC ports in locks. Returns a descriptor,
+// or -1 with errno.
+int domain_open_locks(const struct libvirt_call *call);
 // Returns a new set of the names of all machines, or NULL with a message.
 json_t *domain_list_machines(struct libvirt_call *call);
 // Calls visit() for each domain until it returns non-zero, and returns that result.
@@ -87,6 +95,8 @@ int domain_describe(struct domain_config *described, const struct machine_config
                     const json_t *labels, struct error *err);
 int domain_config_copy(struct domain_config *described, const struct domain_config *from,
                        struct error *err);
+// Whether vdb comes before vdc, and vdz before vdaa. Targets of different buses have no order.
+bool domain_target_comes_before(const char *first, const char *second);
 // Returns the disk with this target, or NULL. `described` may be NULL.
 const struct disk_config *domain_find_target(const struct domain_config *described,
                                              const char *target);

@@ -13,6 +13,9 @@
      CONFIG_RNG | CONFIG_BALLOON | CONFIG_ON_REBOOT | CONFIG_ON_PANIC | CONFIG_DEVICES |           \
      CONFIG_SHARES)
 
+// The format of a disk that only has the changes to its base. QEMU can't read such a file.
+#define DOMAIN_OVERLAY_FORMAT "ferry-overlay"
+
 // Initialise with {0}.
 struct domain_xml {
     // Its devices have preliminary numbers, by which the arrays below are indexed. Its named
@@ -23,8 +26,12 @@ struct domain_xml {
     bool is_cdrom[MACHINE_DISKS_LIMIT];
     uint64_t boot_orders[MACHINE_DISKS_LIMIT]; // 0: none
     bool is_bridge[MACHINE_NETS_LIMIT];        // the card names a bridge instead of a network
-    json_t *labels;                            // "name", "title", "description" and "metadata"
-    char *dropped;                             // one line for each element or attribute
+    bool has_filter[MACHINE_NETS_LIMIT];       // the card has a <filterref>
+    bool leaves_secure_boot_open;              // libvirt would choose the firmware by itself
+    json_t *labels; // those that come from XML (docs/internals/libvirt.md)
+    // Arrays of sentences: what doesn't matter to a guest, and why the domain is refused. The label
+    // "messages" has what the guest or its user may notice.
+    json_t *dropped, *refused;
 };
 
 void domain_xml_free(struct domain_xml *xml);
@@ -32,8 +39,11 @@ void domain_xml_free(struct domain_xml *xml);
 
 // Reads a domain, and touches no file. Returns 0, or -errno with a message and a code.
 int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_xml *xml);
-// The same for one disk or card, which becomes the only device of the description.
+// The same for one disk, CD-ROM drive or card, which becomes the only device of the description.
 int domain_xml_read_device(struct libvirt_call *call, const char *text, struct domain_xml *xml);
+// Adds a sentence to the label "messages".
+void domain_xml_add_message(struct domain_xml *xml, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
 // Writes one of the domain's descriptions, or that of a snapshot.
 void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
                       const struct domain_config *described);

@@ -2,11 +2,15 @@
 // its identity, its files and its networks.
 #include <ctype.h>
 #include <errno.h>
+#include <stdarg.h>
 
 #include "base/cleanup.h"
 #include "base/text/hex.h"
+#include "base/units.h"
 #include "host/images/import/appliance_rules.h"
+#include "host/networks/subnet.h"
 #include "libvirt/domains/domain_xml.h"
+#include "libvirt/domains/vnc_port.h"
 #include "vmm/config/card_changes.h"
 
 enum { TEXT_LIMIT = 1 << 20 };
@@ -16,7 +20,8 @@ enum { TEXT_LIMIT = 1 << 20 };
 struct reading {
     struct appliance appliance; // first, because the rules only get this member
     struct domain_xml *xml;
-    uint64_t addresses[MACHINE_DISKS_LIMIT];
+    uint64_t addresses[MACHINE_DISKS_LIMIT];     // from the targets, in the order of the disks
+    uint64_t pci_addresses[MACHINE_DISKS_LIMIT]; // by the numbers of the disks; 0: none
 };
 
 static struct domain_xml *reading_result(struct appliance *a)
@@ -61,13 +66,30 @@ static uint64_t reading_boot_order(const struct xml_node *disk)
     return has_cdrom ? order : 0;
 }
 
+// Returns a number by which Linux sorts the device, or 0 if it has no address.
+static uint64_t reading_pci_address(const struct xml_node *device)
+{
+    static const char *const parts[] = {"address/@bus", "address/@slot", "address/@function"};
+    uint64_t address = 0;
+    if (!xml_is(device, "address/@type", "pci"))
+        return 0;
+    for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++)
+        address = address << 8 | (strtoul(xml_text(device, parts[i]), NULL, 0) & UINT8_MAX);
+    return address;
+}
+
+static const char *reading_file_of(const struct xml_node *node)
+{
+    return reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev");
+}
+
 // Appends the disk to the description.
 static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node, struct error *err)
 {
     struct machine_config *config = &xml->described.config;
     const unsigned number = config->disk_count;
     struct disk_source *source = &xml->sources[number];
-    const char *path = reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev");
+    const char *path = reading_file_of(node);
     if (!*path && xml_is(node, "source/@name", NETWORK_DISK))
         path = xml_text(node, "source/@name");
     xml->is_cdrom[number] = xml_is(node, "@device", "cdrom");
@@ -83,16 +105,19 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
         disk.cache = BLOCK_CACHE_NONE;
     else if (xml_is(node, "driver/@cache", "unsafe"))
         disk.cache = BLOCK_CACHE_UNSAFE;
-    int r = machine_config_append_disk(config, &disk, number, err);
+    if (xml_is(node, "driver/@type", DOMAIN_OVERLAY_FORMAT))
+        disk.base = (char *)reading_file_of(xml_find(node, "backingStore"));
+    if (disk.base && !*disk.base)
+        return error_set(err, EINVAL, "an overlay needs its base as <backingStore>");
+    int r = disk_config_set_serial(&disk, xml_text(node, "serial"), err)
+                ?: machine_config_append_disk(config, &disk, number, err);
     if (!r && xml_is(node, "@type", "volume"))
         r = machine_config_set_text(&source->pool, xml_text(node, "source/@pool"), err)
                 ?: machine_config_set_text(&source->volume, xml_text(node, "source/@volume"), err);
     for (node = xml_find(node, "backingStore");
          !r && disk.is_qcow2 && node && xml_find(node, "source");
          node = xml_find(node, "backingStore"))
-        r = disk_config_allow_backing(
-            &config->disks[number],
-            reading_optional(node, "source/@file") ?: xml_text(node, "source/@dev"), err);
+        r = disk_config_allow_backing(&config->disks[number], reading_file_of(node), err);
     return r;
 }
 
@@ -103,25 +128,35 @@ static int reading_take_disk(struct appliance *a, const struct xml_node *node, s
     struct disk_config *disks = described->config.disks;
     const char *target = xml_text(node, "target/@dev");
     size_t at = described->config.disk_count;
-    if (xml_is(node, "@device", "cdrom|floppy") && !reading_optional(node, "source/@file") &&
-        !reading_optional(node, "source/@dev") && !reading_optional(node, "source/@volume") &&
-        !xml_is(node, "@type", "network")) {
-        appliance_report(a, "<disk device='%s'> without a medium", xml_text(node, "@device"));
+    json_t *drives = json_object_get(reading_result(a)->labels, "drives");
+    const bool is_empty = !*reading_file_of(node) && !reading_optional(node, "source/@volume") &&
+                          !xml_is(node, "@type", "network");
+    if (is_empty && xml_is(node, "@device", "floppy")) {
+        appliance_report(a, "the empty floppy drive is left out");
         return RULE_SKIP_CHILDREN;
     }
-    if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE || domain_find_target(described, target))
+    if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE || domain_find_target(described, target) ||
+        json_object_get(drives, target))
         return error_set(err, EINVAL, "each disk needs a <target dev> of its own, such as vda");
+    if (xml_is(node, "@device", "cdrom")) {
+        json_object_set(drives, target, json_boolean(reading_boot_order(node) == 1));
+        if (is_empty)
+            return RULE_SKIP_CHILDREN;
+    }
     if (at == MACHINE_DISKS_LIMIT)
         return error_set(err, ENOTSUP, "a machine has at most %d disks", MACHINE_DISKS_LIMIT);
     if (!xml_is(node, "target/@bus", "|virtio"))
-        appliance_report(a, "<target bus='%.20s'> of %s, which becomes a virtio disk",
-                         xml_text(node, "target/@bus"), target);
+        appliance_report(a, "%s (bus %.20s) becomes a %svirtio disk, which needs that driver",
+                         target, xml_text(node, "target/@bus"),
+                         xml_is(node, "@device", "cdrom") ? "read-only " : "");
     const uint64_t address =
         xml_is(node, "@device", "cdrom") ? UINT64_MAX : libvirt_address_of(node);
     int r = reading_add_disk(reading_result(a), node, err);
     if (r)
         return r;
     const struct disk_config added = disks[at];
+    if (address != UINT64_MAX)
+        ((struct reading *)a)->pci_addresses[added.number] = reading_pci_address(node);
     for (; at && addresses[at - 1] > address; at--) {
         addresses[at] = addresses[at - 1];
         disks[at] = disks[at - 1];
@@ -129,6 +164,38 @@ static int reading_take_disk(struct appliance *a, const struct xml_node *node, s
     addresses[at] = address;
     disks[at] = added;
     return 0;
+}
+
+// As with QEMU, PCI addresses decide the guest's order of disks, and targets only where there are
+// none.
+static void reading_order_disks(const struct reading *reading)
+{
+    struct machine_config *config = &reading->xml->described.config;
+    const uint64_t *addresses = reading->pci_addresses;
+    struct disk_config *const end = config->disks + config->disk_count;
+    for (struct disk_config *first = config->disks; first < end; first++)
+        for (struct disk_config *second = first + 1; second < end; second++)
+            if (addresses[second->number] && addresses[second->number] < addresses[first->number]) {
+                const struct disk_config earlier = *second;
+                *second = *first;
+                *first = earlier;
+            }
+}
+
+// A revert would overwrite a disk that its user has excluded from snapshots.
+static int reading_check_snapshot(struct appliance *a, const struct xml_node *node,
+                                  struct error *err)
+{
+    const struct xml_node *disk = node->parent;
+    if (xml_find(disk, "readonly") || xml_is(disk, "@device", "cdrom") ||
+        xml_is(node, "", "default|internal"))
+        return 0;
+    return error_set(
+        err, ENOTSUP,
+        "<disk snapshot='%.20s'> of %.20s: ferry's snapshots are internal, and a revert "
+        "restores all writable disks: remove the attribute if that may include this "
+        "disk",
+        node->text, xml_text(disk, "target/@dev"));
 }
 
 static int reading_take_card(struct appliance *a, const struct xml_node *node, struct error *err)
@@ -157,9 +224,74 @@ static int reading_take_card(struct appliance *a, const struct xml_node *node, s
                               .interface =
                                   kinds[i].source ? (char *)xml_text(node, kinds[i].source) : NULL};
     xml->is_bridge[config->net_count] = xml_is(node, "@type", "bridge");
+    xml->has_filter[config->net_count] = xml_find(node, "filterref") != NULL;
     if (*mac && net_config_parse_mac(mac, card.mac, err) != 0)
         return -EINVAL;
     return machine_config_append_net(config, &card, config->net_count, err);
+}
+
+// These two belong to the last card.
+static int reading_take_filter(struct appliance *a, const struct xml_node *node, struct error *err)
+{
+    if (!xml_is(node->parent, "@type", "network|bridge") ||
+        !xml_is(node, "@filter", "clean-traffic|no-mac-spoofing|no-ip-spoofing|no-arp-spoofing"))
+        return error_set(err, ENOTSUP,
+                         "<filterref filter='%.40s'>: ferry only has clean-traffic, for cards in a "
+                         "network or on a bridge",
+                         xml_text(node, "@filter"));
+    return 0;
+}
+
+static int reading_take_address(struct appliance *a, const struct xml_node *node, struct error *err)
+{
+    struct machine_config *config = &reading_result(a)->described.config;
+    struct card_rules *rules = &config->nets[config->net_count - 1].rules;
+    if (rules->address)
+        return error_set(err, ENOTSUP, "<filterref>: a card with a filter has one IP address");
+    return card_rules_set_option(rules, "ip", xml_text(node, "@value"), err) ?: RULE_SKIP_CHILDREN;
+}
+
+// Returns the VNC port that a <graphics> asks for: 0 for any, or -1 for none.
+static int reading_port_of(struct appliance *a, const struct xml_node *node)
+{
+    const char *address = reading_optional(node, "listen/@address") ?: xml_text(node, "@listen");
+    uint64_t port = 0;
+    if (xml_find(node, "@socket") || xml_is(node, "listen/@type", "socket"))
+        appliance_report(a, "the screen has no socket: `ferry screen --socket` makes one");
+    if (xml_find(node, "@socket") || xml_is(node, "listen/@type", "socket|none") ||
+        (xml_find(node, "@passwd") && !*xml_text(node, "@passwd"))) // which admits nobody
+        return -1;
+    if (xml_is(node, "listen/@type", "network") ||
+        (*address && strcmp(address, "localhost") != 0 && strcmp(address, "127.0.0.1") != 0))
+        appliance_report(a, "the screen's port is only open at 127.0.0.1: use an SSH tunnel");
+    if (!xml_is(node, "@autoport", "yes"))
+        units_parse_number(xml_text(node, "@port"), UINT16_MAX, &port);
+    return port || !xml_is(node, "@autoport", "no") ? (int)port : -1;
+}
+
+static int reading_take_graphics(struct appliance *a, const struct xml_node *node,
+                                 struct error *err)
+{
+    json_t *labels = reading_result(a)->labels;
+    const char *password = xml_text(node, "@passwd");
+    const bool is_vnc = xml_is(node, "@type", "|vnc");
+    a->screen = true;
+    if (!is_vnc)
+        appliance_report(a, "viewers reach the screen by VNC instead of %.20s",
+                         xml_text(node, "@type"));
+    if (!is_vnc &&
+        (!xml_is(node, "@type", "spice") || json_is_object(json_object_get(labels, "vnc"))))
+        return RULE_SKIP_CHILDREN;
+    const int port = reading_port_of(a, node);
+    if (port > 0 && port < VNC_FIRST_PORT)
+        return error_set(err, ENOTSUP, "<graphics port>: VNC's ports begin at %d", VNC_FIRST_PORT);
+    if (port >= 0 && strlen(password) > VNC_PASSWORD_LENGTH)
+        return error_set(err, ENOTSUP, "<graphics passwd>: a password for VNC has up to %d bytes",
+                         VNC_PASSWORD_LENGTH);
+    if (port >= 0)
+        json_object_set_new(labels, "vnc",
+                            json_pack("{s:i, s:s}", "port", port, "password", password));
+    return 0;
 }
 
 static int reading_take_share(struct appliance *a, const struct xml_node *node, struct error *err)
@@ -191,17 +323,51 @@ static const struct appliance_rule in_place_rules[] = {
     {RULE_MAPPED, "disk|backingStore|filesystem/source/@file|@dev|@dir",
      .take = reading_check_path},
 
-    // Tuning, and what clients add by default
-    {RULE_DROPPED,
-     .path = "domain/genid|sysinfo|maxMemory|memoryBacking|*tune|on_crash|on_lockfailure|pm"},
+    // What the guest or its user may notice
+    {RULE_REPORTED, "domain/sysinfo", .text = "the guest gets ferry's SMBIOS data instead"},
+    {RULE_MAPPED, "clock/@offset", .when = {"", "utc"}},
+    {RULE_REPORTED, "clock/@offset", .text = "the guest's clock starts in UTC"},
+    {RULE_REPORTED, "devices/serial|console", .when = {"@type", "file"},
+     .text = "the guest's output is in `ferry logs` instead"},
+    {RULE_REPORTED, "serial|console/log", .text = "the guest's output is in `ferry logs` instead"},
+    {RULE_REPORTED, "interface/mtu", .text = "the card has the MTU of its network"},
+    {RULE_REPORTED, "disk/driver/@error_policy|@rerror_policy",
+     .text = "the guest waits while the host has no space, and gets all other errors"},
+
+    // What is harmless: tuning, and what clients add by default
+    {RULE_DROPPED, .path = "domain/genid|maxMemory|memoryBacking|*tune|on_crash|on_lockfailure|pm"},
     {RULE_DROPPED, .path = "domain/cpu|features|clock/[!@]*"},
+    {RULE_DROPPED, .path = "domain/vcpu|cpu/@cpuset|@deprecated_features"},
+    {RULE_DROPPED, .path = "clock/@adjustment|@basis|@timezone"},
     {RULE_DROPPED, .path = "os/smbios"},
+    {RULE_DROPPED, "os/type/@machine", .when = {"", "rhel*|ubuntu*|microvm|isapc"}},
+    {RULE_DROPPED, .path = "os/nvram|loader/@template|@templateFormat|@stateless"},
+    {RULE_DROPPED, "os/nvram/@format", .when = {"", "raw"}},
     {RULE_DROPPED, .path = "devices/sound|audio"},
     {RULE_DROPPED, "devices/redirdev|channel", .when = {"@type", "spice*|qemu-vdagent"}},
     {RULE_DROPPED, "devices/watchdog", .when = {"@model", "itco"}},
     {RULE_DROPPED, .path = "video/*"},
-    {RULE_DROPPED, "devices/serial|console", .when = {"@type", "file"}},
-    {RULE_DROPPED, .path = "serial|console/log"},
+    {RULE_DROPPED, .path = "serial|console/target/@port"},
+    {RULE_DROPPED, .path = "disk/@model"},
+    {RULE_DROPPED, .path = "disk/target/@tray|@removable|@rotation_rate"},
+    {RULE_DROPPED, .path = "disk/source/@mode"},
+    {RULE_DROPPED,
+     .path = "disk/driver/@iommu|@ats|@packed|@page_per_vq|@discard_no_unref|iothreads"},
+    {RULE_DROPPED, .path = "blockio/@physical_block_size|@discard_granularity"},
+    {RULE_DROPPED, .path = "interface/@trustGuestRxFilters"},
+    {RULE_DROPPED, .path = "interface/mac|source/@check|@portid"},
+    {RULE_DROPPED, "filterref/parameter", .when = {"@name", "CTRL_IP_LEARNING"}},
+    {RULE_DROPPED, "filesystem/@accessmode", .when = {"", "passthrough"}},
+    {RULE_DROPPED, .path = "graphics/@keymap|@sharePolicy|@websocket|@connected|@powerControl|"
+                           "@tlsPort|image|jpeg|zlib|playback|streaming|mouse|gl|audio"},
+    {RULE_DROPPED, "graphics/@defaultMode", .when = {"", "any|insecure"}},
+    {RULE_DROPPED, "graphics/clipboard", .when = {"@copypaste", "yes"}},
+    {RULE_DROPPED, .path = "graphics/filetransfer"},
+
+    {RULE_MAPPED, "devices/graphics", .take = reading_take_graphics},
+    {RULE_MAPPED, "graphics/@type|@port|@autoport|@listen|@socket|@passwd|listen",
+     .take = reading_skip},
+    {RULE_REFUSED, "graphics/*", .text = "ferry's screen only has a port and a password"},
 
     {RULE_REFUSED, "devices/hostdev", .text = "ferry can't pass devices of the host to a guest"},
     {RULE_REFUSED, "devices/tpm", .text = "ferry has no TPM"},
@@ -216,8 +382,10 @@ static const struct appliance_rule in_place_rules[] = {
      .text = "use a file, a block device or a volume, or add the disk with `ferry set`"},
     {RULE_MAPPED, "disk/@device", .when = {"", "disk|cdrom"}},
     {RULE_REFUSED, "disk/@device", .text = "ferry has neither floppy drives nor SCSI passthrough"},
+    {RULE_MAPPED, "disk/@snapshot", .take = reading_check_snapshot},
+    {RULE_MAPPED, "disk/serial|address", .take = reading_skip},
     {RULE_MAPPED, .path = "disk/source|driver/@pool|@volume|@name|@protocol|@cache"},
-    {RULE_MAPPED, "disk/driver/@type", .when = {"", "raw|qcow2"}},
+    {RULE_MAPPED, "disk/driver/@type", .when = {"", "raw|qcow2|" DOMAIN_OVERLAY_FORMAT}},
     {RULE_REFUSED, "disk/driver/@type",
      .text = "convert this disk to raw or qcow2 first (qemu-img convert)"},
     {RULE_MAPPED, .path = "disk|backingStore/backingStore"},
@@ -228,9 +396,14 @@ static const struct appliance_rule in_place_rules[] = {
      .take = reading_take_card},
     {RULE_MAPPED, "devices/interface", .when = {"@type", "client"}, .take = reading_take_card},
     {RULE_REFUSED, "devices/interface", .text = "use the type network, bridge, ethernet or user"},
-    {RULE_MAPPED, "interface/source|target", .take = reading_skip},
+    {RULE_MAPPED, .path = "interface/source|target|mac"},
+    {RULE_MAPPED, .path = "interface/source|target/@network|@bridge|@path|@dev|@managed"},
     {RULE_MAPPED, "interface/model", .when = {"@type", "virtio*"}},
-    {RULE_DROPPED, .path = "interface/model|mtu"},
+    {RULE_REPORTED, "interface/model", .text = "the card becomes a virtio card"},
+    {RULE_MAPPED, "domain/devices/interface/filterref", .take = reading_take_filter},
+    {RULE_MAPPED, .path = "filterref/@filter"},
+    {RULE_MAPPED, "interface/filterref/parameter", .when = {"@name", "IP"},
+     .take = reading_take_address},
 
     {RULE_MAPPED, "devices/filesystem", .when = {"driver/@type", "virtiofs"},
      .take = reading_take_share},
@@ -272,6 +445,8 @@ static int reading_add_settings(const struct reading *reading, const struct xml_
     config->balloon = !xml_is(root, "devices/memballoon/@model", "none");
     config->on_reboot = xml_is(root, "on_reboot", "destroy") ? ON_REBOOT_EXIT : ON_REBOOT_RESTART;
     config->on_panic = reading_on_panic(root);
+    reading->xml->leaves_secure_boot_open =
+        xml_is(root, "os/@firmware", "efi") && !xml_find(root, "os/firmware/feature");
     const char *variables = config->firmware == FIRMWARE_UEFI ? xml_text(root, "os/nvram") : "";
     if (machine_config_set_text(&config->cpu_model, model, err) ||
         machine_config_set_text(&config->append, a->append, err) ||
@@ -327,7 +502,29 @@ static json_t *reading_labels(const char *text, const struct xml_node *root)
                               {"title", json_string(xml_text(root, "title"))},
                               {"description", json_string(xml_text(root, "description"))},
                               {"metadata", reading_metadata(text, root)},
+                              {"drives", json_object()},
+                              {"filters", json_object()},
+                              {"vnc", json_null()},
                               {0}});
+}
+
+static json_t *reading_split_lines(const char *text)
+{
+    json_t *lines = json_array();
+    for (const char *end; (end = strchr(text, '\n')); text = end + 1) {
+        json_t *line = json_stringn(text, (size_t)(end - text));
+        json_array_append_new(lines, line ?: json_string("(a text that isn't UTF-8)"));
+    }
+    return lines;
+}
+
+void domain_xml_add_message(struct domain_xml *xml, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    json_array_append_new(json_object_get(xml->labels, "messages"),
+                          json_vsprintf(format, arguments));
+    va_end(arguments);
 }
 
 static int reading_convert(const char *text, const struct xml_node *root, struct domain_xml *xml,
@@ -336,17 +533,24 @@ static int reading_convert(const char *text, const struct xml_node *root, struct
     if (!xml_is_at(root, "domain") || memmem(text, root->begin, "<!DOCTYPE", 9))
         return error_set(err, EINVAL, "the document must be a <domain>, without a DTD");
     xml->labels = reading_labels(text, root);
-    xml->dropped = malloc(2 * APPLIANCE_LIST_SIZE);
     if (!xml->labels)
         return error_set(err, EINVAL,
                          "<metadata> is not well-formed by itself: declare its namespaces there");
     auto_free struct reading *reading = calloc(1, sizeof(*reading));
-    if (!reading || machine_config_init(&xml->described.config) != 0 || !xml->dropped)
+    if (!reading || machine_config_init(&xml->described.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     reading->xml = xml;
     int r = libvirt_domain_read(&reading->appliance, in_place_rules, root, err);
-    snprintf(xml->dropped, 2 * APPLIANCE_LIST_SIZE, "%s%s", reading->appliance.reported,
-             reading->appliance.dropped);
+    const char *refused = reading->appliance.refused;
+    xml->dropped = reading_split_lines(reading->appliance.dropped);
+    xml->refused = reading_split_lines(refused);
+    json_object_set_new(xml->labels, "messages", reading_split_lines(reading->appliance.reported));
+    if (*refused)
+        return error_set(err, ENOTSUP, "%.*s%s", (int)strcspn(refused, "\n"), refused,
+                         json_array_size(xml->refused) > 1
+                             ? " (`ferry libvirt check FILE` lists the other obstacles)"
+                             : "");
+    reading_order_disks(reading);
     if (!r)
         r = reading_add_uuid(xml, xml_text(root, "uuid"), err);
     return r ? r : reading_add_settings(reading, root, err);
@@ -373,10 +577,13 @@ int domain_xml_read_device(struct libvirt_call *call, const char *text, struct d
     json_auto_t *whole = json_sprintf("<domain><devices>%s</devices></domain>",
                                       declaration_end ? declaration_end + 2 : text);
     int r = domain_xml_read(call, json_string_value(whole) ?: "", xml);
-    if (!r && xml->described.config.disk_count + xml->described.config.net_count != 1)
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "give one <disk> with a source, or one <interface>. For other devices, "
-                            "edit the domain");
+    const struct machine_config *config = &xml->described.config;
+    const size_t drives = json_object_size(json_object_get(xml->labels, "drives"));
+    const size_t disks = config->disk_count - xml->is_cdrom[0];
+    if (!r && drives + disks + config->net_count != 1)
+        return libvirt_fail(
+            call, LIBVIRT_UNSUPPORTED_XML,
+            "give one <disk> or one <interface>. For other devices, edit the domain");
     return r;
 }
 
@@ -388,5 +595,6 @@ void domain_xml_free(struct domain_xml *xml)
         free(xml->sources[i].volume);
     }
     json_decref(xml->labels);
-    free(xml->dropped);
+    json_decref(xml->dropped);
+    json_decref(xml->refused);
 }

@@ -4,15 +4,19 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "devices/net/net_mac.h"
+#include "devices/screen/keys.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/screen_client.h"
 #include "host/networks/network.h"
 #include "libvirt/domains/domain.h"
 #include "libvirt/procedures.h"
 #include "libvirt/rpc/stream.h"
+#include "libvirt/session.h"
 
 enum { CONSOLE_ALL_FLAGS = 3, GRAPHICS_SKIP_LOGIN = 1, FROM_AGENT = 1, FROM_ARP = 2 };
 enum { YOUNG_MS = 5000, SCROLLBACK_SIZE = 128 << 10, ADDRESSES_LIMIT = 256 };
@@ -78,6 +82,44 @@ static int guest_take_screenshot(struct libvirt_call *call, struct domain *domai
     free(copy.pixels);
     xdr_put_optional(call->reply, "image/x-portable-pixmap");
     return fd < 0 ? fd : libvirt_stream_open(call, fd, LIBVIRT_TO_CLIENT, UINT64_MAX);
+}
+
+// Returns 0 if the keyboard has no key with this code.
+static uint32_t guest_find_key(uint64_t code_set, uint64_t code)
+{
+    enum { CODES_LINUX, CODES_XT, CODES_AT_SET_1, CODES_QNUM = 9, EXTENDED = 0xe000 };
+    if (code_set == CODES_LINUX)
+        return code < KEYS_LIMIT ? (uint32_t)code : 0;
+    if (code_set == CODES_AT_SET_1 && code / KEYS_EXTENDED == EXTENDED / KEYS_EXTENDED)
+        return keys_from_scancode((unsigned)(code - EXTENDED + KEYS_EXTENDED));
+    const bool is_plain =
+        (code_set == CODES_XT || code_set == CODES_AT_SET_1) && code < KEYS_EXTENDED;
+    return is_plain || (code_set == CODES_QNUM && code <= UINT8_MAX)
+               ? keys_from_scancode((unsigned)code)
+               : 0;
+}
+
+static int guest_send_keys(struct libvirt_call *call, struct domain *domain)
+{
+    enum { KEYS_AT_ONCE = 16, HOLD_LIMIT_MS = 10000 };
+    const json_t *codes = call->arguments[3].list;
+    const size_t count = json_array_size(codes);
+    uint32_t keys[KEYS_AT_ONCE];
+    if (count > KEYS_AT_ONCE)
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "more than %d keys", KEYS_AT_ONCE);
+    for (size_t i = 0; i < count; i++) {
+        const json_int_t code = json_integer_value(json_array_get(codes, i));
+        keys[i] = guest_find_key(call->arguments[1].number, (uint64_t)code);
+        if (!keys[i])
+            return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
+                                "the keyboard has no key %#llx: use the code set linux", code);
+    }
+    if (!domain->running->config.screen)
+        return libvirt_fail(call, LIBVIRT_NO_DEVICE,
+                            "only a domain with <graphics> has a keyboard");
+    return screen_client_press(domain->client, keys, (unsigned)count,
+                               MIN(call->arguments[2].number, HOLD_LIMIT_MS) * NSEC_PER_MSEC,
+                               call->err);
 }
 
 // ---- addresses ----
@@ -156,6 +198,8 @@ static int guest_list_addresses(struct libvirt_call *call, struct domain *domain
 {
     struct xdr_list interfaces = xdr_list_begin(call->reply);
     const struct machine_config *config = &domain->running->config;
+    if (call->arguments[1].number == FROM_AGENT && call->session->is_read_only)
+        return libvirt_fail(call, LIBVIRT_DENIED, "a read-only connection can't ask the agent");
     if (call->arguments[1].number == FROM_AGENT)
         return guest_ask_agent(call, domain, &interfaces);
     if (call->arguments[1].number > FROM_ARP)
@@ -174,6 +218,8 @@ const struct libvirt_procedure libvirt_guest_procedures[] = {
      .changes = true, .flags = GRAPHICS_SKIP_LOGIN, .note = "VNC, for clients on this host"},
     {211, "DomainScreenshot", "Duf", .on_domain = guest_take_screenshot, .live = true,
      .changes = true, .note = "PPM"},
+    {226, "DomainSendKey", "DuuAf", .on_domain = guest_send_keys, .live = true, .changes = true,
+     .slow = true, .note = "the code sets linux, xt, atset1 and qnum"},
     {353, "DomainInterfaceAddresses", "Duf", .on_domain = guest_list_addresses, .live = true,
      .slow = true, .note = "from the agent, or else from the named networks"},
     {0},

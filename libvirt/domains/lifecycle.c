@@ -1,4 +1,4 @@
-// Defines, starts, stops and undefines domains.
+// Defines, starts, saves, stops, renames and undefines domains.
 #include <errno.h>
 
 #include "base/cleanup.h"
@@ -6,12 +6,23 @@
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "libvirt/domains/definition.h"
 #include "libvirt/domains/transient.h"
+#include "libvirt/domains/variables.h"
+#include "libvirt/domains/vnc_port.h"
 #include "libvirt/procedures.h"
+#include "migrate/snapshot/snapshot.h"
 
-enum { DEFINE_VALIDATE = 1, START_PAUSED = 1, START_FORCE_BOOT = 8, START_VALIDATE = 16 };
-enum { UNDEFINE_KEEP_NVRAM = 8, UNDEFINE_ALL_FLAGS = 0x7f };
+enum { DEFINE_VALIDATE = 1 };
+enum { START_PAUSED = 1, START_BYPASS_CACHE = 4, START_FORCE_BOOT = 8, START_VALIDATE = 16 };
+enum { SAVE_RUNNING = 2, SAVE_PAUSED = 4, SAVE_ALL_FLAGS = 7 };
+enum {
+    UNDEFINE_MANAGED_SAVE = 1,
+    UNDEFINE_SNAPSHOTS = 2,
+    UNDEFINE_NVRAM = 4,
+    UNDEFINE_ALL_FLAGS = 0x7f
+};
 enum { DESTROY_GRACEFUL = 1, BY_POWER_BUTTON = 1 };
 
 static int lifecycle_check_unique(struct libvirt_call *call, struct domain *other, void *opaque)
@@ -24,6 +35,15 @@ static int lifecycle_check_unique(struct libvirt_call *call, struct domain *othe
                         other->name, uuid_format(&other->uuid, uuid));
 }
 
+static int lifecycle_check_name(struct libvirt_call *call, const char *name)
+{
+    if (!*name || strlen(name) >= DOMAIN_NAME_SIZE || strpbrk(name, "/\n"))
+        return libvirt_fail(call, LIBVIRT_INVALID_XML,
+                            "a domain needs a <name> of less than %d bytes, without '/'",
+                            DOMAIN_NAME_SIZE);
+    return 0;
+}
+
 // Locks the domain that the XML names. A new one has no descriptions.
 static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xml,
                           struct domain *domain)
@@ -31,10 +51,8 @@ static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xm
     const char *name = json_field_text(xml->labels, "name");
     const struct uuid *given = &xml->described.config.uuid;
     char machine[NAME_LIMIT + 1], uuid[UUID_TEXT_SIZE];
-    if (!*name || strlen(name) >= DOMAIN_NAME_SIZE || strpbrk(name, "/\n"))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML,
-                            "a domain needs a <name> of less than %d bytes, without '/'",
-                            DOMAIN_NAME_SIZE);
+    if (lifecycle_check_name(call, name))
+        return -EINVAL;
     domain_derive_name(name, true, machine);
     int r = domain_open(call, machine, true, domain);
     if (!r &&
@@ -68,10 +86,13 @@ static int lifecycle_define(struct libvirt_call *call)
     return definition_save(call, &domain, &described) ?: domain_reply(call, &domain);
 }
 
-// Starts the saved machine, with `described` for this run only.
+// Starts the saved machine, with `described` and `labels` for this run only. With `memory`, the
+// guest continues instead, with the hardware that it had.
 static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
-                           const struct domain_config *described)
+                           const struct domain_config *described, const json_t *labels,
+                           const struct saved_memory *memory)
 {
+    auto_close int listener = -1;
     const struct start_request request = {.runtime_dir = call->runtime_dir,
                                           .save = true,
                                           .again = true,
@@ -79,22 +100,53 @@ static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
     if (domain->running)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "domain is already running");
     int r = machine_config_check(&described->config, call->err)
-                ?: definition_provide_networks(call, &described->config);
+                ?: definition_provide_networks(call, &described->config)
+                ?: vnc_port_listen(call, labels, &listener);
     if (r)
         return r;
-    const int status = described == domain->saved
-                           ? machine_spawn_saved(domain->machine, &request, call->err)
-                           : machine_spawn(&described->config, &request, call->err);
-    if (status != STATUS_OK)
+    if (memory)
+        r = saved_memory_continue(memory, call->err);
+    else if (described == domain->saved)
+        r = machine_spawn_saved(domain->machine, &request, call->err);
+    else
+        r = machine_spawn(&described->config, &request, call->err);
+    if (r)
         return -EIO;
+    vnc_port_serve(call, domain->machine, labels, listener);
     const int process = machine_client_open_process(call->dir, domain->machine, &domain->id);
     cleanup_close(&process);
     return 0;
 }
 
+static struct saved_memory lifecycle_memory_of(const struct libvirt_call *call,
+                                               const struct domain *domain, const char *path)
+{
+    return (struct saved_memory){.dir = call->dir,
+                                 .runtime_dir = call->runtime_dir,
+                                 .machine = domain->machine,
+                                 .path = path};
+}
+
+static bool lifecycle_has_managed_save(const struct libvirt_call *call, const struct domain *domain)
+{
+    return saved_memory_find(call->runtime_dir, domain->machine) == SAVED_MEMORY_OWN_FILE;
+}
+
+static int lifecycle_remove_managed_save(struct libvirt_call *call, struct domain *domain)
+{
+    return lifecycle_has_managed_save(call, domain)
+               ? saved_memory_discard(call->runtime_dir, domain->machine, call->err)
+               : 0;
+}
+
 static int lifecycle_start(struct libvirt_call *call, struct domain *domain)
 {
-    int r = lifecycle_spawn(call, domain, domain->saved);
+    struct saved_memory memory = lifecycle_memory_of(call, domain, NULL);
+    memory.stays_paused = call->flags & START_PAUSED;
+    int r = call->flags & START_FORCE_BOOT ? lifecycle_remove_managed_save(call, domain) : 0;
+    if (!r)
+        r = lifecycle_spawn(call, domain, domain->saved, domain->labels,
+                            lifecycle_has_managed_save(call, domain) ? &memory : NULL);
     return r || !call->procedure->variant ? r : domain_reply(call, domain);
 }
 
@@ -108,13 +160,14 @@ static int lifecycle_create(struct libvirt_call *call)
     if (r || definition_merge(call, &domain, &xml, &described))
         return -EINVAL;
     if (domain.saved || domain.running)
-        return lifecycle_spawn(call, &domain, &described) ?: domain_reply(call, &domain);
+        return lifecycle_spawn(call, &domain, &described, xml.labels, NULL)
+                   ?: domain_reply(call, &domain);
     transient_set(&domain, true);
     json_object_update(domain.labels, xml.labels);
     r = definition_save(call, &domain, &described);
     if (r)
         return r;
-    r = lifecycle_spawn(call, &domain, &described);
+    r = lifecycle_spawn(call, &domain, &described, xml.labels, NULL);
     if (r)
         saved_machine_remove_whole(call->dir, call->runtime_dir, domain.machine,
                                    &(struct error){0});
@@ -134,18 +187,101 @@ static int lifecycle_destroy(struct libvirt_call *call, struct domain *domain)
     return r;
 }
 
+// ---- saved memory ----
+
+// `file` is the argument with the path. The next one may be another XML for the domain.
+static int lifecycle_check_file(struct libvirt_call *call, const struct libvirt_argument *file)
+{
+    if (file->text && *file->text != '/')
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the file's path must be absolute");
+    return file[1].text ? libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
+                                       "a guest continues with its own hardware: leave out --xml")
+                        : 0;
+}
+
+static int lifecycle_save(struct libvirt_call *call, struct domain *domain)
+{
+    struct saved_memory memory = lifecycle_memory_of(call, domain, call->arguments[1].text);
+    memory.runs = call->flags & SAVE_RUNNING;
+    memory.stays_paused = call->flags & SAVE_PAUSED;
+    if (!memory.path && !domain->is_persistent)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the domain is transient: define it first");
+    return lifecycle_check_file(call, &call->arguments[1])
+               ?: saved_memory_write(&memory, call->err);
+}
+
+// Gives the domain `opaque` the name of the machine that has its UUID.
+static int lifecycle_match_uuid(struct libvirt_call *call, struct domain *other, void *opaque)
+{
+    struct domain *wanted = opaque;
+    if (!uuid_equal(&other->uuid, &wanted->uuid) || other->is_in_cluster)
+        return 0;
+    strcpy(wanted->machine, other->machine);
+    return 1;
+}
+
+static int lifecycle_restore(struct libvirt_call *call)
+{
+    const char *path = call->arguments[0].text;
+    auto_domain struct domain domain = {0};
+    struct snapshot_file *file;
+    if (lifecycle_check_file(call, &call->arguments[0]) || snapshot_open(&file, path, call->err))
+        return -EINVAL;
+    struct domain wanted = {.uuid = snapshot_offer(file)->uuid};
+    snapshot_close(file);
+    int r = domain_each(call, lifecycle_match_uuid, &wanted);
+    if (r == 0)
+        return libvirt_fail(call, LIBVIRT_NO_DOMAIN,
+                            "the domain of '%s' isn't defined here: `ferry restore --file` starts "
+                            "it with the disks that you name",
+                            path);
+    if (r < 0 || domain_open(call, wanted.machine, true, &domain))
+        return -EIO;
+    struct saved_memory memory = lifecycle_memory_of(call, &domain, path);
+    memory.runs = call->flags & SAVE_RUNNING;
+    memory.stays_paused = call->flags & SAVE_PAUSED;
+    return lifecycle_spawn(call, &domain, domain.saved, domain.labels, &memory);
+}
+
+// ---- definitions ----
+
 static int lifecycle_undefine(struct libvirt_call *call, struct domain *domain)
 {
+    unsigned allowed = call->flags & UNDEFINE_SNAPSHOTS ? REMOVE_SNAPSHOTS : 0;
     if (!domain->is_persistent)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot undefine transient domain");
-    const char *variables = domain->saved->config.firmware_vars;
-    if (call->flags & UNDEFINE_KEEP_NVRAM && definition_has_own_variables(&domain->saved->config) &&
-        access(variables, F_OK) == 0)
-        return libvirt_fail(
-            call, LIBVIRT_WRONG_STATE,
-            "'%s' is deleted with the domain: copy the file, and leave out --keep-nvram",
-            variables);
-    return definition_remove(call, domain, false);
+    if (call->flags & UNDEFINE_MANAGED_SAVE || !lifecycle_has_managed_save(call, domain))
+        allowed |= REMOVE_MEMORY;
+    json_object_set(domain->labels, DOMAIN_KEEPS_VARIABLES,
+                    json_boolean(!(call->flags & UNDEFINE_NVRAM)));
+    int r = definition_remove(call, domain, allowed);
+    if (!r && call->flags & UNDEFINE_NVRAM)
+        variables_forget(call, &domain->uuid);
+    return r;
+}
+
+static int lifecycle_rename(struct libvirt_call *call, struct domain *domain)
+{
+    const char *name = call->arguments[1].text ?: "";
+    auto_domain struct domain renamed = {0};
+    char machine[NAME_LIMIT + 1];
+    if (lifecycle_check_name(call, name))
+        return -EINVAL;
+    if (domain->running)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot rename active domain");
+    domain_derive_name(name, true, machine);
+    if (strcmp(machine, domain->machine) == 0) {
+        snprintf(domain->name, sizeof(domain->name), "%s", name);
+        return domain_save_labels(call, domain, NULL) ?: libvirt_reply_u32(call, 0);
+    }
+    // Waiting for the lock of a domain that exists could deadlock with the opposite call.
+    int r = saved_machine_exists(call->runtime_dir, machine)
+                ? 0
+                : domain_open(call, machine, true, &renamed);
+    if (r != -ENOENT)
+        return r ?: libvirt_fail(call, LIBVIRT_WRONG_STATE, "the name '%s' is taken", name);
+    snprintf(renamed.name, sizeof(renamed.name), "%s", name);
+    return definition_rename(call, domain, &renamed) ?: libvirt_reply_u32(call, 0);
 }
 
 static int lifecycle_set_autostart(struct libvirt_call *call, struct domain *domain)
@@ -171,6 +307,7 @@ static int lifecycle_forward(struct libvirt_call *call, struct domain *domain)
 }
 
 #define FORWARD(method) .on_domain = lifecycle_forward, .variant = (method), .changes = true
+#define SAVE            .on_domain = lifecycle_save, DOMAIN_EDITS, .live = true, .flags = SAVE_ALL_FLAGS
 
 const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
     {11, "DomainDefineXML", "s", .run = lifecycle_define, DOMAIN_EDITS},
@@ -180,7 +317,7 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
      .flags = START_PAUSED | START_VALIDATE},
     {9, "DomainCreate", "D", .on_domain = lifecycle_start, DOMAIN_EDITS},
     {196, "DomainCreateWithFlags", "Df", .on_domain = lifecycle_start, DOMAIN_EDITS,
-     .variant = true, .flags = START_PAUSED | START_FORCE_BOOT},
+     .variant = true, .flags = START_PAUSED | START_BYPASS_CACHE | START_FORCE_BOOT},
     {34, "DomainSuspend", "D", FORWARD(PAUSE)},
     {28, "DomainResume", "D", FORWARD(RESUME)},
     {245, "DomainReset", "Df", FORWARD(RESET)},
@@ -194,7 +331,20 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
      .note = "refused if ferry has made one of the disks"},
     {231, "DomainUndefineFlags", "Df", .on_domain = lifecycle_undefine, DOMAIN_EDITS,
      .flags = UNDEFINE_ALL_FLAGS,
-     .note = "refused while the domain has snapshots. A file that `<nvram>` names always stays"},
+     .note =
+         "`--snapshots-metadata` deletes the snapshots. A file that `<nvram>` names always stays"},
+    {358, "DomainRename", "Dof", .on_domain = lifecycle_rename, DOMAIN_EDITS,
+     .note = "not with snapshots, saved memory, or disks that ferry has made"},
+    {182, "DomainManagedSave", "Df", SAVE, .note = "`ferry start` continues the guest, too"},
+    {184, "DomainManagedSaveRemove", "Df", .on_domain = lifecycle_remove_managed_save,
+     DOMAIN_EDITS},
+    {55, "DomainSave", "Ds", .on_domain = lifecycle_save, DOMAIN_EDITS, .live = true,
+     .note = "a transient domain stays defined"},
+    {232, "DomainSaveFlags", "Dsof", SAVE},
+    {54, "DomainRestore", "s", .run = lifecycle_restore, DOMAIN_EDITS,
+     .note = "only the domain's last file, and only until the domain runs or its disks change"},
+    {233, "DomainRestoreFlags", "sof", .run = lifecycle_restore, DOMAIN_EDITS,
+     .flags = SAVE_ALL_FLAGS},
     {29, "DomainSetAutostart", "Du", .on_domain = lifecycle_set_autostart, DOMAIN_EDITS,
      .note = "the restart policy `on-boot`"},
     {0},

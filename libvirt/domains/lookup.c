@@ -1,9 +1,12 @@
 // Lists, finds and describes domains.
 #include <errno.h>
 
+#include "host/machines/saved_memory.h"
 #include "host/snapshots/snapshots.h"
 #include "libvirt/domains/domain_xml.h"
+#include "libvirt/domains/vnc_port.h"
 #include "libvirt/procedures.h"
+#include "libvirt/session.h"
 #include "vmm/boot/firmware_files.h"
 
 // The flags of ConnectListAllDomains. A domain must match one flag of each group that has any.
@@ -22,7 +25,7 @@ enum {
     LIST_CHECKPOINTS = 0x4000,
     LIST_ALL_FLAGS = 0xffff,
 };
-enum { XML_INACTIVE = 2, XML_ALL_FLAGS = 0xf, VCPUS_MAXIMUM = 4 };
+enum { XML_SECURE = 1, XML_INACTIVE = 2, XML_ALL_FLAGS = 0xf, VCPUS_MAXIMUM = 4 };
 
 // The next higher flag means the opposite of `flag`.
 static bool lookup_fits(uint32_t flags, uint32_t flag, bool has_property)
@@ -40,12 +43,15 @@ bool domain_is_selected(struct libvirt_call *call, const struct domain *domain, 
         flags & (LIST_SNAPSHOTS | LIST_SNAPSHOTS << 1)
             ? snapshot_list_names(SNAPSHOTS_OF(call->runtime_dir, domain->machine), call->err)
             : NULL;
+    const bool has_managed_save =
+        flags & (LIST_MANAGED_SAVE | LIST_MANAGED_SAVE << 1) &&
+        saved_memory_find(call->runtime_dir, domain->machine) == SAVED_MEMORY_OWN_FILE;
     return (!(flags & LIST_STATES) || flags & states[domain->state]) &&
            lookup_fits(flags, LIST_ACTIVE, domain->running) &&
            lookup_fits(flags, LIST_PERSISTENT, domain->is_persistent) &&
            lookup_fits(flags, LIST_AUTOSTART, domain_has_autostart(domain)) &&
            lookup_fits(flags, LIST_SNAPSHOTS, json_array_size(snapshots)) &&
-           lookup_fits(flags, LIST_MANAGED_SAVE, false) &&
+           lookup_fits(flags, LIST_MANAGED_SAVE, has_managed_save) &&
            lookup_fits(flags, LIST_CHECKPOINTS, false);
 }
 
@@ -131,8 +137,19 @@ static int lookup_get_xml(struct libvirt_call *call, struct domain *domain)
     struct domain_config *described =
         domain_description(domain, call->flags & XML_INACTIVE && domain->is_persistent);
     struct xml_writer xml = {0};
-    firmware_choose(
-        &described->config); // XML can't say that ferry chooses the firmware by the disks
+    struct machine_config *config = &described->config;
+    domain->shows_password = call->flags & XML_SECURE;
+    if (domain->shows_password && call->session->is_read_only)
+        return libvirt_fail(call, LIBVIRT_DENIED, "a read-only connection can't read passwords");
+    if (described == domain->running)
+        domain->vnc_port = vnc_port_provide(call, domain);
+    firmware_choose(config); // XML can't say that ferry chooses the firmware by the disks
+    for (struct disk_config *disk = config->disks; disk < config->disks + config->disk_count;
+         disk++) {
+        described->last_formats[disk->number] = storage_trim_backing(disk);
+        if (!inventory_needs_base(disk->path, disk->base))
+            machine_config_set_text(&disk->base, NULL, NULL);
+    }
     domain_xml_write(&xml, domain, described);
     return xml_reply(call, &xml);
 }
@@ -159,6 +176,18 @@ static int lookup_get_cpus(struct libvirt_call *call, struct domain *domain)
         return domain_check_running(call, domain);
     return libvirt_reply_u32(call,
                              domain_description(domain, call->flags & DOMAIN_CONFIG)->config.cpus);
+}
+
+static int lookup_get_messages(struct libvirt_call *call, struct domain *domain)
+{
+    enum { MESSAGES_LIMIT = 2048 }; // of the protocol
+    const json_t *messages = json_object_get(domain->labels, "messages");
+    struct xdr_list list = xdr_list_begin(call->reply);
+    for (size_t i = 0; i < json_array_size(messages) && i < MESSAGES_LIMIT; i++) {
+        xdr_list_add(&list);
+        xdr_put_string(call->reply, json_string_value(json_array_get(messages, i)) ?: "");
+    }
+    return 0;
 }
 
 static int lookup_has_property(struct libvirt_call *call, struct domain *domain)
@@ -189,8 +218,8 @@ const struct libvirt_procedure libvirt_lookup_procedures[] = {
     {150, "DomainIsActive", "D", PROPERTY(LIST_ACTIVE)},
     {151, "DomainIsPersistent", "D", PROPERTY(LIST_PERSISTENT)},
     {15, "DomainGetAutostart", "D", PROPERTY(LIST_AUTOSTART)},
-    {183, "DomainHasManagedSaveImage", "Df", PROPERTY(LIST_MANAGED_SAVE), .note = "never"},
-    {426, "DomainGetMessages", "Df", .run = libvirt_reply_zeroes, .variant = 1, .flags = 3,
-     .note = "none"},
+    {183, "DomainHasManagedSaveImage", "Df", PROPERTY(LIST_MANAGED_SAVE)},
+    {426, "DomainGetMessages", "Df", .on_domain = lookup_get_messages, .flags = 3,
+     .note = "how the domain differs from its last XML"},
     {0},
 };

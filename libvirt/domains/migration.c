@@ -21,6 +21,7 @@
 #include "host/outgoing/migration_start.h"
 #include "libvirt/domains/definition.h"
 #include "libvirt/domains/transient.h"
+#include "libvirt/domains/vnc_port.h"
 #include "libvirt/procedures.h"
 #include "libvirt/session.h"
 #include "migrate/channel.h"
@@ -226,7 +227,7 @@ static int transfer_remove_source(struct libvirt_call *call, const struct domain
     int r = domain_open(call, before->machine, true, &domain);
     if (!r && domain.running)
         return error_set(call->err, EBUSY, "its process has not ended");
-    return r == -ENOENT ? 0 : r ?: definition_remove(call, &domain, true);
+    return r == -ENOENT ? 0 : r ?: definition_remove(call, &domain, REMOVE_MIGRATED);
 }
 
 static int transfer_perform(struct libvirt_call *call, struct domain *domain)
@@ -438,6 +439,7 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
         transient_await_end(call, domain.machine);
     if (r)
         return error_prefix(call->err, "the machine has migrated, but then");
+    vnc_port_provide(call, &domain);
     json_auto_t *outcome = json_loads(call->arguments[1].text, 0, NULL);
     if (json_object_get(outcome, "stays"))
         return error_set(call->err, EBUSY,

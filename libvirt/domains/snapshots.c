@@ -7,9 +7,11 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "host/snapshots/machine_snapshot.h"
 #include "host/snapshots/snapshots.h"
 #include "libvirt/domains/domain_xml.h"
+#include "libvirt/domains/vnc_port.h"
 #include "libvirt/procedures.h"
 
 enum {
@@ -307,17 +309,22 @@ static int domain_snapshots_create(struct libvirt_call *call, struct domain *dom
     return r;
 }
 
-static int domain_snapshots_revert(struct libvirt_call *call, struct domain *domain)
+static int domain_snapshots_restore(struct libvirt_call *call, struct domain *domain)
 {
     const json_t *snapshot = domain_snapshots_find(call, domain_snapshots_read(call, domain));
     const struct machine_snapshot request = {.dir = call->dir,
                                              .runtime_dir = call->runtime_dir,
                                              .machine = domain->machine,
                                              .name = json_field_text(snapshot, "name"),
+                                             .with_hardware = true,
                                              .stays_paused = call->flags & REVERT_PAUSED};
     const struct start_request start = {.runtime_dir = call->runtime_dir,
                                         .paused = request.stays_paused};
     json_auto_t *notes = json_array();
+    if (snapshot && !(call->flags & REVERT_FORCE) &&
+        saved_memory_find(call->runtime_dir, domain->machine) == SAVED_MEMORY_OWN_FILE)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                            "the revert would discard the domain's saved memory: use --force");
     int r = snapshot ? machine_snapshot_restore(&request, notes, call->err) : -EINVAL;
     for (size_t i = 0; i < json_array_size(notes); i++)
         log_info("%s: %s", domain->machine, json_string_value(json_array_get(notes, i)));
@@ -329,6 +336,14 @@ static int domain_snapshots_revert(struct libvirt_call *call, struct domain *dom
     }
     return machine_client_call(call->dir, domain->machine,
                                request.stays_paused ? "pause" : "resume", NULL, call->err);
+}
+
+static int domain_snapshots_revert(struct libvirt_call *call, struct domain *domain)
+{
+    int r = domain_snapshots_restore(call, domain);
+    if (!r)
+        vnc_port_renew(call, domain->machine);
+    return r;
 }
 
 static int domain_snapshots_delete(struct libvirt_call *call, struct domain *domain)
@@ -357,7 +372,7 @@ const struct libvirt_procedure libvirt_snapshot_procedures[] = {
      .note = "external snapshots are refused, and so is `--disk-only`"},
     {192, "DomainRevertToSnapshot", "Sf", .on_domain = domain_snapshots_revert, DOMAIN_EDITS,
      .flags = REVERT_RUNNING | REVERT_PAUSED | REVERT_FORCE,
-     .note = "the domain gets a new process"},
+     .note = "the domain gets the hardware of that time, and a new process"},
     {193, "DomainSnapshotDelete", "Sf", .on_domain = domain_snapshots_delete, DOMAIN_EDITS,
      .flags = DELETE_CHILDREN | DELETE_ONLY_CHILDREN},
     {274, "DomainListAllSnapshots", "Duf", LIST(AS_REFERENCES)},

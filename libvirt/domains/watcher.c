@@ -10,10 +10,12 @@
 #include "base/files/data_dir.h"
 #include "base/log.h"
 #include "host/machines/saved_machine.h"
+#include "host/machines/saved_memory.h"
 #include "libvirt/domains/events.h"
 
 enum { DEFINED, UNDEFINED, STARTED, SUSPENDED, RESUMED, STOPPED, SHUTDOWN };
-enum { DEFINED_AGAIN = 1, SHUTDOWN_BY_GUEST = 1, RETRY_MS = 200, EVENTS_PER_TURN = 64 };
+enum { DEFINED_AGAIN = 1, SHUTDOWN_BY_GUEST = 1, STOPPED_BY_SAVE = 4 };
+enum { RETRY_MS = 200, EVENTS_PER_TURN = 64 };
 enum { IN_RUNTIME, IN_DATA, PLACES, CHANGES = IN_CREATE | IN_DELETE | IN_MOVED_TO | IN_ONLYDIR };
 
 struct watched {
@@ -59,7 +61,8 @@ static void watcher_emit_stop(const struct watcher *watcher, struct watched *ent
     if (end->of_event == 0)
         watcher_emit_change(watcher, entry, SHUTDOWN, SHUTDOWN_BY_GUEST);
     entry->subject.id = -1;
-    watcher_emit_change(watcher, entry, STOPPED, end->of_event);
+    const bool is_saved = saved_memory_find(watcher->call.runtime_dir, entry->machine);
+    watcher_emit_change(watcher, entry, STOPPED, is_saved ? STOPPED_BY_SAVE : end->of_event);
     entry->is_running = false;
     entry->stop = NULL;
 }

@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "base/crc32c.h"
-#include "base/log.h"
 #include "base/units.h"
 #include "libvirt/rpc/xml_writer.h"
 
@@ -27,30 +26,37 @@ const char *network_xml_derive_name(const char *name, char out[NETWORK_NAME_LIMI
 static bool network_xml_is_mapped(const struct xml_node *node)
 {
     return xml_is_at(node, "network/name|uuid|forward|bridge|ip|dns") ||
-           xml_is_at(node, "ip/dhcp") || xml_is_at(node, "dhcp/host") ||
-           xml_is_at(node, "forward/nat");
+           xml_is_at(node, "ip/dhcp|@address|@netmask|@prefix|@family") ||
+           xml_is_at(node, "dhcp/host") || xml_is_at(node, "host/@mac|@ip|@name") ||
+           xml_is_at(node, "forward/nat|@mode") || xml_is_at(node, "bridge/@name");
 }
 
+// The list of what is harmless.
 static bool network_xml_is_dropped(const struct xml_node *node)
 {
     return xml_is_at(node, "network/mac|domain|mtu|metadata|title|description") ||
+           xml_is_at(node, "network/@connections|@ipv6|@trustGuestRxFilters") ||
+           xml_is_at(node, "bridge/@stp|@delay|@macTableManager") ||
+           xml_is_at(node, "ip/@localPtr") || xml_is_at(node, "dns/@enable|@forwardPlainNames") ||
            xml_is_at(node, "dhcp/range") || xml_is_at(node, "nat/port") ||
-           xml_is_at(node, "host/lease");
+           xml_is_at(node, "host/lease") ||
+           (xml_is_at(node, "nat/@ipv6") && xml_is(node, "", "no"));
 }
 
 // Only mapped elements are entered, so the recursion is shallow.
-static int network_xml_check(struct libvirt_call *call, const char *name,
-                             const struct xml_node *parent)
+static int network_xml_check(struct libvirt_call *call, const struct xml_node *parent,
+                             json_t *dropped)
 {
     int r = 0;
     for (const struct xml_node *node = parent->children; node && !r; node = node->next) {
+        const char *name = node->name + (*node->name == '@');
         if (network_xml_is_dropped(node))
-            log_info("network %s: dropped: <%s>", name, node->name);
+            json_array_append_new(dropped, json_sprintf("%s in <%s>", name, parent->name));
         else if (network_xml_is_mapped(node))
-            r = network_xml_check(call, name, node);
-        else if (*node->name != '@' || xml_is_at(node, "forward/@dev"))
+            r = network_xml_check(call, node, dropped);
+        else
             r = libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "ferry's networks have no %s in <%s>",
-                             node->name, parent->name);
+                             name, parent->name);
     }
     return r;
 }
@@ -101,13 +107,13 @@ int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host
 }
 
 int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
-                     struct network *network, json_t *reserved)
+                     struct network *network, json_t *reserved, json_t *dropped)
 {
     const struct xml_node *ip = xml_find(root, "ip"), *dhcp = xml_find(ip, "dhcp");
     const char *bridge = xml_text(root, "bridge/@name");
     *network = (struct network){.dhcp = dhcp != NULL};
-    int r = network_xml_check(call, network_xml_derive_name(xml_text(root, "name"), network->name),
-                              root);
+    network_xml_derive_name(xml_text(root, "name"), network->name);
+    int r = network_xml_check(call, root, dropped);
     if (r)
         return r;
     if (!xml_is(root, "forward/@mode", "|none|nat|bridge"))

@@ -7,9 +7,10 @@
 
 // Derives ferry's name for a network, which is much shorter than libvirt allows. Returns `out`.
 const char *network_xml_derive_name(const char *name, char out[NETWORK_NAME_LIMIT + 1]);
-// Fills `network`, and appends the reserved addresses to the array `reserved`.
+// Fills `network`, and appends the reserved addresses to the array `reserved`, and the harmless
+// settings that it lacks to `dropped`.
 int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
-                     struct network *network, json_t *reserved);
+                     struct network *network, json_t *reserved, json_t *dropped);
 // Appends the address of a DHCP server's <host> to `reserved`.
 int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host,
                           const struct network *network, json_t *reserved);

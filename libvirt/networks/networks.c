@@ -5,9 +5,13 @@
 
 #include "base/cleanup.h"
 #include "base/crc32c.h"
+#include "base/log.h"
+#include "host/machines/peer_request.h"
 #include "libvirt/procedures.h"
 
 enum { UPDATE_MODIFY = 1, UPDATE_DELETE, UPDATE_ADD_LAST, UPDATE_ADD_FIRST, SECTION_DHCP_HOST = 4 };
+
+#define DEFAULT_BRIDGE "virbr0"
 
 static const struct object_kind network_kind = {"network", LIBVIRT_NO_NETWORK};
 static const struct network default_network = {.name = "default", .dhcp = true, .nat = true};
@@ -79,11 +83,62 @@ static int virtual_network_save(struct libvirt_call *call, json_t *object)
     return network_write_notes(json_field_text(object, "own_name"), notes, call->err);
 }
 
+static int virtual_network_mark(const char *name, struct error *err)
+{
+    json_auto_t *notes = json_pack("{s:b}", NETWORK_NOTE_OF_LIBVIRT, true);
+    return network_write_notes(name, notes, err);
+}
+
 int virtual_network_provide_default(struct error *err)
 {
     struct network network = default_network;
     int r = network_define(&network, false, err);
-    return r == -EEXIST ? 0 : r;
+    if (r)
+        return r == -EEXIST ? 0 : r;
+    return virtual_network_mark(network.name, err);
+}
+
+bool virtual_network_is_default(const char *name)
+{
+    return strcmp(name, default_network.name) == 0 || strcmp(name, DEFAULT_BRIDGE) == 0;
+}
+
+bool virtual_network_is_libvirts(const char *own_name)
+{
+    struct network network;
+    return network_read(&network, own_name, &(struct error){0}) == -ENOENT ||
+           peer_request_is_libvirts_network(own_name);
+}
+
+// Gives the network `opaque` the name of the network that has its bridge.
+static int virtual_network_match_bridge(const char *name, void *opaque)
+{
+    struct network *wanted = opaque, network;
+    if (network_read(&network, name, &(struct error){0}) != 0 ||
+        strcmp(network.bridge, wanted->bridge) != 0)
+        return 0;
+    strcpy(wanted->name, network.name);
+    return 1;
+}
+
+int virtual_network_of_bridge(const char *bridge, char own_name[NETWORK_NAME_LIMIT + 1],
+                              struct error *err)
+{
+    struct network network = {0};
+    if (snprintf(network.bridge, sizeof(network.bridge), "%s", bridge) >= IFNAMSIZ)
+        return error_set(err, ENODEV, "this host has no bridge '%.40s'", bridge);
+    int r = network_list(virtual_network_match_bridge, &network, err);
+    if (r == 0 && !if_nametoindex(bridge))
+        return error_set(err, ENODEV, "this host has no bridge '%s'", bridge);
+    if (r == 0) {
+        network_xml_derive_name(bridge, network.name);
+        r = network_create(&network, err) ?: virtual_network_mark(network.name, err);
+    }
+    if (r < 0)
+        return error_prefix(
+            err, "making a network for the bridge '%s' (ferry net create NAME --bridge)", bridge);
+    strcpy(own_name, network.name);
+    return 0;
 }
 
 // ---- procedures on one network ----
@@ -216,10 +271,13 @@ static int virtual_network_run(struct libvirt_call *call)
     json_auto_t *all = virtual_network_list(call, true);
     json_t *object = all ? objects_find_argument(call, &network_kind, all) : NULL;
     const char *name = json_field_text(object, "own_name");
-    if (!object || (call->procedure->changes && (virtual_network_check_own(call, name) ||
-                                                 (strcmp(name, default_network.name) == 0 &&
-                                                  virtual_network_provide_default(call->err)))))
+    if (!object || (call->procedure->changes && virtual_network_check_own(call, name)))
         return -call->err->code;
+    if (call->procedure->changes && strcmp(name, default_network.name) == 0) {
+        if (virtual_network_provide_default(call->err))
+            return -call->err->code;
+        json_object_update_missing_new(object, network_read_notes(name));
+    }
     return call->procedure->on_object(call, object);
 }
 
@@ -233,10 +291,10 @@ static int virtual_network_define(struct libvirt_call *call)
     auto_close int lock = root ? objects_lock(call) : -1;
     json_auto_t *all = lock >= 0 ? virtual_network_list(call, false) : NULL;
     json_auto_t *object = all ? objects_define(call, &network_kind, all, root) : NULL;
-    json_auto_t *reserved = json_array();
+    json_auto_t *reserved = json_array(), *dropped = json_array();
     const bool exists = json_object_get(object, "own_name");
     struct network network;
-    if (!object || network_xml_read(call, root, &network, reserved) ||
+    if (!object || network_xml_read(call, root, &network, reserved, dropped) ||
         virtual_network_check_own(call, network.name))
         return -call->err->code;
     // Until `default` is made, its document can't show the subnet with its <dhcp>.
@@ -247,6 +305,11 @@ static int virtual_network_define(struct libvirt_call *call)
     json_object_update_new(object, json_pack("{s:s, s:O, s:b, s:b}", "own_name", network.name,
                                              "reserved", reserved, "persistent", !starts,
                                              "autostart", object_is(object, "autostart")));
+    if (!exists)
+        json_object_set(object, NETWORK_NOTE_OF_LIBVIRT, json_true());
+    for (size_t i = 0; i < json_array_size(dropped); i++)
+        log_info("network %s: dropped: %s", network.name,
+                 json_string_value(json_array_get(dropped, i)));
     r = virtual_network_save(call, object);
     if (!r && starts)
         r = network_up(network.name, call->err);

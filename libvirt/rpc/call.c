@@ -60,13 +60,19 @@ static int call_add_parameter(struct libvirt_call *call, struct byte_reader *in,
     return json_object_set_new(object, name, value);
 }
 
-static json_t *call_get_list(struct libvirt_call *call, struct byte_reader *in, bool of_domains)
+static int call_add_number(struct libvirt_call *call, struct byte_reader *in, json_t *list)
 {
-    json_t *list = of_domains ? json_array() : json_object();
+    return json_array_append_new(list, json_integer(xdr_get_u32(in)));
+}
+
+// Fills `list`, which then belongs to the call.
+static json_t *call_get_list(struct libvirt_call *call, struct byte_reader *in, json_t *list,
+                             int (*add)(struct libvirt_call *, struct byte_reader *, json_t *))
+{
     const uint32_t count = xdr_get_u32(in);
     in->failed |= json_array_append_new(call->values, list) != 0 || count > LIST_LIMIT;
     for (uint32_t i = 0; i < count && !in->failed; i++)
-        if ((of_domains ? call_add_domain : call_add_parameter)(call, in, list) != 0)
+        if (add(call, in, list) != 0)
             in->failed = true;
     return list;
 }
@@ -106,8 +112,13 @@ static void call_get_argument(struct libvirt_call *call, struct byte_reader *in,
         argument->owner = call_get_domain(call, in, &argument->uuid);
         break;
     case 'L':
+        argument->list = call_get_list(call, in, json_array(), call_add_domain);
+        break;
+    case 'A':
+        argument->list = call_get_list(call, in, json_array(), call_add_number);
+        break;
     case 'P':
-        argument->list = call_get_list(call, in, letter == 'L');
+        argument->list = call_get_list(call, in, json_object(), call_add_parameter);
         break;
     default:
         assert(strchr("soc", letter));

@@ -43,6 +43,7 @@ enum libvirt_code {
 //   V  a volume: `text` is its name, `owner` the name of its pool, and `key`
 //   S  a snapshot: `text` is its name; `owner` and `uuid` are those of its domain
 //   L  a list of domains: `list` has their UUIDs as strings
+//   A  an array of 32 bits each: `list` has the numbers
 //   P  typed parameters: `list` is an object
 //
 // Strings are valid UTF-8 without zero bytes, and live as long as the call. Names are unchecked.

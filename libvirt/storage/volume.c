@@ -278,12 +278,37 @@ int storage_resolve_disks(struct libvirt_call *call, struct machine_config *conf
     return r;
 }
 
+const char *storage_trim_backing(struct disk_config *disk)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    struct disk_config all = *disk; // has the strings from now on, unless the chain can't be opened
+    struct error ignored = {0};
+    all.read_only = true;
+    if (!disk->is_qcow2 || !disk->backing[0] || qcow2_chain_open(&chain, &all, false, &ignored))
+        return NULL;
+    memset(disk->backing, 0, sizeof(disk->backing));
+    for (unsigned i = 1; i < chain.count; i++)
+        disk_config_allow_backing(disk, chain.layers[i].path, &ignored);
+    disk_config_clear_backing(&all);
+    return chain.layers[chain.count - 1].is_raw ? "raw" : "qcow2";
+}
+
 int storage_complete_disks(struct libvirt_call *call, struct machine_config *config, unsigned known)
 {
     auto_storage struct storage storage = {0};
     int r = config->disk_count ? storage_open(call, false, &storage) : 0;
-    for (unsigned i = 0; i < config->disk_count && !r; i++)
-        if (config->disks[i].is_qcow2 && !config->disks[i].backing[0] && !(known >> i & 1))
-            r = volume_allow_backing(&storage, &config->disks[i]);
+    for (unsigned i = 0; i < config->disk_count && !r; i++) {
+        struct disk_config *disk = &config->disks[i];
+        if (!disk->is_qcow2 || known >> i & 1)
+            continue;
+        // virt-clone defines a copy with the original's <backingStore>, and then makes a volume
+        // without a backing file.
+        if (storage_pools_find_file(&storage.pools, disk->path) && !volume_exists(disk->path))
+            disk_config_clear_backing(disk);
+        else if (disk->backing[0])
+            storage_trim_backing(disk);
+        else
+            r = volume_allow_backing(&storage, disk);
+    }
     return r;
 }

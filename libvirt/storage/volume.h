@@ -68,3 +68,6 @@ int storage_resolve_disks(struct libvirt_call *call, struct machine_config *conf
                           const struct disk_source *sources);
 int storage_complete_disks(struct libvirt_call *call, struct machine_config *config,
                            unsigned known);
+// Reduces the allowed backing files of a qcow2 disk to those that it uses, in their order. Returns
+// the format of the last one, or NULL if the disk stays as it is.
+const char *storage_trim_backing(struct disk_config *disk);

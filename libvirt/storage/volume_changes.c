@@ -105,6 +105,12 @@ static int new_volume_read_backing(struct new_volume *volume, const struct xml_n
     return base.format == VOLUME_UNKNOWN ? volume_refuse_unknown(&base, call->err) : 0;
 }
 
+// An empty element counts as missing.
+static const struct xml_node *new_volume_find_size(const struct xml_node *root, const char *name)
+{
+    return *xml_text(root, name) ? xml_find(root, name) : NULL;
+}
+
 static bool new_volume_read_size(const struct xml_node *node, uint64_t *bytes)
 {
     return !node || appliance_parse_number(
@@ -115,9 +121,10 @@ static int new_volume_read(struct new_volume *volume, const struct xml_node *roo
 {
     struct libvirt_call *call = volume->storage->call;
     const struct storage_volume *source = volume->source;
-    const struct xml_node *capacity = xml_find(root, "capacity");
+    const struct xml_node *capacity = new_volume_find_size(root, "capacity"),
+                          *allocation = new_volume_find_size(root, "allocation");
     if (!new_volume_read_size(capacity, &volume->capacity) ||
-        !new_volume_read_size(xml_find(root, "allocation") ?: capacity, &volume->allocation) ||
+        !new_volume_read_size(allocation ?: capacity, &volume->allocation) ||
         (!capacity && !source && !xml_find(root, "backingStore/path")))
         return libvirt_fail(call, LIBVIRT_INVALID_XML, "<capacity> and <allocation> must be sizes");
     if (!xml_is(root, "target/format/@type", "|raw|iso|qcow2") ||

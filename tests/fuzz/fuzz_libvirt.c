@@ -4,6 +4,7 @@
 
 #include "base/cleanup.h"
 #include "libvirt/domains/domain_xml.h"
+#include "libvirt/domains/metadata.h"
 #include "libvirt/networks/network_xml.h"
 #include "libvirt/procedures.h"
 #include "libvirt/rpc/stream.h"
@@ -42,9 +43,18 @@ static void fuzz_network(const char *text)
     json_auto_t *reserved = json_array();
     struct network network;
     json_decref(storage_read_permissions(&call, root));
-    if (root && network_xml_read(&call, root, &network, reserved) == 0 &&
+    if (root && network_xml_read(&call, root, &network, reserved, NULL) == 0 &&
         !network_name_is_valid(network.name))
         abort();
+}
+
+static void fuzz_metadata(const char *text)
+{
+    struct error err = {0};
+    json_auto_t *once = metadata_set("", text, "a", "urn:a", &err);
+    json_auto_t *twice = metadata_set(text, "<b/>", "b", "urn:b", &err);
+    json_auto_t *read = once ? metadata_get(json_string_value(once), "urn:a") : NULL;
+    json_auto_t *other = metadata_get(text, "v");
 }
 
 static void fuzz_messages(int input)
@@ -76,6 +86,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     auto_close int input = memfd_create("input", 0);
     fuzz_domain(text);
     fuzz_network(text);
+    fuzz_metadata(text);
     if (pwrite(input, data, size, 0) == (ssize_t)size)
         fuzz_messages(input);
     return 0;

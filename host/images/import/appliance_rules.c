@@ -46,7 +46,8 @@ static void appliance_quote(const struct xml_node *node, char out[LINE_SIZE])
     snprintf(out, LINE_SIZE, "<%.40s", element->name);
     for (const struct xml_node *at = element->children; at && *at->name == '@'; at = at->next)
         if (at == node || (element == node && !xml_is_at(at, "@required") && shown++ < 2))
-            text_list_add(out, LINE_SIZE, " ", "%.30s='%.50s'", at->name + 1, at->text);
+            text_list_add(out, LINE_SIZE, " ", "%.30s='%.50s'", at->name + 1,
+                          xml_is_at(at, "@passwd") ? "..." : at->text);
     text_list_add(out, LINE_SIZE, "", ">%.50s", element == node ? node->text : "");
     if (element->parent && element->parent->parent)
         text_list_add(out, LINE_SIZE, " ", "in <%.40s>", element->parent->name);
@@ -62,21 +63,6 @@ static const struct appliance_rule *appliance_find_rule(const struct appliance_r
             (!rule->when[0] || xml_is(node, rule->when[0], rule->when[1])))
             return rule;
     return NULL;
-}
-
-static struct appliance_rule appliance_choose_rule(const struct appliance_rule *overrides,
-                                                   const struct appliance_rule *rules,
-                                                   const struct xml_node *node)
-{
-    const struct appliance_rule *found =
-        appliance_find_rule(overrides, node) ?: appliance_find_rule(rules, node);
-    struct appliance_rule rule = found ? *found : (struct appliance_rule){.class = RULE_REPORTED};
-    if (overrides && rule.class == RULE_REPORTED) {
-        rule.class = *node->name == '@' ? RULE_DROPPED : RULE_REFUSED;
-        rule.text =
-            "ferry has no counterpart of this element: remove it if the guest can do without";
-    }
-    return rule;
 }
 
 static int appliance_leave_out(struct appliance *a, const struct appliance_rule *rule,
@@ -95,14 +81,50 @@ static int appliance_leave_out(struct appliance *a, const struct appliance_rule 
     return 0;
 }
 
+// `is_override`: the rule is one for a machine that runs in place.
+static int appliance_report_in_place(struct appliance *a, const struct appliance_rule *rule,
+                                     bool is_override, const struct xml_node *node,
+                                     struct error *err)
+{
+    char quote[LINE_SIZE];
+    appliance_quote(node, quote);
+    if (is_override) {
+        appliance_report(a, "%s: %s", quote, rule->text);
+        return 0;
+    }
+    return error_set(
+        err, ENOTSUP,
+        "%s: ferry has no counterpart of %s: remove the %s if the guest can do without", quote,
+        rule->text ?: "that", *node->name == '@' ? "attribute" : "element");
+}
+
+// Returns as a rule's take() does.
+static int appliance_apply_rule(struct appliance *a, const struct appliance_rule *overrides,
+                                const struct appliance_rule *rules, const struct xml_node *node,
+                                struct error *err)
+{
+    static const struct appliance_rule unknown = {.class = RULE_REPORTED};
+    const struct appliance_rule *override = appliance_find_rule(overrides, node);
+    const struct appliance_rule *rule = override ?: appliance_find_rule(rules, node);
+    if (!rule)
+        rule = &unknown;
+    if (rule->class == RULE_MAPPED)
+        return rule->take ? rule->take(a, node, err) : 0;
+    const int r = overrides && rule->class == RULE_REPORTED
+                      ? appliance_report_in_place(a, rule, override != NULL, node, err)
+                      : appliance_leave_out(a, rule, node, err);
+    return r ? r : RULE_SKIP_CHILDREN;
+}
+
 int appliance_apply_rules(struct appliance *a, const struct appliance_rule *overrides,
                           const struct appliance_rule *rules, const struct xml_node *node,
                           struct error *err)
 {
-    const struct appliance_rule rule = appliance_choose_rule(overrides, rules, node);
-    if (rule.class != RULE_MAPPED)
-        return appliance_leave_out(a, &rule, node, err);
-    int r = rule.take ? rule.take(a, node, err) : 0;
+    int r = appliance_apply_rule(a, overrides, rules, node, err);
+    if (r == -ENOTSUP && overrides) {
+        appliance_list_add(a->refused, err->message);
+        return 0;
+    }
     for (const struct xml_node *child = node->children; child && !r; child = child->next)
         r = appliance_apply_rules(a, overrides, rules, child, err);
     return r < 0 ? r : 0;

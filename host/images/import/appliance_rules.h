@@ -29,8 +29,9 @@ struct appliance_rule {
 // Functions with `err` return 0, or -errno with a message.
 
 // Applies the rules to a node and to all that is inside it. `overrides` is NULL for an import.
-// Otherwise these rules come first, and no user reads a report: so a reported element is refused,
-// and a reported attribute is dropped.
+// Otherwise the machine will run in place, and these rules come first. Only they may report a node:
+// what `rules` would report, or what no rule knows, is refused. Refusals are then no error, and
+// a->refused lists all of them.
 int appliance_apply_rules(struct appliance *a, const struct appliance_rule *overrides,
                           const struct appliance_rule *rules, const struct xml_node *node,
                           struct error *err);

@@ -6,9 +6,10 @@ cp /usr/share/misc/usb.ids "$work" # a link into /var/lib
 mount -t tmpfs tmpfs /var/lib
 install -D "$work/usb.ids" /var/lib/usbutils/usb.ids
 libvirt_serve
-truncate -s 1M "$work/disk"
+ip link set lo up
+qemu-img create -q -f qcow2 "$work/cloud.qcow2" 1M
 check "virt-install --cloud-init" /usr/bin/python3 /usr/bin/virt-install --name web --memory 32 --osinfo debian11 --noautoconsole \
-    --import --disk "$work/disk" --cloud-init disable=on --network none --boot "kernel=$root/$GUEST,kernel_args=test=idle"
+    --import --disk "$work/disk.qcow2,size=1,backing_store=$work/cloud.qcow2" --cloud-init disable=on --network none --boot "kernel=$root/$GUEST,kernel_args=test=idle"
 check "the guest has the seed" described web '.disks[1].read_only'
 says "whose file, with its passwords, is gone" 0 "" ls /var/lib/libvirt/boot
 check "the next start doesn't need it" virsh 'destroy web; start web'

@@ -3,6 +3,7 @@
 # virsh and running guests: hot plug, statistics, the console, the screen, addresses and events.
 . tests/lib/libvirt.sh
 skip_all_without_taps
+ip link set lo up
 libvirt_serve
 truncate -s 1M "$work/a"
 stdbuf -oL virsh event --all --loop >"$work/events" &

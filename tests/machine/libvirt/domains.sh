@@ -7,8 +7,8 @@ truncate -s 1M "$work/a" "$work/b" "$work/c"
 
 # ---- the server ----
 says "a socket that is in use stays" 1 "*libvirtd or another server listens*" ferry libvirt serve
-says "the host" 0 "*QEMU 0.*x86_64*<domain type='kvm'/>*<value>efi<*" virsh 'version; nodeinfo; capabilities; domcapabilities'
-says "other procedures" 1 "*not supported*" virsh secret-list
+says "the host" 0 "*QEMU 7.2*x86_64*<domain type='kvm'/>*<value>efi<*" virsh 'version; nodeinfo; capabilities; domcapabilities'
+says "other procedures" 1 "*not supported*virConnect*Secrets*" virsh secret-list
 python3 -c 'import os, socket, sys
 listener = socket.socket(socket.AF_UNIX)
 listener.bind(sys.argv[1])
@@ -54,10 +54,11 @@ order() { ferry inspect mixed | jq -r '.disks | sort_by(.slot) | map(.path | spl
 run mixed idle --disk "$work/m0,size=1M" --disk "$work/m1,size=1M" >/dev/null && virsh destroy mixed >/dev/null
 ferry set mixed --remove disk0 >/dev/null && ferry set mixed --disk "$work/m2,size=1M" >/dev/null
 virsh dumpxml mixed >"$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
-says "disks keep their order, although their targets have another one" 0 "m1 m2" order
+says "the targets follow the guest's order" 0 "*vda*/m1*vdb*/m2*" virsh domblklist mixed
+says "which stays" 0 "m1 m2" order
 cp "$work/m1" "$work/m3" && sed -i "s|/m1'|/m3'|" "$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
 says "also if a target gets another file" 0 "m3 m2" order
-sed -i "s|'vdb'|'vdz'|" "$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
+sed -i "s|'vda'|'vdz'|" "$work/mixed.xml" && virsh define "$work/mixed.xml" >/dev/null
 says "a new target changes the order" 0 "m2 m3" order
 virsh undefine mixed >/dev/null
 
@@ -97,7 +98,7 @@ echo changed | dd of="$work/a" conv=notrunc status=none
 says "revert" 0 "*running*warm*" virsh 'snapshot-revert web warm; domstate web; snapshot-current web --name'
 check "brings the disk back" cmp "$work/a" "$work/c"
 says "to a stopped state" 0 "*shut off*" virsh 'snapshot-revert web "Cold 1.0"; domstate web'
-says "undefine spares snapshots" 1 "*has snapshots*" virsh undefine web --snapshots-metadata
+says "undefine spares snapshots" 1 "*has snapshots*" virsh undefine web
 check "delete" virsh snapshot-delete web "Cold 1.0" --children
 
 # ---- undefine, and transient domains ----

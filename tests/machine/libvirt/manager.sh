@@ -3,6 +3,7 @@
 # virt-manager shows the screen of a machine, which ferry's own command starts while the window is open.
 . tests/lib/libvirt.sh
 mkdir "$work/pool"
+ip link set lo up
 libvirt_serve
 virsh pool-define-as default dir --target "$work/pool" >/dev/null # or virt-manager makes one in /var/lib
 truncate -s 1M "$work/a"

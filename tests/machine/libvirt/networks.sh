@@ -31,6 +31,7 @@ check "the reservation changes" virsh net-update Long_Network modify ip-dhcp-hos
 virsh destroy web >/dev/null
 require "the domain starts again" start_in Long_Network
 check "with the new address" await has_printed web "net ready.* ip=10.5.0.8"
+check "its card has no filter" described web '.nets[0].router'
 virsh net-dumpxml Long_Network >"$work/net.xml"
 check "the network accepts its own XML" virsh net-define "$work/net.xml"
 sed -i 's/10\.5\./10.7./g' "$work/net.xml"
@@ -39,6 +40,21 @@ check "until the network is down" virsh "destroy web; net-destroy Long_Network; 
 says "then the host has that address" 0 "*10.7.0.1/24*" ip address
 says "an undefined network is transient" 0 "*Long_Network*active*" virsh -q "net-undefine Long_Network; net-list --transient"
 says "and ends for good" 1 "*not found*" virsh "net-destroy Long_Network; net-info Long_Network"
+
+card() { echo "<interface type='network'><source network='$1'/><mac address='$mac'/>${2:-}</interface>"; }
+has_filter() { described "$1" '.nets[0].router | not'; }
+virsh define "$(domain_xml safe idle "$(card default "<filterref filter='clean-traffic'/>")")" >/dev/null
+check "<filterref> gives a card ferry's filter" has_filter safe
+virsh dumpxml safe | sed /filterref/d | virsh define /dev/stdin >/dev/null
+check "until it is removed" not has_filter safe
+run own idle --net default >/dev/null
+virsh dumpxml own | sed /filterref/d | virsh define /dev/stdin >/dev/null
+check "a card that ferry has made keeps its filter" eval 'ferry inspect --next own | jq -e ".nets[0].router | not"'
+ferry net create mine >/dev/null
+virsh define "$(domain_xml guest idle "$(card mine)")" >/dev/null
+check "and so does a network that ferry has made" has_filter guest
+says "an unknown attribute is refused" 1 "*no zone in <bridge>*" \
+    sh -c "echo \"<network><name>z</name><bridge zone='dmz'/></network>\" | virsh net-define /dev/stdin"
 
 ip link add outer up type bridge
 echo "<network><name>out</name><forward mode='bridge'/><bridge name='outer'/></network>" >"$work/net.xml"

@@ -22,6 +22,8 @@ says "a transient pool ends for good" 1 "*not found*" virsh "pool-create-as t di
 check "a volume is made" volume create-as a.img 700k
 check "it is raw" has_format a.img raw
 check "an upload" volume upload a.img "$work/data.bin"
+echo "<volume><name>e</name><capacity>512</capacity><allocation/></volume>" >"$work/e.xml"
+check "an empty allocation counts as missing" virsh "vol-create images $work/e.xml; vol-delete e images"
 says "a volume isn't replaced" 1 "*exists already*" volume create-as a.img 1M
 says "names stay in the pool" 1 "*without '/'*" volume create-as ../out 1M
 says "also when a volume is deleted" 1 "*not found*" volume delete ../../data.bin

@@ -1,0 +1,56 @@
+#!/bin/sh
+# test: check kvm network
+# virsh save and managedsave continue a guest only with the disks that it has left. A VNC port opens if the XML asks for one.
+. tests/lib/libvirt.sh
+ip link set lo up
+libvirt_serve
+cd "$work" || exit
+truncate -s 1M a b
+require "a domain" virsh define "$(domain_xml web "input exit=s5" "$(disk_xml a vda)<graphics type='vnc' port='5905' passwd='s3cret'/>")"
+require "starts" virsh start web
+await has_printed web 'input ready'
+
+# ---- the screen ----
+greeting() { printf 'RFB 003.008\n' | socat -t 60 - "TCP:127.0.0.1:$1,readbytes=14,shut-none" | od -An -tx1 -j12; }
+says "its port" 0 "localhost:5*" virsh vncdisplay web
+says "asks for a password" 0 " 01 02" greeting 5905
+check "which is neither in the description nor in the dump" not sh -c '(ferry inspect web; virsh dumpxml web) | grep s3cret'
+check "nor in the log" not grep s3cret "$work/libvirt.log"
+says "but virsh edit keeps it" 0 "*passwd='s3cret'*" virsh dumpxml web --security-info
+says "a port that is taken" 1 "*VNC port*5905*" virsh create "$(domain_xml other idle "<graphics type='vnc' port='5905'/>")"
+virsh create "$(domain_xml other keyboard "<graphics type='spice' autoport='yes' listen='0.0.0.0'/>")" >/dev/null
+says "a port without a password" 0 " 01 01" greeting 5900
+says "only listens at loopback" 0 "*127.0.0.1:5900*" ss -Hltn 'sport = 5900'
+await has_printed other 'keyboard byte=250'
+check "send-key" virsh send-key other KEY_A
+check "reaches the guest" await has_printed other 'keyboard byte=\(158\|240\)'
+virsh destroy other >/dev/null
+check "the port closes with the machine" await sh -c '! ss -Hltn "sport = 5900" | grep .'
+(cd "$root" && run own idle --screen >/dev/null)
+says "ferry's own machines have no port" 1 "*VNC port*" virsh vncdisplay own
+
+# ---- saved memory ----
+has_continued() {
+    local console="$FERRY_RUNTIME_DIR/web/console"
+    echo hello | socat -u - "UNIX:$console.sock" && await grep -q 'line="hello"' "$console.log" && ! grep 'input ready' "$console.log"
+}
+virsh attach-disk web "$work/b" vdb >/dev/null
+says "managedsave" 0 "*shut off (saved)*Managed save: *yes*" virsh 'managedsave web; domstate web --reason; dominfo web'
+says "undefine spares the memory" 1 "*managed save*" virsh undefine web
+says "and so does a start that would boot" 1 "*saved memory*" ferry start --attach web
+says "the guest continues with the hardware that it had" 0 "*vdb*Managed save: *no*" virsh 'start web; domblklist web; dominfo web'
+check "instead of booting" has_continued
+virsh managedsave web >/dev/null
+check "ferry start continues it, too" ferry start web
+check "instead of booting" has_continued
+says "and the port opens again" 0 "localhost:5*" virsh vncdisplay web
+check "save" virsh save web web.saved
+says "restore" 0 "*paused*" virsh 'restore web.saved --paused; domstate web; resume web'
+check "continues the guest" has_continued
+virsh destroy web >/dev/null
+says "only once" 1 "*has run since*" virsh restore web.saved
+virsh 'start web; managedsave web' >/dev/null
+echo changed >>a
+says "a disk that has changed" 1 "*/a' has changed*" virsh start web
+says "needs a boot" 0 "*running*Managed save: *no*" virsh 'start web --force-boot; dominfo web'
+finish

@@ -1,0 +1,98 @@
+#!/bin/sh
+# test: check kvm network
+# What libvirt's XML means, ferry does or refuses: nothing is dropped without a word, and dumpxml describes the machine.
+. tests/lib/libvirt.sh
+mount -t tmpfs tmpfs /var/lib
+libvirt_serve
+cd "$work" || exit
+truncate -s 1M a b c one.iso two.iso
+define() { virsh define "$(domain_xml "$@")"; }
+order() { ferry inspect "$1" | jq -r '.disks | sort_by(.slot) | map(.path | split("/") | last) | join(" ")'; }
+# The dump gives the same machine, and with another name a machine with the same disks.
+dump_is_true() {
+    local disks='.disks | sort_by(.slot) | map({path, base, backing, serial, read_only})'
+    ferry inspect "$1" >before && virsh dumpxml "$1" >dump.xml && virsh define dump.xml && ferry inspect "$1" | diff before - &&
+        sed "/<uuid>/d; s/<name>$1</<name>twin</" dump.xml | virsh define /dev/stdin &&
+        [ "$(jq "$disks" before)" = "$(ferry inspect twin | jq "$disks")" ] && virsh undefine twin
+}
+
+# ---- nothing unknown is dropped ----
+excluded="<disk snapshot='no'><source file='$work/a'/><target dev='vda'/></disk>"
+says "a disk that snapshots must spare" 1 "*snapshot='no'*revert*" define web idle "$excluded"
+says "an unknown attribute" 1 "*<source portgroup='x'>*attribute*" define web idle \
+    "<interface type='network'><source network='n' portgroup='x'/></interface>"
+domain_xml bad idle "$excluded<tpm/>$(disk_xml missing vdb)<graphics passwd='s3cret' passwdValidTo='x'/>" >/dev/null
+domain_xml good idle "$(disk_xml a vda)" "<clock offset='localtime'/>" >/dev/null
+says "the check lists all obstacles" 1 "domain good: works, with changes*UTC*bad: doesn't*snapshot=*TPM*passwdValidTo*missing*" \
+    ferry libvirt check good.xml bad.xml
+says "and passes what works" 0 '*"refused": [[]]*' ferry libvirt check good.xml --format json
+check "it has made nothing" test ! -e "$FERRY_DATA_DIR/machines"
+says "what the guest may notice is a message" 0 "*Messages:*localtime*UTC*" virsh "define good.xml; dominfo good; undefine good"
+
+# ---- disks ----
+at_slot() { echo "<disk><source file='$work/$1'/><target dev='$2'/><serial>$1-1</serial><address type='pci' slot='$3'/></disk>"; }
+require "disks with PCI addresses" define web "blk size=64K" "$(at_slot a vda 0x09)$(at_slot b vdb 0x05)"
+says "have the order of those" 0 "b a" order web
+check "which the dump tells" dump_is_true web
+virsh start web >/dev/null
+check "the guest sees a serial number" await has_printed web 'serial="b-1"'
+await domain_is web "shut off"
+qemu-img create -q -f qcow2 -b c -F raw middle && qemu-img create -q -f qcow2 -b middle -F qcow2 top
+ferry set web --disk "top,format=qcow2,backing=$work/middle,backing=$work/c" >/dev/null
+says "the dump has the backing files" 0 "*/top'*'qcow2'*/middle'*'raw'*/c'*" virsh dumpxml web
+check "and gives them back" dump_is_true web
+virsh undefine web >/dev/null
+(cd "$root" && run over idle --disk "$work/changes,base=$work/c" >/dev/null) && virsh destroy over >/dev/null
+if described over '.disks[0].base' >/dev/null; then
+    says "an overlay isn't called raw" 0 "*'ferry-overlay'*/changes'*<backingStore*/c'*" virsh dumpxml over
+    check "and its dump is true" dump_is_true over
+else
+    skip "an overlay isn't called raw" "the file system has reflinks"
+fi
+
+# ---- a CD-ROM drive ----
+define web idle "$(disk_xml a vda)<disk device='cdrom'><target dev='sda'/></disk>" >/dev/null
+says "an empty drive gets a medium" 0 "*cdrom*sda*/one.iso*" virsh "change-media web sda $work/one.iso --insert; domblklist web --details"
+virsh change-media web sda "$work/two.iso" --update >/dev/null
+says "which another one replaces" 0 "a two.iso" order web
+check "the dump has it" dump_is_true web
+says "the drive stays after an ejection" 0 "*cdrom*sda*-*" virsh "change-media web sda --eject; domblklist web --details"
+virsh start web >/dev/null
+check "a running domain gets a medium" virsh change-media web sda "$work/one.iso" --insert
+says "a medium that is missing" 1 "*none.iso*" virsh change-media web sda "$work/none.iso" --update --force
+says "leaves the former one" 0 "*sda*/one.iso*" virsh domblklist web
+says "which --force replaces" 0 "*sda*/two.iso*" virsh "change-media web sda $work/two.iso --update --force; domblklist web"
+virsh "destroy web; detach-disk web sda --config" >/dev/null
+says "a drive is detached" 0 "*vda*/a" virsh -q domblklist web
+
+# ---- snapshots, names and metadata ----
+virsh "snapshot-create-as web before; setmaxmem web 48M; attach-disk web $work/b vdb --config" >/dev/null
+virsh attach-interface web network default --config >/dev/null
+check "a revert" virsh snapshot-revert web before
+check "restores the hardware" described web '.memory == 33554432 and (.disks | length) == 1 and .nets == []'
+says "snapshots keep a domain's name" 1 "*has snapshots*" virsh domrename web shop
+check "undefine --snapshots-metadata" virsh "undefine web --snapshots-metadata; define web.xml"
+says "metadata is set" 0 "*<app:a xmlns:app=\"urn:a\" b=\"c\"><app:d>e</app:d></app:a>*" \
+    virsh "metadata web urn:a --key app --set '<a b=\"c\"><d>e</d></a>'; metadata web urn:z --key z --set <z/>; dumpxml web"
+uuid=$(virsh domuuid web)
+says "a domain is renamed" 0 "*$uuid*<a b=\"c\"><d>e</d></a>*" virsh "domrename web Shop; domuuid Shop; metadata Shop urn:a"
+check "and its old name is free" not ferry inspect web
+says "metadata is removed" 1 "*<z/>*not found*" virsh "metadata Shop urn:a --remove; metadata Shop urn:z; metadata Shop urn:a"
+
+# ---- UEFI variables ----
+define_uefi() { echo "<domain><name>$1</name><memory>65536</memory><os firmware='efi'/></domain>" | virsh define /dev/stdin; }
+variables_of() { cat "$(ferry inspect "$1" | jq -r .firmware_vars)"; }
+mkdir -p /var/lib/libvirt/qemu/nvram && echo theirs >/var/lib/libvirt/qemu/nvram/old_VARS.fd
+define_uefi old >/dev/null
+says "a domain keeps libvirtd's variables" 0 theirs variables_of old
+says "and learns about Secure Boot" 0 "*Secure Boot is off*" virsh dominfo old
+define_uefi new >/dev/null && echo ours >"$FERRY_DATA_DIR/machines/new/uefi-variables" && virsh dumpxml new >new.xml
+virsh "undefine new; define new.xml; domrename new newer" >/dev/null
+says "its own ones outlive undefine and domrename" 0 ours variables_of newer
+virsh "undefine newer --nvram; define new.xml" >/dev/null
+check "but not --nvram" not variables_of new
+
+# ---- the read-only socket ----
+says "it only lets clients read" 1 "*Shop*forbidden*" virsh -c "$LIBVIRT_DEFAULT_URI-ro" "list --all; start Shop"
+check "no password is logged" not grep s3cret "$work/libvirt.log"
+finish
