@@ -18,6 +18,10 @@ scribble "$work/disk" 0
 check "old backups are pruned beside links" ferry backup web --to "$repository" --full --keep 1
 check "which are removed" not ls "$repository"/data/00/00000*
 says "and whose target stays private" 0 600 stat -c %a "$work/marker"
+ln -s "$work/marker" "$repository/data/00/$(printf %064d 3)"
+check "restic also works without namespaces and landlock" strace -f --seccomp-bpf -o /dev/null -e trace=unshare,landlock_create_ruleset \
+    -e inject=unshare,landlock_create_ruleset:error=ENOSYS ferry backup prune --from "$repository"
+says "and the filter alone protects the file" 0 600 stat -c %a "$work/marker"
 check "the backup is intact" restic_has "$work/disk"
 
 # ---- programs that an attacker has taken over ----
