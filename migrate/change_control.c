@@ -108,6 +108,51 @@ static void change_control_since(void *opaque, struct control_request *request, 
     control_request_reply(request, result);
 }
 
+enum { READ_LIMIT = 1 << 20, SECTOR = 512 };
+
+static int change_control_copy_range(struct machine *machine, unsigned disk, int fd, size_t length,
+                                     uint64_t offset, struct error *err)
+{
+    auto_free uint8_t *buffer = malloc(length);
+    int r = buffer ? machine_disk_read(machine, disk, buffer, length, offset, err)
+                   : error_set(err, ENOMEM, "out of memory");
+    if (r)
+        return r;
+    r = file_range_write(fd, buffer, length, 0);
+    return r ? error_set_errno(err, -r, "passing on the disk's contents") : 0;
+}
+
+// Other processes can't read a qcow2 file while its server writes to it.
+static void change_control_read(void *opaque, struct control_request *request, json_t *params)
+{
+    struct machine *machine = ((const struct change_control *)opaque)->machine;
+    const struct machine_config *config = machine_config(machine);
+    const struct disk_config *disk =
+        machine_config_find_path(config, json_field_text(params, "path"));
+    uint64_t offset = json_field_number(params, "offset"),
+             length = json_field_number(params, "length");
+    struct error err = {0};
+    const unsigned index = disk ? (unsigned)(disk - config->disks) : 0;
+    const uint64_t size = disk && disk->is_qcow2 ? machine_disk_size(machine, index) : 0;
+    if (!size || (offset | length) % SECTOR || length > READ_LIMIT || offset > size ||
+        length > size - offset) {
+        control_request_fail(request, "invalid-params", "that is no range of a qcow2 disk");
+        return;
+    }
+    auto_close int fd =
+        length ? control_request_take_fd(request, json_object_get(params, "file"), &err) : -1;
+    if (!length)
+        length = machine_disk_find_data(machine, index, &offset, size);
+    else if (fd >= 0)
+        change_control_copy_range(machine, index, fd, length, offset, &err);
+    if (err.code)
+        control_request_fail_error(request, &err);
+    else
+        control_request_reply(request,
+                              json_pack("{s:I, s:I, s:I}", "size", (json_int_t)size, "offset",
+                                        (json_int_t)offset, "length", (json_int_t)length));
+}
+
 static void change_control_void(void *opaque, struct control_request *request, json_t *params)
 {
     struct change_request c;
@@ -156,9 +201,13 @@ static void change_control_limit(void *opaque, struct control_request *request, 
 }
 
 static const struct control_method methods[] = {
-    {"snapshot.mark", change_control_mark},  {"changes.since", change_control_since},
-    {"changes.void", change_control_void},   {"changes.keep", change_control_keep},
-    {"changes.limit", change_control_limit}, {NULL, NULL},
+    {"snapshot.mark", change_control_mark},
+    {"changes.since", change_control_since},
+    {"changes.void", change_control_void},
+    {"changes.keep", change_control_keep},
+    {"changes.limit", change_control_limit},
+    {"changes.read", change_control_read},
+    {NULL, NULL},
 };
 static const char *const features[] = {"changes", NULL};
 

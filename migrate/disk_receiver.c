@@ -68,6 +68,32 @@ static struct arriving_disk *find_disk(struct disk_receiver *r, uint32_t index, 
 
 // ---- changing a disk ----
 
+// Without a `buffer`, writes zeroes. Returns 0 or -errno.
+static int disk_receiver_write(const struct disk_receiver *r, const struct arriving_disk *disk,
+                               const uint8_t *buffer, uint64_t length, uint64_t offset)
+{
+    if (disk->is_served)
+        return machine_disk_write(r->machine, (unsigned)(disk - r->disks), buffer, length, offset);
+    return buffer ? file_range_write(disk->fd, buffer, length, offset)
+                  : file_range_zero(disk->fd, length, offset);
+}
+
+int disk_receiver_start(struct disk_receiver *r, struct machine *machine, struct error *err)
+{
+    r->machine = machine;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
+        const struct arriving_disk *disk = &r->disks[i];
+        int rc = disk->is_served ? machine_disk_open_server(machine, i, true, err) : 0;
+        if (rc < 0)
+            return rc;
+        if (disk->is_served && !disk->is_filled)
+            rc = disk_receiver_write(r, disk, NULL, disk->size, 0);
+        if (rc < 0)
+            return disk_receiver_fail(r, disk, -rc, err);
+    }
+    return 0;
+}
+
 // An overlay's map says that the image has the range.
 static void disk_receiver_mark(struct disk_receiver *r, struct arriving_disk *disk, uint64_t offset,
                                uint64_t length)
@@ -83,7 +109,7 @@ static int disk_receiver_zero(struct disk_receiver *r, struct arriving_disk *dis
                               uint64_t length, struct error *err)
 {
     disk_receiver_mark(r, disk, offset, length);
-    int rc = file_range_zero(disk->fd, length, offset);
+    int rc = disk_receiver_write(r, disk, NULL, length, offset);
     return rc < 0 ? disk_receiver_fail(r, disk, -rc, err) : 0;
 }
 
@@ -117,13 +143,15 @@ int disk_receiver_take_data(struct disk_receiver *r, struct unpacker *unpacker, 
     rc = unpacker_receive(unpacker, buffer, length);
     if (rc < 0)
         return channel_exchange_error(rc, "receiving a disk from the source", err);
-    rc = file_range_write(disk->fd, buffer, length, offset);
+    rc = disk_receiver_write(r, disk, buffer, length, offset);
     if (rc < 0)
         return disk_receiver_fail(r, disk, -rc, err);
     disk_receiver_mark(r, disk, offset, length);
     // Start writeback at once. Otherwise all of it would wait for the end of the round, and the
     // source would consider this host dead. Small pieces are few.
-    if (length == MIGRATE_DISK_DATA_LIMIT)
+    if (length == MIGRATE_DISK_DATA_LIMIT && disk->is_served)
+        sync_file_range(disk->fd, 0, 0, SYNC_FILE_RANGE_WRITE);
+    else if (length == MIGRATE_DISK_DATA_LIMIT)
         sync_file_range(disk->fd, (off_t)offset, length, SYNC_FILE_RANGE_WRITE);
     return 0;
 }
@@ -194,7 +222,7 @@ static int compare_piece(const struct comparison *c, uint64_t start, uint64_t of
         if (!with_old)
             continue;
         size_t bytes = length - at < BLOCK ? length - at : BLOCK;
-        rc = file_range_write(c->disk->fd, c->buffer + at, bytes, offset + at);
+        rc = disk_receiver_write(c->receiver, c->disk, c->buffer + at, bytes, offset + at);
         if (rc < 0)
             return disk_receiver_fail(c->receiver, c->disk, -rc, err);
         disk_receiver_mark(c->receiver, c->disk, offset + at, bytes);
@@ -276,6 +304,8 @@ int disk_receiver_sync(struct disk_receiver *r, struct error *err)
     for (unsigned i = 0; i < MACHINE_DISKS_LIMIT; i++) {
         struct arriving_disk *disk = &r->disks[i];
         int rc = disk->fd >= 0 && fdatasync(disk->fd) < 0 ? -errno : 0;
+        if (rc == 0 && disk->is_served)
+            rc = machine_disk_flush_writes(r->machine, i);
         if (rc == 0 && disk->map_fd >= 0)
             rc = sync_map(r, disk);
         if (rc < 0)

@@ -18,6 +18,7 @@
 struct arriving_disk {
     int fd; // the new file, as large as the disk; -1: the disk isn't copied
     uint64_t size;
+    bool is_served; // it is a qcow2 file: the machine's server writes to it, and `fd` can't
     bool is_filled; // it began with the contents of an image. Else it is empty
     int map_fd;     // of an overlay; else -1
     struct block_map map;
@@ -25,11 +26,15 @@ struct arriving_disk {
 };
 
 struct disk_receiver {
+    struct machine *machine; // from disk_receiver_start() on
     struct arriving_disk disks[MACHINE_DISKS_LIMIT];
     pthread_mutex_t lock; // guards the maps
 };
 
 void disk_receiver_init(struct disk_receiver *receiver);
+// Starts the servers of arriving qcow2 disks, and empties those disks that don't count as filled.
+// 0 or -errno with a message.
+int disk_receiver_start(struct disk_receiver *receiver, struct machine *machine, struct error *err);
 // Closes the files.
 void disk_receiver_close(struct disk_receiver *receiver);
 void disk_receiver_destroy(struct disk_receiver *receiver);

@@ -292,9 +292,6 @@ static void migrate_control_start(void *opaque, struct control_request *request,
         rc = machine_config_check_no_shares(machine_config(mc->machine),
                                             "the machine can't be migrated", &err);
     if (rc == 0)
-        rc = machine_config_check_raw(machine_config(mc->machine), "the machine can't be migrated",
-                                      &err);
-    if (rc == 0)
         rc = control_check_epoch(mc->machine, object, &err);
     if (rc == 0)
         rc = read_params(object, &params, &err);
@@ -424,9 +421,8 @@ static int snapshot_check(const struct migrate_control *mc, struct error *err)
     if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
         return error_set(err, EBUSY, "can't take a snapshot: the machine is %s",
                          machine_state_name(state));
-    static const char what[] = "the machine can't have snapshots";
-    int r = machine_config_check_no_shares(machine_config(mc->machine), what, err);
-    return r ? r : machine_config_check_raw(machine_config(mc->machine), what, err);
+    return machine_config_check_no_shares(machine_config(mc->machine),
+                                          "the machine can't have snapshots", err);
 }
 
 static int snapshot_check_backup(const struct migrate_control *mc, const json_t *params,

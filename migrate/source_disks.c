@@ -172,6 +172,11 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
         s->same_disk[call->index] = true; // otherwise the attempt ends below
         return compare_whole(s, call, err);
     }
+    if (!call->flag && disk->is_qcow2) // the target's server would have to read beside this one
+        return error_set(err, ENOTSUP,
+                         "the qcow2 disk '%s' is on a block device, which hosts can't share: let "
+                         "the target get a copy (ferry migrate --disks copy)",
+                         disk->path);
     if (!call->flag)
         return 0; // compared when the guest is frozen
     return error_set(err, EXDEV,

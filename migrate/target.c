@@ -645,6 +645,8 @@ static int target_run(struct migration_target *t, struct error *err)
 {
     struct byte_writer frame;
     bool running = false;
+    if (disk_receiver_start(&t->disks, t->machine, err) < 0)
+        return -err->code;
     byte_writer_init(&frame);
     byte_writer_u16(&frame, channel_address_port(&t->params.listen));
     byte_writer_u8(&frame, t->snapshots != 0);

@@ -93,6 +93,7 @@ int migration_target_receive_disk(struct migration_target *t, unsigned index, in
     disk->fd = fd;
     disk->map_fd = map_fd;
     disk->is_filled = is_filled;
+    disk->is_served = t->description.config.disks[index].is_qcow2;
     disk->size = t->description.disks[index].size;
     t->receives_disks = true;
     return map_fd < 0 ? 0

@@ -17,6 +17,7 @@
 #include "vmm/config/machine_limits.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/net_reach.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 // ---- options ----
 
@@ -36,15 +37,6 @@ static const char *take_id(const char *text, const char *kind, unsigned *number,
     return end + 1;
 }
 
-// An incoming disk is raw, so it would destroy the file, or the guest would see the file's format.
-static int grants_check_raw(const struct machine_config *devices, struct error *err)
-{
-    for (unsigned i = 0; i < devices->disk_count; i++)
-        if (devices->disks[i].is_qcow2)
-            return disk_config_refuse_qcow2(devices->disks[i].path, "a migration or restore", err);
-    return 0;
-}
-
 int grants_add_disk(void *to, const char *text, struct error *err)
 {
     struct grants *grants = to;
@@ -59,7 +51,7 @@ int grants_add_disk(void *to, const char *text, struct error *err)
     int r = machine_config_add_disk(devices, rest, err);
     if (r == 0)
         devices->disks[devices->disk_count - 1].number = number;
-    return r ? r : grants_check_raw(devices, err);
+    return r;
 }
 
 int grants_add_net(void *to, const char *text, struct error *err)
@@ -304,6 +296,8 @@ static void add_missing_disk(struct missing *missing, unsigned number,
         if (used < sizeof(path))
             write_path(disk->base.unchecked, path + used, sizeof(path) - used);
     }
+    if (disk->is_qcow2)
+        snprintf(path + strlen(path), sizeof(path) - strlen(path), ",format=qcow2");
     snprintf(id, sizeof(id), "disk%u=", number);
     add_missing(missing, "disk", id, path, "FILE");
 }
@@ -317,6 +311,30 @@ static void grants_take_disk_options(const struct disk_config *from, struct disk
     if (from->cache != BLOCK_CACHE_WRITEBACK)
         disk->cache = from->cache;
     disk->size = disk->read_only ? 0 : from->size;
+}
+
+static bool grants_allow_backing(const void *grants, const char *named, char path[PATH_MAX])
+{
+    return is_allowed(grants, named, false, path);
+}
+
+// With the wrong format, the guest would see other contents, and destroy the file.
+static int grants_apply_format(const struct grants *grants, const struct disk_config *granted,
+                               bool is_qcow2, struct disk_config *disk, struct error *err)
+{
+    if (granted && granted->is_qcow2 != is_qcow2)
+        return error_set(err, EINVAL,
+                         "the machine's disk%u is a %s disk, and '%s' isn't: if that is the same "
+                         "file, add ,format=%s",
+                         disk->number, is_qcow2 ? "qcow2" : "raw", granted->path,
+                         is_qcow2 ? "qcow2" : "raw");
+    if (!is_qcow2)
+        return 0;
+    if (granted)
+        return disk_config_take_format(disk, granted, err);
+    disk->is_qcow2 = true;
+    disk->is_raw = false;
+    return qcow2_chain_allow_backing(disk, grants_allow_backing, grants, err);
 }
 
 static int apply_disk(const struct grants *grants, const struct offered_disk *offered,
@@ -343,7 +361,7 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
     int r = set_path(&disk->path, granted ? granted->path : path, err);
     if (r == 0 && has_base)
         r = set_path(&disk->base, granted && granted->base ? granted->base : base, err);
-    return r;
+    return r ? r : grants_apply_format(grants, granted, offered->is_qcow2, disk, err);
 }
 
 // Only an option lets a guest reach this host.
@@ -517,8 +535,6 @@ int grants_apply(const struct grants *grants, const struct machine_offer *offer,
 {
     struct missing missing = {0};
     int r = grants->config ? grants_apply_machine(&grants->devices, config, err) : 0;
-    if (r == 0)
-        r = grants_check_raw(&grants->devices, err);
     if (r == 0)
         r = apply_firmware_vars(grants, offer->firmware_vars, config, &missing, err);
     for (unsigned i = 0; i < config->disk_count && r == 0; i++) {

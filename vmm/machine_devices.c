@@ -240,11 +240,14 @@ static int create_backend(struct machine *m, unsigned index, struct block_backen
     struct block_files *files = &m->files.disks[index];
     int fd = files->fds[BLOCK_IN_IMAGE];
     int rc = disk_config_is_served(disk)
-                 ? block_nbd_create(backend, fd, disk->path, &file, NULL, err)
+                 ? block_nbd_create(backend, files->fds[disk_config_socket_role(disk)], disk->path,
+                                    &file, NULL, err)
              : disk->base ? block_overlay_create(backend, files, disk->path, &file, err)
              : files->fds[BLOCK_IN_BASE] >= 0
                  ? block_incomplete_create(backend, files, disk->path, &file, err)
                  : block_file_create(backend, fd, disk->path, &file, err);
+    if (rc == 0 && disk->is_qcow2)
+        close(fd);
     if (rc == 0)
         *files = (struct block_files){{-1, -1, -1}}; // the backend owns them now
     return rc;

@@ -135,9 +135,8 @@ static bool machine_firmware_is_empty(const struct machine *m, unsigned index)
 {
     // A disk that isn't cached is read in whole blocks.
     static _Alignas(GUEST_PAGE_SIZE) uint8_t block[GUEST_PAGE_SIZE];
-    struct stat st;
     int fd = m->lock_fds[index];
-    if (m->config.disks[index].base || fstat(fd, &st) != 0 || S_ISSOCK(st.st_mode))
+    if (m->config.disks[index].base || disk_config_is_served(&m->config.disks[index]))
         return false;
     return pread(fd, block, sizeof(block), 0) < BOOT_DISK_SECTOR || !boot_disk_has_boot_code(block);
 }

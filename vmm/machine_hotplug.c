@@ -12,6 +12,7 @@
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_map.h"
+#include "devices/block/block_nbd.h"
 #include "devices/block/overlay_mark.h"
 #include "devices/net/net_mac.h"
 #include "devices/virtio/virtio_blk.h"
@@ -339,9 +340,8 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     int fd = m->lock_fds[index];
     if (fstat(fd, &st) < 0)
         return error_set_errno(err, errno, "disk '%s'", disk->path);
-    if (*size && disk->is_qcow2)
-        return machine_config_check_raw(&m->config, "the running machine can't resize the disk",
-                                        err);
+    if (disk->is_qcow2)
+        st.st_size = (off_t)m->disks[index]->size;
     struct block_map_header map = {0};
     if (m->map_fds[index] >= 0)
         block_map_read_header(m->map_fds[index], disk->path, &map, NULL);
@@ -363,10 +363,16 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
                              units_format_size((uint64_t)st.st_size, text, sizeof(text)));
         if (*size % 512)
             return error_set(err, EINVAL, "a disk's size must be a multiple of 512 bytes");
-        rc = map.has_mark ? overlay_mark_write(fd, *size, &map.id)
-                          : hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
+        if (disk->is_qcow2)
+            rc = block_nbd_command(m->disks[index], BLOCK_NBD_GROW, *size, err);
+        else if (map.has_mark)
+            rc = overlay_mark_write(fd, *size, &map.id);
+        else
+            rc = hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
         if (rc < 0)
-            return error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);
+            return disk->is_qcow2
+                       ? rc
+                       : error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);
     }
     machine_changes_void(m, (unsigned)index, CHANGES_RESIZED);
     rc = virtio_blk_refresh_size(machine_devices_find(m, id), err);

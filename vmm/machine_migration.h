@@ -36,6 +36,10 @@ int machine_disks_release(struct machine *machine, struct error *err);
 // disk.
 int machine_disks_acquire(struct machine *machine, struct error *err);
 
+// Locks the file of a writable qcow2 disk and starts its server, or ends the server and unlocks the
+// file. Does nothing for other disks. Any thread, while the guest doesn't run.
+int machine_disk_open_server(struct machine *machine, unsigned index, bool open, struct error *err);
+
 // ---- comparing the disks of both sides of a migration (docs/internals/migration.md) ----
 
 enum {
@@ -74,7 +78,7 @@ void machine_disk_take_sample(struct machine *machine, unsigned index,
 
 // ---- copying disks to the other side of a migration (migrate/disk_sender.h) ----
 
-// Whether the disk is in files that can be read while the guest writes.
+// Whether the disk is in files of this host that can be read while the guest writes.
 bool machine_disk_can_be_copied(struct machine *machine, unsigned index);
 // Marks everything in `changes` that the guest writes from now on; NULL ends that. The guest can
 // add only so many marked bytes per second; 0: no limit. Such a disk stays on this host, so
@@ -83,6 +87,10 @@ void machine_disk_track(struct machine *machine, unsigned index, struct block_ch
                         uint64_t bytes_per_second);
 // Marks what the disk has. Holes don't count. Any thread, while the machine is held.
 void machine_disk_mark_data(struct machine *machine, unsigned index, struct block_changes *changes);
+// Skips the holes from *offset on, and returns the length of the data there, or 0 if there is none
+// before `end`. Any thread, while the machine is held.
+uint64_t machine_disk_find_data(struct machine *machine, unsigned index, uint64_t *offset,
+                                uint64_t end);
 // How many bytes of the disk are no holes.
 uint64_t machine_disk_data(struct machine *machine, unsigned index);
 // Reads a part of the disk that begins at a page. `buffer` begins at a page too, and has whole
@@ -90,12 +98,18 @@ uint64_t machine_disk_data(struct machine *machine, unsigned index);
 int machine_disk_read(struct machine *machine, unsigned index, uint8_t *buffer, size_t length,
                       uint64_t offset, struct error *err);
 
+// These two fill an incoming qcow2 disk through its server, as block_nbd_write() and
+// block_nbd_flush() do. Any thread. They return 0 or -errno.
+int machine_disk_write(struct machine *machine, unsigned index, const uint8_t *buffer,
+                       uint64_t length, uint64_t offset);
+int machine_disk_flush_writes(struct machine *machine, unsigned index);
+
 // Reads a part of a disk's file that begins at a page, into whole pages: the file may be open for
 // direct I/O. It can end within the last page. Returns 0 or -errno.
 int machine_file_read(int fd, uint8_t *buffer, size_t length, uint64_t offset);
 // Finds a file that the machine writes to, by its path in the description. Returns the machine's
-// descriptor, or -1. *disk returns the disk whose image it is, else -1, and *map_fd the map of an
-// overlay, else -1. Main thread.
+// descriptor, or -1. That of a qcow2 disk only identifies the file. *disk returns the disk whose
+// image it is, else -1, and *map_fd the map of an overlay, else -1. Main thread.
 int machine_find_file(const struct machine *machine, const char *path, int *disk, int *map_fd);
 
 // In a cluster, the epoch files say that the copies of these disks (one bit for each) are complete,

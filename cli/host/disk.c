@@ -204,7 +204,7 @@ static const struct subcommand disk_convert_command = {
     .name = "disk convert",
     .arguments = "NAME",
     .summary = "gives a stopped machine raw copies of its qcow2 disks",
-    .details = "Snapshots, clones, backups and migrations need raw disks. The copy of web.qcow2 is "
+    .details = "Raw disks are faster, and clusters need them. The copy of web.qcow2 is "
                "web.img, in the same directory. The qcow2 file stays as it is.",
     .examples = "ferry disk convert web\n",
     .options = convert_options,

@@ -33,7 +33,7 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
         fprintf(stderr, "note: the state of '%s' is '%s'\n", reference,
                 disk_state_names[disk->state]);
     const struct disk_config files = inventory_files_of(disk);
-    if (disk->number < 0 || files.is_qcow2)
+    if (disk->number < 0)
         return disk_export_files(&files, file, err);
     return disk_export(SNAPSHOTS_OF(runtime_dir, machine->name), NULL,
                        DISK_ID((unsigned)disk->number), file, err);

@@ -34,7 +34,8 @@ enum block_operation {
 enum block_file_role { BLOCK_IN_IMAGE, BLOCK_IN_BASE, BLOCK_IN_MAP, BLOCK_FILE_ROLES };
 
 // The open files of one disk. A plain disk has only an image; the other descriptors are -1. For an
-// NBD disk, the image is the socket on which connections arrive.
+// NBD disk, the image is the socket on which connections arrive. A qcow2 disk has that socket as
+// its base, and its image is open only for reading.
 struct block_files {
     int fds[BLOCK_FILE_ROLES];
 };

@@ -18,7 +18,6 @@
 enum {
     HANDSHAKE_LIMIT_MS = 5000, // when a disk is made: until it is usable
     HANDSHAKE_POLL_MS = 100,   // how often it checks for a cancellation
-    DRAIN_LIMIT_MS = 10000,    // a server that is silent for so long counts as disconnected
 };
 
 static struct block_nbd *nbd_from_backend(struct block_backend *backend)
@@ -39,8 +38,7 @@ static void want(struct block_nbd *n)
                   direction & LIBNBD_AIO_DIRECTION_WRITE);
 }
 
-// Closes the connection. Unanswered requests wait for the next connection.
-static void nbd_disconnect(struct block_nbd *n)
+void nbd_disconnect(struct block_nbd *n)
 {
     if (!n->handle)
         return;
@@ -52,6 +50,8 @@ static void nbd_disconnect(struct block_nbd *n)
     n->handle = NULL;
     n->phase = NBD_DISCONNECTED;
     n->ending = false;
+    if (n->own_writes == NBD_OWN_WRITTEN)
+        n->own_writes = NBD_OWN_LOST;
     nbd_requests_disconnected(n);
 }
 
@@ -93,6 +93,8 @@ static int begin_handshake(struct block_nbd *n, int fd)
         close(fd);
         return -ENOMEM;
     }
+    if (!block_nbd_is_address(n->address))
+        nbd_library.nbd_add_meta_context(n->handle, LIBNBD_CONTEXT_BASE_ALLOCATION);
     if (nbd_library.nbd_set_export_name(n->handle, n->endpoint.export_name) == 0 &&
         nbd_library.nbd_aio_connect_socket(n->handle, fd) == 0)
         return 0; // the handle owns the descriptor now
@@ -127,7 +129,8 @@ static void nbd_become_ready(struct block_nbd *n)
     n->phase = NBD_READY;
     n->given_up = false;
     nbd_set_timer(n, 0);
-    log_info("disk '%s': connected again", n->address);
+    if (!n->is_closed)
+        log_info("disk '%s': connected again", n->address);
     connection_state_set(&n->connection, NULL);
 }
 
@@ -193,7 +196,7 @@ static void timer_ready(void *opaque)
 static int nbd_take_message(int control_fd, char text[BLOCK_NBD_TEXT])
 {
     int fd;
-    text[0] = 0;
+    memset(text, 0, BLOCK_NBD_TEXT);
     ssize_t length =
         descriptor_message_receive(control_fd, text, BLOCK_NBD_TEXT - 1, &fd, MSG_DONTWAIT);
     if (length < 0)
@@ -202,6 +205,16 @@ static int nbd_take_message(int control_fd, char text[BLOCK_NBD_TEXT])
         return -EPIPE;
     text[length] = 0;
     return fd < 0 ? -EAGAIN : fd;
+}
+
+static bool nbd_parse_answer(const char text[BLOCK_NBD_TEXT], struct block_nbd_answer *answer)
+{
+    _Static_assert(sizeof(*answer) < BLOCK_NBD_TEXT, "an answer is a message");
+    if (text[0] || text[offsetof(struct block_nbd_answer, is_answer)] != 1)
+        return false;
+    memcpy(answer, text, sizeof(*answer));
+    answer->message[sizeof(answer->message) - 1] = 0;
+    return true;
 }
 
 static void watch_connection(struct block_nbd *n)
@@ -225,9 +238,8 @@ static void helper_is_gone(struct block_nbd *n)
     advance_and_settle(n);
 }
 
-static void control_ready(void *opaque)
+bool nbd_receive_control(struct block_nbd *n, struct block_nbd_answer *answer)
 {
-    struct block_nbd *n = opaque;
     char text[BLOCK_NBD_TEXT];
     int fd = nbd_take_message(n->control_fd, text);
     if (fd == -EPIPE) {
@@ -243,6 +255,13 @@ static void control_ready(void *opaque)
             watch_connection(n);
         advance_and_settle(n);
     }
+    return nbd_parse_answer(text, answer);
+}
+
+static void control_ready(void *opaque)
+{
+    struct block_nbd_answer late;
+    nbd_receive_control(opaque, &late);
 }
 
 // ---- requests ----
@@ -283,8 +302,7 @@ static void nbd_kick(struct block_backend *backend)
         want(n); // libnbd has already sent what the socket accepted
 }
 
-// Waits for the server's next answers. Gives the connection up at `end`.
-static void wait_for_answers(struct block_nbd *n, uint64_t end)
+void nbd_wait_for_answers(struct block_nbd *n, uint64_t end)
 {
     uint64_t now = clock_monotonic_ns();
     if (now >= end)
@@ -305,11 +323,11 @@ static bool nbd_is_busy(const struct block_nbd *n)
 static void nbd_drain(struct block_backend *backend)
 {
     struct block_nbd *n = nbd_from_backend(backend);
-    uint64_t end = clock_monotonic_ns() + DRAIN_LIMIT_MS * NSEC_PER_MSEC;
+    uint64_t end = clock_monotonic_ns() + NBD_SILENCE_LIMIT_MS * NSEC_PER_MSEC;
     n->draining = true;
     nbd_advance(n);
     while (nbd_is_busy(n))
-        wait_for_answers(n, end);
+        nbd_wait_for_answers(n, end);
     n->draining = false;
     n->paused = true;
     backend->holding = n->waiting || n->unflushed.first || n->flush_error;
@@ -318,52 +336,6 @@ static void nbd_drain(struct block_backend *backend)
 static void nbd_cancel(struct block_backend *backend)
 {
     nbd_requests_end(nbd_from_backend(backend), -ECANCELED);
-}
-
-// ---- reads of ferry itself ----
-
-struct own_read {
-    struct block_nbd *nbd;
-    uint8_t *buffer;
-    size_t length;
-    uint64_t offset;
-    bool ended;
-    int error;
-};
-
-static int own_read_ended(void *opaque, int *error)
-{
-    struct own_read *read = opaque;
-    read->ended = true;
-    read->error = *error ? -EIO : 0;
-    return 1;
-}
-
-static void read_on_thread(void *opaque)
-{
-    struct own_read *read = opaque;
-    struct block_nbd *n = read->nbd;
-    uint64_t end = clock_monotonic_ns() + DRAIN_LIMIT_MS * NSEC_PER_MSEC;
-    nbd_completion_callback callback = {.callback = own_read_ended, .user_data = read};
-    read->error = -ENOTCONN;
-    if (n->phase != NBD_READY || nbd_library.nbd_aio_pread(n->handle, read->buffer, read->length,
-                                                           read->offset, callback, 0) < 0)
-        return;
-    while (!read->ended && n->phase == NBD_READY) // a lost connection has no callback
-        wait_for_answers(n, end);
-    if (n->thread) // requests of the guest may have ended in the meantime
-        n->backend.settled(n->backend.opaque);
-}
-
-int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, uint64_t offset)
-{
-    struct block_nbd *n = nbd_from_backend(backend);
-    struct own_read read = {.nbd = n, .buffer = buffer, .length = length, .offset = offset};
-    if (n->thread)
-        io_thread_call(n->thread, read_on_thread, &read);
-    else
-        read_on_thread(&read);
-    return read.error;
 }
 
 // ---- life ----
@@ -380,7 +352,8 @@ static int nbd_attach(struct block_backend *backend, struct io_thread *thread)
         n->control_watch = NULL;
         return r;
     }
-    watch_connection(n);
+    if (n->handle)
+        watch_connection(n);
     return 0;
 }
 
@@ -419,7 +392,7 @@ static void nbd_destroy(struct block_backend *backend)
     nbd_disconnect(n);
     // When the machine has ended or has removed the disk, other programs expect to get the file.
     if (!block_nbd_is_address(n->address) && shutdown(n->control_fd, SHUT_WR) == 0)
-        poll(&(struct pollfd){.fd = n->control_fd, .events = POLLRDHUP}, 1, DRAIN_LIMIT_MS);
+        poll(&(struct pollfd){.fd = n->control_fd, .events = POLLRDHUP}, 1, NBD_SILENCE_LIMIT_MS);
     close(n->control_fd);
     free_nbd(n);
 }
@@ -451,16 +424,28 @@ static int next_wait(const struct time_limit *limit)
     return left < HANDSHAKE_POLL_MS ? (int)left : HANDSHAKE_POLL_MS;
 }
 
-// Waits for the first connection and returns its descriptor.
+static void nbd_begin_closed(struct block_nbd *n, uint64_t size)
+{
+    n->is_closed = true;
+    n->backend.size = n->size_there = size - size % n->backend.logical_block_size;
+    n->backend.can_discard = n->backend.can_write_zeroes = true;
+}
+
+// Waits for the first connection and returns its descriptor, unless this sets `is_closed`.
 static int wait_for_connection(struct block_nbd *n, const struct time_limit *limit,
                                struct error *err)
 {
     char text[BLOCK_NBD_TEXT] = "";
+    struct block_nbd_answer answer;
     int fd = -EAGAIN, wait;
     while (fd == -EAGAIN && !text[0] && (wait = next_wait(limit)) > 0) {
         struct pollfd ready = {.fd = n->control_fd, .events = POLLIN};
         if (poll(&ready, 1, wait) > 0)
             fd = nbd_take_message(n->control_fd, text);
+        if (fd < 0 && nbd_parse_answer(text, &answer)) {
+            nbd_begin_closed(n, answer.size);
+            return 0;
+        }
     }
     return fd >= 0 ? fd
                    : error_set(err, ENOTCONN, "disk '%s': %s", n->address,
@@ -470,7 +455,7 @@ static int wait_for_connection(struct block_nbd *n, const struct time_limit *lim
 static int handshake(struct block_nbd *n, const struct time_limit *limit, struct error *err)
 {
     int fd = wait_for_connection(n, limit, err);
-    if (fd < 0)
+    if (fd < 0 || n->is_closed)
         return fd;
     if (begin_handshake(n, fd) < 0)
         return error_set(err, EIO, "disk '%s': %s", n->address, nbd_library.nbd_get_error());
@@ -533,7 +518,7 @@ int block_nbd_create(struct block_backend **backend, int control_fd, const char 
         free_nbd(n);
         return r;
     }
-    n->phase = NBD_READY;
+    n->phase = n->is_closed ? NBD_DISCONNECTED : NBD_READY;
     *backend = &n->backend;
     return 0;
 }

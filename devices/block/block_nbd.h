@@ -52,6 +52,50 @@ int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, st
 int block_nbd_create(struct block_backend **backend, int control_fd, const char *address,
                      const struct block_file_config *config, const atomic_bool *cancelled,
                      struct error *err);
-// Reads data for ferry itself, in addition to the guest's requests, and waits for it. On any thread
-// except the disk's. 0 or -errno.
+
+// ---- requests of ferry itself (nbd_own_requests.c) ----
+// They go beside the guest's requests, and the caller waits for them. Any thread except the disk's
+// may call these functions. Offsets and lengths are whole sectors. They return 0 or -errno.
+
+// `length` is at most 32 MiB.
 int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, uint64_t offset);
+// Without a `buffer`, writes any number of zeroes. Such writes aren't repeated for a new server.
+int block_nbd_write(struct block_backend *backend, const void *buffer, uint64_t length,
+                    uint64_t offset);
+// Makes those writes durable. Fails if a server has ended since one of them.
+int block_nbd_flush(struct block_backend *backend);
+// Skips what reads as zero from *offset on, and returns the length of the data there. Returns 0,
+// with *offset at `end`, if there is none. If the server doesn't say, everything is data.
+uint64_t block_nbd_find_data(struct block_backend *backend, uint64_t *offset, uint64_t end);
+
+// ---- a file that the helper serves itself (vmm/qcow2/qcow2_helper.h) ----
+// The machine has no writable descriptor of the file, so it sends commands on the control socket.
+
+enum block_nbd_command {
+    BLOCK_NBD_OPEN,   // locks the file and starts its server; -EAGAIN if the file is in use
+    BLOCK_NBD_CLOSE,  // ends the server, which flushes the file, and unlocks the file
+    BLOCK_NBD_GROW,   // to `value` bytes
+    BLOCK_NBD_MARK,   // puts the probe lock `value` on the file and its backing files
+    BLOCK_NBD_UNMARK, // removes the probe locks
+};
+
+struct block_nbd_request {
+    uint32_t serial, command;
+    uint64_t value;
+};
+
+// A helper that begins with a closed file sends an answer with the serial number 0 instead of the
+// first connection.
+struct block_nbd_answer {
+    char empty_text; // 0, which tells the answer from a reason
+    bool is_answer;
+    uint16_t code; // 0 or errno
+    uint32_t serial;
+    uint64_t size; // of the disk
+    char message[BLOCK_NBD_TEXT - 24];
+};
+
+// Sends a command, and waits for its answer and for the new connection, if there will be one. Any
+// thread except the disk's, after attach. Returns 0 or -errno with a message.
+int block_nbd_command(struct block_backend *backend, enum block_nbd_command command, uint64_t value,
+                      struct error *err);

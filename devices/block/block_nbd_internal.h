@@ -1,4 +1,5 @@
-// The parts of an NBD disk: requests (nbd_requests.c) and connections (block_nbd.c).
+// The parts of an NBD disk: the guest's requests (nbd_requests.c), ferry's own
+// (nbd_own_requests.c), and connections (block_nbd.c).
 //
 // A request waits in `waiting` until it can be sent. It ends when all of its commands have ended.
 // If the connection was lost before, it waits again. All functions run on the disk's I/O thread.
@@ -10,7 +11,8 @@
 
 enum {
     NBD_SECTOR = 512,
-    NBD_IN_FLIGHT_LIMIT = 256, // requests; virtio-blk has no more
+    NBD_SILENCE_LIMIT_MS = 10000, // a server that is silent for so long counts as disconnected
+    NBD_IN_FLIGHT_LIMIT = 256,    // requests; virtio-blk has no more
 };
 
 enum nbd_phase {
@@ -68,10 +70,21 @@ struct block_nbd {
     uint64_t own_covered;
     int flush_error; // of ferry's own flush, or of a repeated write: the guest's next flush fails
 
+    bool is_closed;  // the helper has no server for the file, until BLOCK_NBD_OPEN
+    uint32_t serial; // of the last command
+    enum { NBD_OWN_FLUSHED, NBD_OWN_WRITTEN, NBD_OWN_LOST } own_writes; // of block_nbd_write()
+
     bool paused;   // between drain and kick: nothing of the guest is sent
     bool draining; // flush as soon as nothing else is to be sent
     bool given_up; // there was no connection for too long: requests fail
 };
+
+// Closes the connection. Unanswered requests wait for the next connection.
+void nbd_disconnect(struct block_nbd *nbd);
+// Waits for the server's next answers. Gives the connection up at `end`, a monotonic time in ns.
+void nbd_wait_for_answers(struct block_nbd *nbd, uint64_t end);
+// Handles the helper's next message, if there is one. Returns whether that is an answer.
+bool nbd_receive_control(struct block_nbd *nbd, struct block_nbd_answer *answer);
 
 // Whether requests can be sent now.
 bool nbd_may_send(const struct block_nbd *nbd);

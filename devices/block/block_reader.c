@@ -73,10 +73,25 @@ int block_reader_open(struct block_reader *reader, const struct block_files *fil
     return r;
 }
 
+int block_reader_open_source(struct block_reader *reader, struct block_source *source)
+{
+    *reader = (struct block_reader){.size = source->size};
+    if (array_reserve(reader->layers, reader->count, reader->capacity) != 0) {
+        source->close(source);
+        return -ENOMEM;
+    }
+    reader->layers[reader->count++] =
+        (struct block_layer){.fd = -1, .source = source, .size = source->size, .is_whole = true};
+    return 0;
+}
+
 void block_reader_close(struct block_reader *reader)
 {
     for (size_t i = 0; i < reader->count; i++) {
-        close(reader->layers[i].fd);
+        if (reader->layers[i].source)
+            reader->layers[i].source->close(reader->layers[i].source);
+        else
+            close(reader->layers[i].fd);
         block_map_free(&reader->layers[i].map);
     }
     free(reader->layers);
@@ -112,9 +127,18 @@ int block_reader_read(const struct block_reader *reader, uint8_t *buffer, size_t
         }
         // A base may be smaller than the disk.
         size_t inside = block_reader_clip(layer->size, buffer + done, run, offset + done);
-        r = file_range_read_all(layer->fd, buffer + done, inside, offset + done);
+        r = layer->source ? layer->source->read(layer->source, buffer + done, inside, offset + done)
+                          : file_range_read_all(layer->fd, buffer + done, inside, offset + done);
     }
     return r;
+}
+
+static void block_layer_find_in_source(struct block_layer *layer, uint64_t offset)
+{
+    layer->hole_begin = offset;
+    const uint64_t length = layer->source->find_data(layer->source, &offset);
+    layer->data_begin = length ? offset / BLOCK * BLOCK : UINT64_MAX;
+    layer->data_end = length ? (offset + length + BLOCK - 1) / BLOCK * BLOCK : UINT64_MAX;
 }
 
 // If the file system doesn't report holes, everything is data.
@@ -122,6 +146,10 @@ static void block_layer_find_data(struct block_layer *layer, uint64_t offset)
 {
     if (offset >= layer->hole_begin && offset < layer->data_end)
         return;
+    if (layer->source) {
+        block_layer_find_in_source(layer, offset);
+        return;
+    }
     off_t data = lseek(layer->fd, (off_t)offset, SEEK_DATA);
     layer->hole_begin = offset;
     layer->data_begin = data >= 0        ? (uint64_t)data / BLOCK * BLOCK

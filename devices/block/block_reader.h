@@ -19,8 +19,19 @@ enum {
     BLOCK_READER_PIECE = BLOCK_MAP_LARGEST_BLOCK,
 };
 
+// A whole disk that isn't a raw file, such as a qcow2 disk behind its server.
+struct block_source {
+    // Returns 0 or -errno.
+    int (*read)(struct block_source *source, uint8_t *buffer, size_t length, uint64_t offset);
+    // Skips the holes from *offset on, and returns the length of the data there, or 0 at the end.
+    uint64_t (*find_data)(struct block_source *source, uint64_t *offset);
+    void (*close)(struct block_source *source);
+    uint64_t size;
+};
+
 struct block_layer {
     int fd;
+    struct block_source *source; // instead of `fd`, which is -1; or NULL
     uint64_t size;
     bool is_whole; // it has no map
     bool is_base;
@@ -49,6 +60,8 @@ int block_reader_add_base(struct block_reader *reader, int fd, int map_fd, const
 // -errno with a message that names `name`.
 int block_reader_open(struct block_reader *reader, const struct block_files *files,
                       const char *name, struct error *err);
+// Makes a complete reader of a source, and takes that over, also on failure. Returns 0 or -ENOMEM.
+int block_reader_open_source(struct block_reader *reader, struct block_source *source);
 void block_reader_close(struct block_reader *reader);
 
 // The following functions need a complete reader.

@@ -9,6 +9,8 @@
 #include "base/error.h"
 
 #define NBD_LIBRARY_FUNCTIONS(X)                                                                   \
+    X(nbd_add_meta_context)                                                                        \
+    X(nbd_aio_block_status)                                                                        \
     X(nbd_aio_connect_socket)                                                                      \
     X(nbd_aio_flush)                                                                               \
     X(nbd_aio_get_direction)                                                                       \

@@ -9,8 +9,10 @@
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
+#include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/machines/copy_identity.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_options.h"
@@ -430,8 +432,8 @@ static int restoring_exchange_disk(struct machine_config *config, void *opaque, 
         disk->identity = restored.identity;
         disk->cache = restored.cache; // the data directory may lack direct I/O
         disk->reconnect_delay = restored.reconnect_delay;
-        disk->is_qcow2 = disk->no_links = false;
-        disk_config_clear_backing(disk);
+        disk->no_links = false;
+        disk_config_make_raw(disk);
     }
     disk->read_only = restored.read_only;
     disk->sector_size = restored.sector_size;
@@ -538,9 +540,11 @@ static int restoring_check_in_place(const struct disk_restoring *s, struct error
     const char *path = s->now->path;
     struct stat st;
     const bool exists = lstat(path, &st) == 0;
-    if (disk_config_is_served(s->now) || s->spare->read_only ||
+    if (block_nbd_is_address(path) || s->spare->read_only ||
         (exists && (stat(path, &st) != 0 || !S_ISREG(st.st_mode))))
-        return error_set(err, EINVAL, "it isn't a raw file");
+        return error_set(err, EINVAL, "it isn't a file");
+    if (s->now->is_qcow2 && qcow2_contents_check(s->now, err) != 0)
+        return -err->code;
     auto_free char *target = disk_files_link_target(path) ?: strdup(path);
     auto_free char *directory =
         target ? strndup(target, (size_t)(basename(target) - target)) : NULL;
@@ -581,6 +585,20 @@ static int restoring_put_in_place(const struct disk_restoring *s, const char *st
              : disk_files_restore(staged, target ? target : path, true, err);
 }
 
+// Replaces the raw file `staged` by a copy of the user's qcow2 file that has the same contents.
+static int restoring_stage_qcow2(const struct disk_config *disk, const char *staged,
+                                 struct error *err)
+{
+    struct block_reader contents = {0};
+    int r = block_reader_add(&contents, open(staged, O_RDONLY | O_NOFOLLOW | O_CLOEXEC), -1, staged,
+                             err);
+    disk_files_delete_staged(staged);
+    if (!r)
+        r = qcow2_contents_write(disk, staged, &contents, err);
+    block_reader_close(&contents);
+    return r;
+}
+
 // The disk keeps its identity, and so its snapshots. `kept` is the stamp of the former contents.
 static int restoring_to_users_file(const struct disk_restoring *s, const struct disk_stamp *kept,
                                    struct error *err)
@@ -593,6 +611,8 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     if (!r)
         r = restoring_write(&(struct restoring_file){s->backup, backup_disk_file(s->number, file)},
                             staged, err);
+    if (!r && s->now->is_qcow2)
+        r = restoring_stage_qcow2(s->now, staged, err);
     if (!r)
         r = restoring_put_in_place(s, staged, kept, err);
     restoring_drop_file(s, &restored);

@@ -12,6 +12,7 @@
 #include "devices/block/block_overlay.h"
 #include "host/backups/backup_priority.h"
 #include "host/backups/source_internal.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/saved_changes.h"
 
@@ -24,7 +25,24 @@ static struct change_stamp backup_source_stamp(const struct source_disk *disk)
     return change_stamp_read(disk->files.fds[BLOCK_IN_IMAGE], disk->files.fds[BLOCK_IN_MAP]);
 }
 
-static int backup_source_open_disk(struct source_disk *disk, struct error *err)
+// The file is only opened for its identity and its stamp.
+static int backup_source_open_qcow2(struct source_disk *disk, struct control_client *client,
+                                    struct error *err)
+{
+    const struct block_file_config how = {.read_only = true, .no_links = disk->config->no_links};
+    const int fd = block_image_open(disk->config->path, &how, err);
+    if (fd < 0)
+        return fd;
+    disk->files.fds[BLOCK_IN_IMAGE] = fd;
+    if (!disk->is_live) {
+        disk->stamp = backup_source_stamp(disk);
+        change_stamp_settle(&disk->stamp);
+    }
+    return qcow2_contents_open(&disk->reader, disk->config, disk->is_live ? client : NULL, err);
+}
+
+static int backup_source_open_disk(struct source_disk *disk, struct control_client *client,
+                                   struct error *err)
 {
     // The cache mode stays, because the page cache can miss a guest's direct writes.
     struct disk_config config = *disk->config;
@@ -42,6 +60,8 @@ static int backup_source_open_disk(struct source_disk *disk, struct error *err)
     if (exists && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
         return error_set(err, EINVAL, "disk '%s' is neither a file nor a block device",
                          config.path);
+    if (config.is_qcow2)
+        return backup_source_open_qcow2(disk, client, err);
     config.read_only = true;
     if (config.base && block_overlay_find_kind(config.path, NULL) == BLOCK_OVERLAY_COPY)
         config.base = NULL;
@@ -62,9 +82,11 @@ static int backup_source_open_disk(struct source_disk *disk, struct error *err)
 static void backup_source_load_maps(struct backup_reading *b)
 {
     for (unsigned i = 0; i < b->config->disk_count; i++)
-        b->saved[i] = (struct tracked_disk){.number = b->config->disks[i].number,
-                                            .image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE],
-                                            .overlay_fd = b->disks[i].files.fds[BLOCK_IN_MAP]};
+        b->saved[i] = (struct tracked_disk){
+            .number = b->config->disks[i].number,
+            .image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE],
+            .size = b->config->disks[i].is_qcow2 ? b->disks[i].reader.size : 0,
+            .overlay_fd = b->disks[i].files.fds[BLOCK_IN_MAP]};
     b->changes_fd = saved_changes_open(b->home, true);
     if (b->changes_fd >= 0)
         change_file_load(b->changes_fd, b->saved, b->config->disk_count);
@@ -93,10 +115,9 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                          "'%s' was started by an older version of ferry, which can't track changes "
                          "for a backup: stop and start the machine, or migrate it",
                          home->machine);
-    int r = b->blob ? machine_config_check_raw(config, "the machine can't be backed up", err)
-                    : error_set(err, ENOMEM, "out of memory");
+    int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        r = backup_source_open_disk(&b->disks[i], err);
+        r = backup_source_open_disk(&b->disks[i], client, err);
         source->disks[i].size = b->disks[i].reader.size;
     }
     if (!r && client)

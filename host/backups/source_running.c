@@ -129,6 +129,8 @@ static int source_running_check_file(const struct source_disk *disk, const json_
             err, ESTALE,
             "the map of '%s' is no longer the file that the machine writes to: put that file back",
             disk->config->path);
+    if (disk->config->is_qcow2) // only the machine can resize it, and its map is void then
+        return 0;
     const uint64_t size = (uint64_t)lseek(image, 0, SEEK_END);
     return (disk->reader.layers->is_base ? overlay_disk_size(size) : size) == disk->reader.size
                ? 0

@@ -21,7 +21,7 @@ int clone_identity_check(const struct machine_config *config, struct error *err)
                 "machine a named network (ferry net create) or `--net user` instead",
                 net->number, net->kind == NET_TAP ? "tap" : "socket", net->interface);
     }
-    return machine_config_check_raw(config, "the machine can't be cloned", err);
+    return 0;
 }
 
 // A clone's guest uses the original's addresses at first. The network's filter drops those frames,

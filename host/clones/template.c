@@ -198,6 +198,7 @@ static int template_take_disk(struct clone_template *t, const struct snapshot_so
         r = disk_export_files(disk, path, err);
     free(disk->base);
     disk->base = NULL;
+    disk_config_make_raw(disk);
     return r ? r : machine_config_set_text(&disk->path, path, err);
 }
 

@@ -2,9 +2,11 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/fs.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/stat.h>
 #include <sys/xattr.h>
 #include <unistd.h>
@@ -131,6 +133,20 @@ int disk_files_delete_moved(const char *path, bool is_copied, struct error *err)
         r = disk_files_delete_map(path);
     return r ? error_set_errno(err, -r, "the disk has moved, but deleting '%s' has failed", path)
              : 0;
+}
+
+uint64_t disk_files_measure_copy(const char *path)
+{
+    struct stat st;
+    const char *name;
+    auto_free char *target = disk_files_link_target(path);
+    auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    auto_close int dir = path_open_parent(target ? target : path, &name);
+    auto_close int probe = openat(dir, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+    const struct file_clone_range start = {.src_fd = from, .src_length = 64 << 10};
+    if (fstat(from, &st) != 0 || ioctl(probe, FICLONERANGE, &start) == 0)
+        return 0;
+    return (uint64_t)st.st_blocks * 512;
 }
 
 // Access control lists and security labels are extended attributes.

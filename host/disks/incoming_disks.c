@@ -13,6 +13,8 @@
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 
+enum { QCOW2_STAGING_LIMIT = 512 << 20 }; // bytes
+
 // ---- files without a stamp ----
 
 static uint64_t incoming_disks_time_ns(const struct statx_timestamp *time)
@@ -125,11 +127,15 @@ enum incoming_way incoming_disks_find_way(const struct inventory_disk *old)
         incoming_disks_directory_of(inventory_staging_path(old->path, &old->identity, staged));
     bool can_stage = directory && access(directory, W_OK) == 0;
     if (old->is_missing)
-        return can_stage && lstat(old->path, &st) != 0 ? INCOMING_STAGED : INCOMING_NEW;
+        return can_stage && !old->backing && lstat(old->path, &st) != 0 ? INCOMING_STAGED
+                                                                        : INCOMING_NEW;
     if (stat(old->path, &st) != 0 || !S_ISREG(st.st_mode))
         return INCOMING_NEW;
     bool keeps_owner = geteuid() == 0 || (st.st_uid == geteuid() &&
                                           (st.st_gid == getegid() || group_member(st.st_gid)));
+    // A staged qcow2 file begins as a copy of the old one, for which the source doesn't wait long.
+    if (old->backing && disk_files_measure_copy(old->path) > QCOW2_STAGING_LIMIT)
+        can_stage = false;
     if (can_stage && keeps_owner && (st.st_nlink == 1 || old->made_by_ferry))
         return INCOMING_STAGED;
     return old->made_by_ferry ? INCOMING_NEW : INCOMING_IN_PLACE;
@@ -145,6 +151,8 @@ static int incoming_disks_judge(const struct inventory *inventory,
     struct error need = {0};
     // The source may still be using a shared file.
     if (old->state == DISK_STATE_SHARED || (old->read_only && !old->made_by_ferry))
+        return INCOMING_NEW;
+    if (old->backing && disk->read_only) // its server couldn't write the new contents
         return INCOMING_NEW;
     const enum disk_relation relation = disk_identity_compare(&old->identity, &disk->identity);
     // Nobody depends on the path of ferry's own file, so a copy in an unknown state is simply kept.
@@ -208,7 +216,9 @@ int incoming_disks_choose(struct incoming_disks *incoming, const struct inventor
     }
     incoming->stamps[index] = disk_stamp_read(old->path);
     snprintf(path, PATH_MAX, "%s", old->path);
-    return disk_identity_advance(&disk->identity, disk_identity_state(&old->identity), err);
+    const struct disk_config files = inventory_files_of(old);
+    int r = disk_config_take_format(disk, &files, err);
+    return r ? r : disk_identity_advance(&disk->identity, disk_identity_state(&old->identity), err);
 }
 
 const char *incoming_disks_path(const struct incoming_disks *incoming,
@@ -265,7 +275,9 @@ static int incoming_disks_begin_one(const struct incoming_disks *incoming,
         return r;
     if (way != INCOMING_IN_PLACE && lstat(path, &st) == 0)
         return error_set(err, EEXIST, "there is a disk '%s' here already", path);
-    struct inventory_disk *copy = inventory_add_file(machine, path, disk->base);
+    struct inventory_disk *copy = way == INCOMING_IN_PLACE && disk->is_qcow2
+                                      ? inventory_add_disk(machine, disk)
+                                      : inventory_add_file(machine, path, disk->base);
     if (!copy)
         return error_set(err, ENOMEM, "out of memory");
     copy->identity = disk->identity;

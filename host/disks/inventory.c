@@ -362,6 +362,8 @@ static int inventory_read_snapshot(const struct inventory *inventory,
         r = inventory_add_need(machine, config.disks[i].base, "base", user);
         if (!r && config.disks[i].read_only)
             r = inventory_add_need(machine, config.disks[i].path, "disk", user);
+        for (unsigned k = 0; k < DISK_BACKING_LIMIT && config.disks[i].read_only && !r; k++)
+            r = inventory_add_need(machine, config.disks[i].backing[k], "base", user);
     }
     return r;
 }

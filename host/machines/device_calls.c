@@ -146,6 +146,8 @@ int device_call_add_disk(struct control_client *client, const struct machine_con
     int fds[BLOCK_FILE_ROLES + 1], epoch_fd = -1;
     unsigned count = 0;
     int r = managed ? 0 : lock_helper_nbd_check_unmanaged(config, err);
+    if (managed && disk->is_qcow2)
+        return disk_config_refuse_qcow2(disk->path, "a cluster", err);
     // The machine locks image files itself, because it may already hold their locks. Only a Ceph
     // image or a qcow2 file is locked here, for its helper process.
     bool lock = !managed && (rbd_address_is(disk->path) || disk->is_qcow2);

@@ -21,6 +21,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/images/image_store.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
@@ -28,6 +29,7 @@
 #include "host/pools/incoming_volumes.h"
 #include "host/pools/pools.h"
 #include "vmm/machine.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 // Finds the file on which the source holds its probe lock. The source has that file open, so it
 // gains no new access here. `path` receives the file's path with symbolic links resolved, because
@@ -43,6 +45,25 @@ static bool find_marked(const struct disk_config *disk, struct claim claimed, ui
     ssize_t length = readlink(link, path, PATH_MAX - 1);
     path[length > 0 ? length : 0] = 0;
     return length > 0;
+}
+
+static bool incoming_files_find_backing(const void *probe, const char *named, char path[PATH_MAX])
+{
+    return find_marked(&(struct disk_config){.read_only = true}, (struct claim){(char *)named},
+                       *(const uint64_t *)probe, path);
+}
+
+// Gives a shared qcow2 disk at `path` its backing files, or returns false. A header is a claim, so
+// each of them needs the source's probe lock, too.
+static bool incoming_files_share_backing(struct disk_config *disk, const char *path, uint64_t probe)
+{
+    struct disk_config found = {.path = (char *)path, .is_qcow2 = true};
+    struct error ignored = {0};
+    const bool is_shared =
+        qcow2_chain_allow_backing(&found, incoming_files_find_backing, &probe, &ignored) == 0 &&
+        disk_config_take_format(disk, &found, &ignored) == 0;
+    disk_config_clear_backing(&found);
+    return is_shared;
 }
 
 // Sets the path of a shared disk. Symbolic links are forbidden in it, unless a returning machine
@@ -116,8 +137,14 @@ static bool incoming_files_can_reuse(const struct inventory_disk *copy,
                                      const struct disk_config *disk,
                                      const struct migrate_disk *offered)
 {
-    return copy && copy->read_only && !copy->made_by_ferry && !copy->base && disk->read_only &&
-           offered->probe && copy->stamp.size / 512 == offered->size / 512 &&
+    auto_chain struct qcow2_chain chain = {0};
+    if (!copy || !copy->read_only || copy->made_by_ferry || copy->base || !disk->read_only ||
+        !offered->probe)
+        return false;
+    const struct disk_config files = inventory_files_of(copy);
+    if (files.is_qcow2 && qcow2_chain_open(&chain, &files, false, &(struct error){0}) != 0)
+        return false;
+    return (files.is_qcow2 ? chain.size : copy->stamp.size) / 512 == offered->size / 512 &&
            disk_stamp_compare(&copy->stamp, copy->path) == DISK_UNCHANGED;
 }
 
@@ -130,7 +157,7 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
     const uint64_t size = c->description->disks[index].size;
     struct image image;
     struct stat st;
-    bool is_allowed = c->incoming->may_use_images &&
+    bool is_allowed = c->incoming->may_use_images && !disk->is_qcow2 &&
                       c->incoming->disks.ways[index] != INCOMING_IN_PLACE &&
                       (lstat(path, &st) != 0 || !S_ISLNK(st.st_mode));
     if (is_allowed && find_image(c->description->offer.disks[index].base, size, &image)) {
@@ -152,6 +179,17 @@ static bool incoming_files_is_awaited(const struct inventory_disk *copy, const c
            !inventory_is_same_file(copy->path, shared);
 }
 
+static int incoming_files_check_qcow2(const struct disk_config *disk, struct error *err)
+{
+    auto_chain struct qcow2_chain chain = {0};
+    return qcow2_chain_open(&chain, disk, false, err)
+               ? error_prefix(err,
+                              "disk%u can't return to its qcow2 file on the target (repair that "
+                              "file, or move it away)",
+                              disk->number)
+               : 0;
+}
+
 static int incoming_files_choose_disk(const struct choice *c, unsigned index, struct error *err)
 {
     struct incoming_files *incoming = c->incoming;
@@ -166,15 +204,19 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     const struct inventory_disk *copy = incoming_disks_find_copy(c->machine, disk);
     bool can_copy = incoming->may_bring_disks && offered->size;
     if (!has_base && find_marked(disk, claimed->path, offered->probe, path) &&
-        !(can_copy && incoming_files_is_awaited(copy, path))) {
+        !(can_copy && incoming_files_is_awaited(copy, path)) &&
+        (!claimed->is_qcow2 || incoming_files_share_backing(disk, path, offered->probe))) {
         incoming->probed_disks |= 1u << index;
         return incoming_files_use_shared(disk, claimed->path, path,
                                          machine_config_find_disk(c->old, disk->number), err);
     }
     if (!can_copy)
         return 0;
-    if (!has_base && incoming_files_can_reuse(copy, disk, offered))
-        return machine_config_set_text(&disk->path, copy->path, err);
+    if (!has_base && incoming_files_can_reuse(copy, disk, offered)) {
+        const struct disk_config files = inventory_files_of(copy);
+        return disk_config_take_format(disk, &files, err)
+                   ?: machine_config_set_text(&disk->path, copy->path, err);
+    }
     const bool needs_consent =
         !disk->read_only &&
         (disk->identity.needs_consent || !inventory_is_disk_path(claimed->path.unchecked));
@@ -192,7 +234,9 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     if (!r)
         r = incoming_files_choose_base(c, index, path, copy, err);
     incoming->new_disks |= r ? 0 : 1u << index;
-    return r ? r : machine_config_set_text(&disk->path, path, err);
+    if (!r)
+        r = machine_config_set_text(&disk->path, path, err);
+    return r || !disk->is_qcow2 ? r : incoming_files_check_qcow2(disk, err);
 }
 
 // Subtract instead of adding, because the source chooses the sizes and could cause an overflow.
@@ -275,6 +319,10 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
             image.st_blocks = 0;
         if (incoming->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
             image.st_blocks = 0;
+        for (unsigned k = 0; k < DISK_BACKING_LIMIT && disk->backing[k]; k++) {
+            struct stat backing;
+            image.st_blocks += stat(disk->backing[k], &backing) == 0 ? backing.st_blocks : 0;
+        }
         uint64_t shared = (uint64_t)image.st_blocks * 512;
         incoming_files_find_directory(disk->path, directory);
         if (statvfs(directory, &space) != 0)
@@ -620,7 +668,7 @@ static void incoming_files_use_old_disk(const struct inventory_machine *machine,
         if (machine->disks[i].number == (int)disk->number &&
             machine->disks[i].state == DISK_STATE_UNKNOWN)
             copy = &machine->disks[i];
-    if (!copy || copy->is_forgotten)
+    if (!copy || copy->is_forgotten || copy->backing)
         return;
     bool is_overlay = block_overlay_find_kind(copy->path, NULL) == BLOCK_OVERLAY_NEEDED;
     const struct disk_config old = {.path = copy->path,
@@ -628,6 +676,22 @@ static void incoming_files_use_old_disk(const struct inventory_machine *machine,
                                     .no_links = copy->state == DISK_STATE_SHARED};
     if (open_old_disk(&old, &files))
         migration_target_use_old_disk(target, index, &files);
+}
+
+// The disk returns to the user's qcow2 file, or to a copy that will replace that file.
+static int incoming_files_create_qcow2(const struct incoming_files *incoming,
+                                       struct migration_target *target, unsigned index,
+                                       const char *path, struct error *err)
+{
+    const struct disk_config *disk = &migration_target_config(target)->disks[index];
+    int r = qcow2_contents_prepare(disk, path, migration_target_disk(target, index)->size, err);
+    if (!r)
+        r = incoming_files_keep_access(disk, path, err);
+    const int fd =
+        r ? r : block_image_open(path, &(struct block_file_config){.read_only = true}, err);
+    return fd < 0 ? fd
+                  : migration_target_receive_disk(target, index, fd, -1, incoming->may_use_images,
+                                                  err);
 }
 
 static int incoming_files_create_host_disk(const struct incoming_files *incoming,
@@ -639,6 +703,8 @@ static int incoming_files_create_host_disk(const struct incoming_files *incoming
     const struct machine_config *config = migration_target_config(target);
     const struct disk_config *disk = &config->disks[index];
     const char *path = incoming_disks_path(&incoming->disks, config, index, buffer);
+    if (disk->is_qcow2)
+        return incoming_files_create_qcow2(incoming, target, index, path, err);
     if (incoming->disks.ways[index] == INCOMING_IN_PLACE)
         return incoming_files_overwrite_disk(incoming, target, index, err);
     int r = disk->base ? use_image(runtime_dir, config->name, disk->base, err) : 0;

@@ -163,10 +163,8 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
         .cache = disk->cache, .read_only = disk->read_only, .no_links = disk->no_links};
     int *image_fd = &files->fds[BLOCK_IN_IMAGE];
     *files = (struct block_files){{-1, -1, -1}};
-    // The server caches the file's tables, so it can't open the file before it has the lock.
     if (disk->is_qcow2)
-        return lock ? qcow2_helper_serve(disk, image_fd, err)
-                    : disk_config_refuse_qcow2(disk->path, "a cluster or a migration", err);
+        return qcow2_helper_serve(disk, lock, files, err);
     if (rbd_address_is(disk->path))
         return helper_rbd_start(disk->path, disk->read_only, lock, image_fd, err);
     if (block_nbd_is_address(disk->path))

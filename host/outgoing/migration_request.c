@@ -20,6 +20,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/source.h"
+#include "vmm/qcow2/qcow2_chain.h"
 
 enum { SECTOR_SIZE = 512 };
 
@@ -126,8 +127,6 @@ static void request_check_machine(const struct migration_request *q)
         incoming_check_append(q->obstacles, &q->unknown.card);
     if (machine_config_check_no_shares(&q->config, "the machine can't be migrated", &why) != 0)
         incoming_check_append(q->obstacles, &why);
-    if (machine_config_check_raw(&q->config, "the machine can't be migrated", &why) != 0)
-        incoming_check_append(q->obstacles, &why);
     if (q->client && machine_client_is_migrating(q->client))
         request_report(q->obstacles, "a migration of this machine is under way");
 }
@@ -168,19 +167,26 @@ static uint64_t request_measure_data(const char *path)
     return sum;
 }
 
+static bool request_mark_file(struct migration_request *q, const char *path,
+                              const struct block_file_config *how, uint64_t probe)
+{
+    int fd = block_image_open(path, how, &(struct error){0});
+    if (fd >= 0)
+        q->marked[q->marked_count++] = fd;
+    return fd >= 0 && block_image_set_probe(fd, how->read_only, probe) == 0;
+}
+
 // Returns the probe lock by which the target can recognise a file that both hosts reach, or 0.
 static uint64_t request_mark_disk(struct migration_request *q, const struct disk_config *disk)
 {
-    const struct block_file_config how = {.read_only = disk->read_only, .no_links = disk->no_links};
-    struct error ignored = {0};
+    struct block_file_config how = {.read_only = disk->read_only, .no_links = disk->no_links};
     uint64_t probe;
-    int fd = block_image_open(disk->path, &how, &ignored);
-    if (fd < 0)
+    if (random_bytes(&probe, sizeof(probe)) || !request_mark_file(q, disk->path, &how, probe))
         return 0;
-    q->marked[q->marked_count++] = fd;
-    return random_bytes(&probe, sizeof(probe)) || block_image_set_probe(fd, disk->read_only, probe)
-               ? 0
-               : probe;
+    how.read_only = true;
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
+        request_mark_file(q, disk->backing[i], &how, probe);
+    return probe;
 }
 
 // Predicts what the machine's process will offer (source_offer_disk()). The sizes are lower bounds,
@@ -190,12 +196,16 @@ static struct migrate_disk request_preview_disk(struct migration_request *q,
 {
     struct migrate_disk offer = {0};
     struct stat st = {.st_mode = S_IFREG};
+    struct qcow2_header header;
+    char backing[PATH_MAX];
     if (block_nbd_is_address(disk->path))
         return offer;
     // A running machine can send a file that has lost its name.
     if (stat(disk->path, &st) != 0)
         request_report(q->client ? q->notes : q->obstacles, "examining disk%u at '%s': %s",
                        disk->number, disk->path, strerror(errno));
+    if (disk->is_qcow2 && qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) == 0)
+        st.st_size = (off_t)header.size;
     if (S_ISREG(st.st_mode) && q->disks != MIGRATE_DISKS_COPY)
         offer.probe = request_mark_disk(q, disk);
     if (q->disks == MIGRATE_DISKS_COPY || (q->disks == MIGRATE_DISKS_AUTO && S_ISREG(st.st_mode))) {

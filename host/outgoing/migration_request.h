@@ -19,7 +19,8 @@ struct migration_request {
     char pending[200];           // the names of the settings that change with the next start
     json_t *details;             // the request, without the certificates
     json_t *obstacles, *notes;
-    int marked[MACHINE_DISKS_LIMIT]; // open files that the target can recognise
+    // Open files that the target can recognise.
+    int marked[MACHINE_DISKS_LIMIT * (1 + DISK_BACKING_LIMIT)];
     unsigned marked_count;
 };
 

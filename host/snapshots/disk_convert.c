@@ -35,8 +35,7 @@ static int disk_convert_one(struct disk_config *disk, json_t *converted, struct 
     json_array_append_new(converted, json_pack("{s:s, s:s, s:s}", "id", DISK_ID(disk->number),
                                                "from", disk->path, "path", path));
     disk_files_copy_access(disk->path, path); // if this fails, only the caller can read the copy
-    disk->is_qcow2 = false;
-    disk_config_clear_backing(disk);
+    disk_config_make_raw(disk);
     r = disk_identity_create(&disk->identity, err);
     return r ? r : machine_config_set_text(&disk->path, path, err);
 }

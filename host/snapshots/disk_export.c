@@ -11,11 +11,11 @@
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/rbd_address.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/images/store_internal.h"
 #include "host/machines/machine_files.h"
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshots_internal.h"
-#include "vmm/qcow2/qcow2_helper.h"
 
 struct export_format {
     const char *name, *options; // as qemu-img calls them
@@ -107,17 +107,18 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
         return error_set(err, ENOTSUP,
                          "'%s' is a whole disk on a server: copy it with qemu-img convert",
                          disk->path);
-    if (disk->is_qcow2)
-        return disk_config_refuse_qcow2(disk->path, "this command", err);
     if (block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_COPY)
         reading.base = NULL;
-    int r = machine_files_open_disk(&reading, true, &files, err);
+    int r = disk->is_qcow2 ? qcow2_contents_open(&reader, disk, NULL, err)
+                           : machine_files_open_disk(&reading, true, &files, err);
     if (r == -EAGAIN)
         return error_set(err, EBUSY,
                          "a machine writes to '%s': stop the machine, or take a snapshot and "
                          "export the snapshot with --snapshot",
                          disk->path);
-    if (r || (r = block_reader_open(&reader, &files, disk->path, err)))
+    if (!r && !disk->is_qcow2)
+        r = block_reader_open(&reader, &files, disk->path, err);
+    if (r)
         return r;
     r = sink(opaque, &reader, err);
     block_reader_close(&reader);
@@ -166,16 +167,7 @@ int disk_export(const struct snapshot_home *home, const char *snapshot, const ch
     return disk_export_open(home, snapshot, id, disk_export_to_file, (char *)file, err);
 }
 
-static int disk_export_write_qcow2(void *disk, const char *raw, struct error *err)
-{
-    auto_close int fd = open(raw, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return fd < 0 ? error_set_errno(err, errno, "creating '%s'", raw)
-                  : qcow2_helper_convert(disk, fd, err);
-}
-
 int disk_export_files(const struct disk_config *disk, const char *file, struct error *err)
 {
-    if (disk->is_qcow2)
-        return disk_export_written(disk_export_write_qcow2, (void *)disk, file, err);
     return disk_export_open_files(disk, disk_export_to_file, (char *)file, err);
 }

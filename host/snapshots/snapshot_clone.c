@@ -71,6 +71,7 @@ static int clone_copy_disk(struct clone *c, const struct disk_config *then,
                             : snapshot_source_copy_disk(&c->source, then, to, map, &base, err);
     free(disk->base);
     disk->base = NULL;
+    disk_config_make_raw(disk);
     if (!r && base && !(r = clone_use_image(c, base, err)))
         r = machine_config_set_text(&disk->base, base, err);
     if (!r)

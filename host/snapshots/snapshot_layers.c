@@ -264,21 +264,20 @@ static size_t layers_find_data(struct block_reader *a, struct block_reader *b, u
     return layers_least((end + block - 1) / block * block, a->size) - *offset;
 }
 
-static int layers_compare_all(struct snapshot_layers *below, int disk, struct block_layer *layer)
+static int layers_compare_all(struct snapshot_layers *below, struct block_reader *disk,
+                              struct block_layer *layer)
 {
     const uint64_t block = layer->map.header.block_size;
-    auto_layers struct snapshot_layers present = {0};
     auto_sums struct snapshot_sums found = {0};
     auto_free uint8_t *now = malloc(PIECE), *before = malloc(PIECE);
     if (!now || !before)
         return -ENOMEM;
-    int r = block_reader_add(&present.reader, fcntl(disk, F_DUPFD_CLOEXEC, 0), -1, "", NULL);
+    int r = 0;
     for (uint64_t at = 0, length;
-         !r && (length = layers_find_data(&below->reader, &present.reader, block, &at));
-         at += length) {
+         !r && (length = layers_find_data(&below->reader, disk, block, &at)); at += length) {
         if (block_reader_read(&below->reader, before, length, at) != 0)
             return -EBADMSG;
-        r = block_reader_read(&present.reader, now, length, at);
+        r = block_reader_read(disk, now, length, at);
         if (!r)
             r = snapshot_sums_add(&found, before, length, at);
         if (!r)
@@ -287,7 +286,8 @@ static int layers_compare_all(struct snapshot_layers *below, int disk, struct bl
     return r || !below->has_sums ? r : snapshot_sums_compare(&found, &below->sums, NULL);
 }
 
-int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number)
+int snapshot_layers_compare(struct snapshot_layers *below, struct block_reader *disk, int dir,
+                            unsigned number)
 {
     auto_close int fd = layers_open(dir, number, ".layer", O_RDWR);
     auto_close int map = fd < 0 ? fd : layers_open(dir, number, ".map", O_RDWR);

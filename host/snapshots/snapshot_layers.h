@@ -46,7 +46,8 @@ int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error
 int snapshot_layers_create(int dir, unsigned number, uint64_t size);
 // Writes to the layer each block of `disk` that differs from `below`. The layer isn't synced.
 // Returns -EBADMSG if `below` is damaged.
-int snapshot_layers_compare(struct snapshot_layers *below, int disk, int dir, unsigned number);
+int snapshot_layers_compare(struct snapshot_layers *below, struct block_reader *disk, int dir,
+                            unsigned number);
 // Calls block_overlay_write_warning() for a complete layer, unless the layer uses its first block.
 int snapshot_layers_add_warning(const struct block_layer *layer);
 // Makes the top layer (of the snapshot in `dir`) independent of the layer below it (of the snapshot

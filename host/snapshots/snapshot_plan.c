@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/json_fields.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "migrate/snapshot/snapshot.h"
 
@@ -59,6 +60,39 @@ static bool plan_tracking_suffices(const struct snapshot_copy *copy, const json_
     return *since && strcmp(since, plan_point_of_parent(copy, file)) == 0;
 }
 
+const struct disk_config *snapshot_plan_find_qcow2(const struct snapshot_copy *copy,
+                                                   const json_t *file)
+{
+    const struct disk_config *disk =
+        machine_config_find_path(&copy->config, snapshot_path_of(file));
+    return disk && disk->is_qcow2 ? disk : NULL;
+}
+
+// Opens what a snapshot copies of the file that is open as `fd`.
+static int plan_open_contents(const struct snapshot_copy *copy, struct control_client *client,
+                              const json_t *file, int fd, struct block_reader *reader,
+                              struct error *err)
+{
+    const struct disk_config *qcow2 = snapshot_plan_find_qcow2(copy, file);
+    return qcow2 ? qcow2_contents_open(reader, qcow2, client, err)
+                 : block_reader_add(reader, fcntl(fd, F_DUPFD_CLOEXEC, 0), -1,
+                                    snapshot_path_of(file), err);
+}
+
+// Adds the data of a qcow2 disk, with that of its backing files, to *bytes.
+static int plan_measure_qcow2(const struct disk_config *disk, struct control_client *client,
+                              uint64_t *bytes, struct error *err)
+{
+    struct block_reader reader = {0};
+    int r = qcow2_contents_open(&reader, disk, client, err);
+    for (uint64_t at = 0, length; !r && at < reader.size; at += length) {
+        length = block_reader_find_data(&reader, &at, reader.size);
+        *bytes += length;
+    }
+    block_reader_close(&reader);
+    return r;
+}
+
 // Begins a layer over the parent, with the changes that the machine has no dirty bits for. Returns
 // 1, 0 if the disk needs a whole copy, or -errno with a message. `client` is NULL if the machine
 // doesn't run.
@@ -67,17 +101,20 @@ static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *c
 {
     json_t *file = json_array_get(copy->files, number);
     struct snapshot_layers below = {0};
+    auto_layers struct snapshot_layers present = {0};
     struct error why = {0}; // a damaged parent must not prevent a snapshot
     int r = snapshot_tree_open(copy->snapshots, copy->parent, snapshot_path_of(file), &below,
                                &why) == 0 &&
             below.reader.count < SNAPSHOT_LAYERS_LIMIT;
     if (r && client)
         r = plan_start_tracking(copy, client, file, disk, err);
-    if (r > 0 && lseek(disk, 0, SEEK_END) != (off_t)below.reader.size)
+    if (r > 0 && plan_open_contents(copy, client, file, disk, &present.reader, err) != 0)
+        r = -err->code;
+    if (r > 0 && present.reader.size != below.reader.size)
         r = 0;
     int failed = r > 0 ? snapshot_layers_create(copy->fd, number, below.reader.size) : 0;
     if (r > 0 && !failed && !plan_tracking_suffices(copy, file))
-        failed = snapshot_layers_compare(&below, disk, copy->fd, number);
+        failed = snapshot_layers_compare(&below, &present.reader, copy->fd, number);
     snapshot_layers_close(&below);
     if (failed == -EBADMSG) {
         snapshot_layers_remove(copy->fd, number);
@@ -107,7 +144,8 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
         if (from < 0 || fstat(from, &st) != 0)
             return error_set_errno(err, from < 0 ? -from : errno, "copying '%s'",
                                    snapshot_path_of(file));
-        if (plan_can_share(copy, from))
+        const struct disk_config *qcow2 = snapshot_plan_find_qcow2(copy, file);
+        if (!qcow2 && plan_can_share(copy, from))
             continue;
         int r = layers > 0 && copy->parent_record && json_is_true(json_object_get(file, "disk"))
                     ? plan_begin_layer(copy, client, i, from, err)
@@ -117,7 +155,9 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
             return r;
         }
         layers -= r;
-        bytes += r ? 0 : (uint64_t)st.st_blocks * 512;
+        bytes += r || qcow2 ? 0 : (uint64_t)st.st_blocks * 512;
+        if (!r && qcow2 && plan_measure_qcow2(qcow2, client, &bytes, err) != 0)
+            return -err->code;
     }
     if (!bytes || fstatvfs(copy->fd, &space) != 0 || space.f_bavail * space.f_frsize > bytes)
         return 0;

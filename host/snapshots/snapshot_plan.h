@@ -12,3 +12,7 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
                   struct error *err);
 // Whether this entry of copy->files has become a layer.
 bool snapshot_plan_is_layer(const json_t *file);
+// Returns the qcow2 disk to which an entry of copy->files belongs, or NULL. The snapshot has its
+// contents as a raw file.
+const struct disk_config *snapshot_plan_find_qcow2(const struct snapshot_copy *copy,
+                                                   const json_t *file);

@@ -18,6 +18,7 @@
 #include "devices/block/block_image.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
@@ -453,6 +454,61 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     return r ? r : machine_config_set_text(&disk->base, base, err);
 }
 
+// The staged copy of a qcow2 disk begins as a copy of its file, which a running machine still
+// changes. So this only checks, and restore_stage_qcow2_files() does the rest.
+static int restore_plan_qcow2(struct snapshot_restore *restore,
+                              const struct snapshot_source *source, const struct restore_plan *plan,
+                              unsigned index, struct error *err)
+{
+    const struct disk_config *disk = &plan->config.disks[index];
+    char copy[PATH_MAX];
+    const char *base;
+    if (qcow2_contents_check(disk, err) != 0)
+        return error_prefix(err,
+                            "disk%u can't be restored to its qcow2 file (after `ferry set %s "
+                            "--remove disk%u`, it gets a new file)",
+                            disk->number, restore->home.machine, disk->number);
+    int r = restore_add_file(restore, disk->path,
+                             restore_is_made_by_ferry(&restore->home, disk->path), copy, err);
+    restore->qcow2_files[index] =
+        (unsigned)json_array_size(json_object_get(restore->record, "files"));
+    return r ? r : snapshot_source_copy_disk(source, plan->from[index], NULL, NULL, &base, err);
+}
+
+static int restore_stage_qcow2(const struct snapshot_restore *restore, unsigned index,
+                               struct error *err)
+{
+    auto_config struct machine_config next = {0};
+    auto_source struct snapshot_source source;
+    struct block_reader contents = {0};
+    char copy[PATH_MAX];
+    int r = snapshot_source_open(&source, &restore->home,
+                                 json_field_text(restore->record, "snapshot"), err);
+    if (!r)
+        r = machine_config_read(&next, json_object_get(restore->record, "description"), ORIGIN_HOST,
+                                err);
+    if (r)
+        return r;
+    const struct disk_config *disk = &next.disks[index];
+    restore_file_at(restore, restore->qcow2_files[index] - 1, copy);
+    r = snapshot_source_open_disk(&source, machine_config_find_disk(&source.then, disk->number),
+                                  false, &contents, err);
+    if (!r)
+        r = qcow2_contents_write(disk, copy, &contents, err);
+    block_reader_close(&contents);
+    return r ? r : restore_copy_access(disk->path, copy, err);
+}
+
+// The machine's files are locked.
+static int restore_stage_qcow2_files(const struct snapshot_restore *restore, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && !r; i++)
+        if (restore->qcow2_files[i])
+            r = restore_stage_qcow2(restore, i, err) ?: restore_check_space(restore, err);
+    return r;
+}
+
 static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,
                          struct restore_plan *plan, struct error *err)
 {
@@ -460,7 +516,9 @@ static int restore_stage(struct snapshot_restore *restore, const struct snapshot
     const char *variables = plan->config.firmware_vars;
     int r = 0;
     for (unsigned i = 0; i < plan->config.disk_count && !r; i++)
-        if (plan->from[i])
+        if (plan->from[i] && plan->config.disks[i].is_qcow2)
+            r = restore_plan_qcow2(restore, source, plan, i, err);
+        else if (plan->from[i])
             r = restore_stage_disk(restore, source, plan->from[i], &plan->config.disks[i], err);
     if (r || !variables || !snapshot_source_has_variables(source))
         return r;
@@ -598,6 +656,8 @@ static int restore_apply(struct snapshot_restore *restore, struct error *err)
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
 {
     int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
+    if (!r)
+        r = restore_stage_qcow2_files(restore, err);
     if (!r)
         r = restore_check_unchanged(restore, err);
     return r ? r : restore_apply(restore, err);

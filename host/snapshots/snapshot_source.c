@@ -62,8 +62,7 @@ const struct disk_config *snapshot_source_find_disk(const struct snapshot_source
                                                     const struct disk_config *then)
 {
     for (unsigned i = 0; i < source->present.disk_count; i++)
-        if (!source->present.disks[i].is_qcow2 &&
-            snapshot_is_same_disk(&source->home, then, &source->present.disks[i]))
+        if (snapshot_is_same_disk(&source->home, then, &source->present.disks[i]))
             return &source->present.disks[i];
     return NULL;
 }

@@ -22,6 +22,7 @@
 #include "devices/block/block_map.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
+#include "host/disks/qcow2_contents.h"
 #include "host/disks/relocation.h"
 #include "host/images/sparse.h"
 #include "host/images/store_internal.h"
@@ -167,7 +168,9 @@ static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *di
 {
     char map[PATH_MAX];
     int r = snapshots_add_file(copy, disk->path, "disk", true, err);
-    int kind = r ? r : block_overlay_find_kind(disk->path, err);
+    if (r || disk->is_qcow2)
+        return r;
+    int kind = block_overlay_find_kind(disk->path, err);
     if (kind < 0)
         return kind;
     if (kind == BLOCK_OVERLAY_NEEDED && !disk->base)
@@ -240,8 +243,6 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
                                    .layers = -1,
                                    .fd = -1,
                                    .files = json_array()};
-    if (machine_config_check_raw(config, "the machine can't have snapshots", err) != 0)
-        return -ENOTSUP;
     copy->snapshots = snapshots_lock(home, err);
     if (copy->snapshots < 0)
         return copy->snapshots;
@@ -366,6 +367,15 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     return r ? r : answer;
 }
 
+static int snapshots_copy_qcow2(const struct disk_config *disk, int to, struct error *err)
+{
+    auto_layers struct snapshot_layers contents = {0};
+    int r = qcow2_contents_open(&contents.reader, disk, NULL, err);
+    if (!r && snapshot_layers_extract(&contents, to, err) != 0)
+        r = error_prefix(err, "copying '%s'", disk->path);
+    return r;
+}
+
 // Copies one file of a stopped machine. A layer needs no copy, because snapshot_plan() has already
 // written all changes to it.
 static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, struct error *err)
@@ -373,15 +383,23 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
     json_t *file = json_array_get(copy->files, number);
     char name[SNAPSHOT_FILE_NAME_SIZE];
     struct stat st;
+    bool is_explained = false;
     auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
     int r = from < 0 ? from : fstat(from, &st) != 0 ? -errno : 0;
     if (!r && !snapshot_plan_is_layer(file)) {
         auto_close int to = snapshots_open_copy(copy, snapshot_layers_name(number, "", name));
-        r = to < 0 ? -errno
-                   : sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
+        const struct disk_config *qcow2 = snapshot_plan_find_qcow2(copy, file);
+        if (to < 0)
+            r = -errno;
+        else if (qcow2)
+            r = snapshots_copy_qcow2(qcow2, to, err);
+        else
+            r = sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
+        is_explained = to >= 0 && qcow2;
     }
     if (r) {
-        error_set_errno(err, -r, "copying '%s'", snapshot_path_of(file));
+        if (!is_explained)
+            error_set_errno(err, -r, "copying '%s'", snapshot_path_of(file));
         snapshot_explain_lack_of_space(err);
         return r;
     }

@@ -113,13 +113,16 @@ struct snapshot_restore {
     bool was_running;             // the machine was running when the snapshot was taken
     bool has_memory;              // the machine continues from saved memory
     bool is_committed;
+    // For each disk of the next description: 1 + the index of its qcow2 file in "files", or 0.
+    unsigned qcow2_files[MACHINE_DISKS_LIMIT];
 };
 
 // Runs the checks of snapshot_restore_begin(), and writes nothing. Returns 0 or -errno with a
 // message.
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err);
 // Checks all that the restored machine needs, and copies the files of the snapshot beside those of
-// the machine, which can still run. Returns 0 or -errno with a message.
+// the machine, which can still run. Only qcow2 files are staged at the commit. Returns 0 or -errno
+// with a message.
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err);
 // Whether a cluster's machine has used the disks of this snapshot under a later epoch: 1, 0, or

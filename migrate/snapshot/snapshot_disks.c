@@ -69,7 +69,8 @@ static int snapshot_disks_measure(const struct snapshot_disks *d, struct snapsho
 {
     int r = machine_file_fingerprint(file->from, &file->size, &file->changed_ns);
     off_t end = lseek(file->from, 0, SEEK_END);
-    file->size = (uint64_t)end;
+    file->size =
+        file->is_served ? machine_disk_size(d->machine, (unsigned)file->disk) : (uint64_t)end;
     if (d->buffer_limit && file->is_overlay)
         file->size = overlay_disk_size(file->size);
     return end < 0 ? -errno : r;
@@ -86,6 +87,7 @@ static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_f
         return error_set(err, EINVAL, "'%s' is named twice", file->path);
     file->disk = disk;
     file->is_overlay = map_fd >= 0;
+    file->is_served = disk >= 0 && machine_config(d->machine)->disks[disk].is_qcow2;
     int r = snapshot_disks_measure(d, file);
     if (r == 0 && ftruncate(file->fd, (off_t)file->size) < 0)
         r = -errno;
@@ -194,6 +196,26 @@ static int snapshot_disks_store(struct snapshot_disks *d, struct snapshot_output
                : snapshot_output_write(output, file->fd, d->buffer, length, offset);
 }
 
+// Returns the offset of the next data, or `end`.
+static uint64_t snapshot_disks_skip_hole(const struct snapshot_disks *d,
+                                         const struct snapshot_file_copy *file, uint64_t offset,
+                                         uint64_t end)
+{
+    if (!file->is_served)
+        return file_range_skip_hole(file->from, offset, end);
+    machine_disk_find_data(d->machine, (unsigned)file->disk, &offset, end);
+    return offset;
+}
+
+static int snapshot_disks_read(const struct snapshot_disks *d,
+                               const struct snapshot_file_copy *file, size_t length,
+                               uint64_t offset)
+{
+    return file->is_served ? machine_disk_read(d->machine, (unsigned)file->disk, d->buffer, length,
+                                               offset, &(struct error){0})
+                           : machine_file_read(file->from, d->buffer, length, offset);
+}
+
 // A guest that discards its free space marks most of its disk. So holes aren't read.
 static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output *output,
                                struct snapshot_file_copy *file, uint64_t offset, uint64_t end)
@@ -203,11 +225,11 @@ static int snapshot_disks_copy(struct snapshot_disks *d, struct snapshot_output 
     while (offset < end && r == 0) {
         size_t length = end - offset < PIECE ? (size_t)(end - offset) : PIECE;
         uint64_t hole =
-            length > file->unit ? file_range_skip_hole(file->from, offset, end) - offset : 0;
+            length > file->unit ? snapshot_disks_skip_hole(d, file, offset, end) - offset : 0;
         bool is_hole = hole >= length;
         if (hole > PIECE)
             length = hole / PIECE * PIECE;
-        r = is_hole ? 0 : machine_file_read(file->from, d->buffer, length, offset);
+        r = is_hole ? 0 : snapshot_disks_read(d, file, length, offset);
         if (r == 0 && !is_hole && !bytes_are_zero(d->buffer, length))
             r = snapshot_disks_store(d, output, file, length, offset);
         else if (r == 0)
@@ -265,6 +287,8 @@ static int snapshot_disks_round_of(struct snapshot_disks *d, struct snapshot_out
 {
     if (!first || file->map_fd >= 0)
         return copy_changes(d, output, file);
+    if (file->is_served)
+        return snapshot_disks_copy(d, output, file, 0, file->size);
     // A reflink takes longer the more extents the file has, so it isn't made during the pause.
     return ioctl(file->fd, FICLONE, file->from) == 0 ? 0 : copy_data(d, output, file);
 }

@@ -31,6 +31,7 @@ struct snapshot_file_copy {
     int disk;      // whose image this is; -1: another file
     uint64_t unit; // what a write of the guest changes at least, in bytes
     bool is_overlay;
+    bool is_served;                // a qcow2 disk: its server has the contents, and the copy is raw
     struct block_changes *changes; // what is left to copy; NULL: no disk
     struct block_map map;          // of a layer
 };

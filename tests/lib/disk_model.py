@@ -34,6 +34,8 @@ class Disk:
 class UserFile(Disk):
     """A file that the user has made or named."""
 
+    options = ""  # that --disk needs
+
     def __init__(self, path, data):
         super().__init__(data)
         self.path, self.links, self.owner = path, [], None
@@ -221,9 +223,16 @@ class Hosts:
     def described_disks(self, machine):
         return {entry["id"]: entry for entry in self.query(machine.host, "inspect", machine.name)["disks"]}
 
+    def read_file(self, host, disk):
+        return read_disk(host.outside(disk.path), disk.base and host.outside(disk.base))
+
+    def edit_sector(self, host, disk, sector, data):
+        with open(host.outside(disk.path), "r+b") as file:
+            os.pwrite(file.fileno(), data, sector * SECTOR)
+
     def compare_files(self, what, host, disk):
         try:
-            compare(what, read_disk(host.outside(disk.path), disk.base and host.outside(disk.base)), disk.data)
+            compare(what, self.read_file(host, disk), disk.data)
         except FileNotFoundError as error:
             raise Wrong(f"{what} has lost the file {error.filename.partition('/home/')[2]}") from error
 

@@ -88,9 +88,11 @@ class PlaceOperations:
         if [targets[path] for path, _ in before] != sorted(targets.values()):
             raise Inapplicable  # ferry's own commands have put the disks in another order than their targets
         attachment = Attachment(self.make_file(dice, host, name), False) if name else Attachment(disk, read_only)
-        path = attachment.disk.path if name else old_path
+        path, options = attachment.disk.path if name else old_path, getattr(attachment.disk, "options", "")
+        if "backing=" in options:
+            return  # virsh attach-disk can't name a backing file, and ferry doesn't believe the header
         self.virsh(host, f"detach-disk {machine.name} {targets[old_path]} --config",
-                   f"attach-disk {machine.name} {path} {targets[old_path]} --config --subdriver raw"
+                   f"attach-disk {machine.name} {path} {targets[old_path]} --config --subdriver {'qcow2' if options else 'raw'}"
                    + " --mode readonly" * attachment.read_only)
         found = self.places(machine)
         if [path for path, _ in found] != [path if old == old_path else old for old, _ in before] or (not name and found != before):

@@ -47,7 +47,7 @@ class Host:
     def __init__(self, name, work, programs, file_system=None):
         self.name, self.work, self.programs, self.file_system = name, work, programs, file_system
         self.home, self.storage, self.runtime = work / "home", work / f"{name}.storage", work / f"{name}.run"
-        self.data, self.init, self.environment = self.home / "data", None, {}
+        self.data, self.init, self.mount_id, self.environment = self.home / "data", None, None, {}
         self.home.mkdir(exist_ok=True)
         (work / "ssh").write_text(SSH)
         (work / "ssh").chmod(0o755)
@@ -68,6 +68,8 @@ class Host:
                                      stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         if not self.init.stdout.readline():
             raise RuntimeError(f"{mount} has failed")
+        mounts = map(str.split, pathlib.Path(f"/proc/{self.init.pid}/mountinfo").read_text().splitlines())
+        self.mount_id = next(mount[0] for mount in mounts if mount[4] == str(self.home.resolve()))
         self.set_data_directory(self.data)
 
     def set_data_directory(self, path):
@@ -86,13 +88,18 @@ class Host:
         return subprocess.Popen(["/usr/bin/nsenter", "-m", "-t", str(self.init.pid), *words], env=self.environment, text=True,
                                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
+    def is_own_server(self, pid):
+        """The server of a qcow2 disk has no such environment, but a file of this host."""
+        return (pathlib.Path(f"/proc/{pid}/comm").read_bytes() in (b"qemu-nbd\n", b"qemu-img\n")
+                and any(f"\nmnt_id:\t{self.mount_id}\n" in info.read_text() for info in pathlib.Path(f"/proc/{pid}/fdinfo").iterdir()))
+
     def processes(self):
         """{PID: arguments}. A sandboxed process has left the host's namespace, so the environment identifies it."""
         found, variable = {}, f"FERRY_RUNTIME_DIR={self.runtime}\0".encode()
         for pid in filter(str.isdigit, os.listdir("/proc")):
             try:
                 with open(f"/proc/{pid}/environ", "rb", buffering=0) as environment:
-                    if variable in environment.read():
+                    if variable in environment.read() or self.is_own_server(pid):
                         found[int(pid)] = pathlib.Path(f"/proc/{pid}/cmdline").read_text().split("\0")
             except OSError:
                 pass
@@ -120,6 +127,7 @@ class Host:
             fcntl.ioctl(directory, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_JOURNAL))
             os.close(directory)
         wait_until(lambda: not self.signal_all(signal.SIGKILL), f"the end of all processes of {self}")
+        self.mount_id = None  # another mount may get that ID
         self.init.communicate()
         if self.file_system:
             wait_until(lambda: not subprocess.check_output(["/sbin/losetup", "-j", self.storage]), "a free loop device")

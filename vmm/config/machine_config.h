@@ -281,20 +281,28 @@ json_t *machine_config_share_in(const json_t *description, unsigned index);
 int machine_config_check_no_shares(const struct machine_config *config, const char *what,
                                    struct error *err);
 
-// The same for a qcow2 disk. The message names the command that converts the machine's disks.
-int machine_config_check_raw(const struct machine_config *config, const char *what,
-                             struct error *err);
 // Returns -ENOTSUP with the message that `what`, such as "a cluster", can't use this qcow2 file.
 int disk_config_refuse_qcow2(const char *path, const char *what, struct error *err);
 // Sets the serial number. Returns 0, or -EINVAL with a message. `text` may be NULL, which fails.
 int disk_config_set_serial(struct disk_config *disk, const char *text, struct error *err);
-// Whether the machine reaches the disk by NBD, and so has a socket instead of a file.
+// Whether the machine reaches the disk by NBD, and so has a socket.
 bool disk_config_is_served(const struct disk_config *disk);
+// Which of a served disk's files that socket is.
+static inline enum block_file_role disk_config_socket_role(const struct disk_config *disk)
+{
+    return disk->is_qcow2 ? BLOCK_IN_BASE : BLOCK_IN_IMAGE;
+}
 // Refuses options that don't fit the disk's format: -EINVAL with a message.
 int disk_config_check_format(const struct disk_config *disk, struct error *err);
 // Adds a copy of `path` to disk->backing. Returns 0, or -errno with a message.
 int disk_config_allow_backing(struct disk_config *disk, const char *path, struct error *err);
 void disk_config_clear_backing(struct disk_config *disk);
+// For a disk that gets a new file, which is always raw.
+void disk_config_make_raw(struct disk_config *disk);
+// Gives `disk` the format and the backing files of another disk. Returns 0 or -errno with a
+// message.
+int disk_config_take_format(struct disk_config *disk, const struct disk_config *from,
+                            struct error *err);
 // Returns disk->backing as a new array.
 json_t *disk_config_backing_json(const struct disk_config *disk);
 

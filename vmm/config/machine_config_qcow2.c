@@ -33,6 +33,25 @@ void disk_config_clear_backing(struct disk_config *disk)
     }
 }
 
+void disk_config_make_raw(struct disk_config *disk)
+{
+    disk->is_qcow2 = false;
+    disk->is_raw = true;
+    disk_config_clear_backing(disk);
+}
+
+int disk_config_take_format(struct disk_config *disk, const struct disk_config *from,
+                            struct error *err)
+{
+    int r = 0;
+    disk_config_clear_backing(disk);
+    disk->is_qcow2 = from->is_qcow2;
+    disk->is_raw = !from->is_qcow2;
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && from->backing[i] && !r; i++)
+        r = disk_config_allow_backing(disk, from->backing[i], err);
+    return r;
+}
+
 json_t *disk_config_backing_json(const struct disk_config *disk)
 {
     json_t *list = json_array();
@@ -71,18 +90,6 @@ int disk_config_check_format(const struct disk_config *disk, struct error *err)
                          "disk '%s': size= and base= are for raw disks: choose a name such as "
                          "NAME.img, or create and resize the qcow2 file with qemu-img",
                          disk->path);
-    return 0;
-}
-
-int machine_config_check_raw(const struct machine_config *config, const char *what,
-                             struct error *err)
-{
-    for (unsigned i = 0; i < config->disk_count; i++)
-        if (config->disks[i].is_qcow2)
-            return error_set(err, ENOTSUP,
-                             "%s: its disk '%s' is a qcow2 file. Stop the machine, and make its "
-                             "disks raw with `ferry disk convert %s`",
-                             what, config->disks[i].path, config->name);
     return 0;
 }
 

@@ -30,9 +30,11 @@ static int machine_offer_take_claims(struct machine_offer *offer,
                        claim_set(&offer->initrd, config->initrd) &&
                        claim_set(&offer->firmware_vars, config->firmware_vars) &&
                        claim_set(&offer->vsock, config->vsock.socket);
-    for (unsigned i = 0; i < offer->hardware.disk_count && is_complete; i++)
+    for (unsigned i = 0; i < offer->hardware.disk_count && is_complete; i++) {
+        offer->disks[i].is_qcow2 = config->disks[i].is_qcow2;
         is_complete = claim_set(&offer->disks[i].path, config->disks[i].path) &&
                       claim_set(&offer->disks[i].base, config->disks[i].base);
+    }
     for (unsigned i = 0; i < offer->hardware.card_count && is_complete; i++) {
         const struct net_config *net = &config->nets[i];
         struct offered_card *card = &offer->cards[i];

@@ -15,6 +15,7 @@ struct offered_disk {
     struct claim path, base;
     struct disk_identity identity; // is only compared with copies of the same machine's disks
     // These claims name nothing of the host.
+    bool is_qcow2;
     uint64_t size;
     enum block_cache cache;
     struct rate_limits limits;

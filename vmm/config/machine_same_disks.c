@@ -19,7 +19,7 @@ enum { PAGE = 4096, SPREAD = DISK_SAMPLE_RANGES - BLOCK_TRAIL };
 
 static bool is_nbd(const struct machine *m, unsigned index)
 {
-    return disk_config_is_served(&m->config.disks[index]);
+    return block_nbd_is_address(m->config.disks[index].path);
 }
 
 void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_LIMIT])
@@ -31,7 +31,9 @@ void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_L
         if (is_nbd(m, i))
             continue;
         int r = random_bytes(&probe, sizeof(probe));
-        if (r == 0)
+        if (r == 0 && disk->is_qcow2)
+            r = block_nbd_command(m->disks[i], BLOCK_NBD_MARK, probe, &(struct error){0});
+        else if (r == 0)
             r = block_image_set_probe(m->lock_fds[i], disk->read_only, probe);
         if (r == 0)
             probes[i] = probe;
@@ -42,9 +44,12 @@ void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_L
 
 void machine_disks_unmark(struct machine *m)
 {
-    for (unsigned i = 0; i < m->config.disk_count; i++)
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        if (m->config.disks[i].is_qcow2)
+            block_nbd_command(m->disks[i], BLOCK_NBD_UNMARK, 0, &(struct error){0});
         if (!is_nbd(m, i))
             block_image_unmark(m->lock_fds[i]);
+    }
 }
 
 bool machine_disk_reply_to_probe(struct machine *m, unsigned index, uint64_t probe)
@@ -73,7 +78,7 @@ uint64_t machine_disk_size(struct machine *m, unsigned index)
 static int machine_same_disks_read_range(struct machine *m, unsigned index, uint8_t *buffer,
                                          const struct disk_range *range)
 {
-    if (is_nbd(m, index))
+    if (disk_config_is_served(&m->config.disks[index]))
         return block_nbd_read(m->disks[index], buffer, range->length, range->offset);
     int fd = m->lock_fds[index];
     // Drop this host's page cache, which lacks the other side's writes.
@@ -88,7 +93,7 @@ int machine_disk_checksums(struct machine *m, unsigned index, const struct disk_
     const struct disk_config *disk = &m->config.disks[index];
     void *buffer;
     int r = 0;
-    if (!disk->read_only && !is_nbd(m, index) && fdatasync(m->lock_fds[index]) < 0)
+    if (!disk->read_only && !disk_config_is_served(disk) && fdatasync(m->lock_fds[index]) < 0)
         return error_set_errno(err, errno, "flushing disk '%s'", disk->path);
     if (posix_memalign(&buffer, PAGE, DISK_RANGE_LENGTH))
         return error_set_errno(err, ENOMEM, "comparing disk '%s'", disk->path);

@@ -23,7 +23,7 @@ struct connecting {
     struct control_devices *owner;
     struct control_request *request;
     json_t *disk;
-    int fd;                         // a duplicate of the control socket
+    struct block_files files;       // a duplicate of the control socket
     int epoch_fd;                   // for machine_add_disk()
     struct machine_config one_disk; // contains only this disk, for the thread
     pthread_t thread;
@@ -97,7 +97,7 @@ static void end_connecting(struct connecting *c, bool taken)
     else if (!taken)
         c->backend->ops->destroy(c->backend);
     if (!taken)
-        close(c->fd);
+        block_files_close(&c->files);
     if (!taken && c->epoch_fd >= 0)
         close(c->epoch_fd);
     uv_close((uv_handle_t *)&c->done, free_connecting);
@@ -109,9 +109,8 @@ static void on_connected(uv_async_t *done)
     char id[MACHINE_ID_SIZE];
     pthread_join(c->thread, NULL);
     int rc = c->result;
-    struct block_files files = {{c->fd, -1, -1}};
     if (rc == 0) // the machine may have changed in the meantime: check everything again
-        rc = machine_add_disk(c->owner->machine, c->disk, &files, c->backend, c->epoch_fd, id,
+        rc = machine_add_disk(c->owner->machine, c->disk, &c->files, c->backend, c->epoch_fd, id,
                               &c->err);
     if (rc < 0)
         control_request_fail_error(c->request, &c->err);
@@ -120,10 +119,11 @@ static void on_connected(uv_async_t *done)
     end_connecting(c, rc == 0);
 }
 
-// Starts a thread that connects to the disk's server. Takes ownership of `fd` and `epoch_fd`
+// Starts a thread that connects to the disk's server. Takes ownership of `files` and `epoch_fd`
 // on success.
 static int begin_connecting(struct control_devices *d, struct control_request *request,
-                            json_t *disk, int fd, int epoch_fd, struct error *err)
+                            json_t *disk, const struct block_files *files, int epoch_fd,
+                            struct error *err)
 {
     unsigned one_disk = 0;
     int rc = machine_devices_may_change(d->machine, err);
@@ -141,9 +141,10 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     }
     c->owner = d;
     c->request = request;
-    c->fd = fd;
+    c->files = *files;
     c->epoch_fd = epoch_fd;
     rc = machine_config_add_disk_json(&c->one_disk, disk, ORIGIN_HOST, err);
+    const int fd = files->fds[disk_config_socket_role(&c->one_disk.disks[0])];
     c->socket = rc < 0 ? -1 : fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (rc == 0 && c->socket < 0)
         rc = error_set_errno(err, errno, "disk '%s'", c->one_disk.disks[0].path);
@@ -207,7 +208,7 @@ static int control_devices_add_disk(struct control_devices *d, struct control_re
         rc = epoch_fd = control_request_take_fd(request, epoch_file, err);
     json_object_del(disk, "epoch_file");
     if (rc >= 0)
-        rc = *comes ? begin_connecting(d, request, disk, files.fds[BLOCK_IN_IMAGE], epoch_fd, err)
+        rc = *comes ? begin_connecting(d, request, disk, &files, epoch_fd, err)
                     : machine_add_disk(d->machine, disk, &files, NULL, epoch_fd, id, err);
     if (rc < 0)
         block_files_close(&files);

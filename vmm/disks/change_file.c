@@ -87,13 +87,13 @@ static void change_file_load_map(struct tracked_disk *disk, const struct change_
 {
     const struct change_stamp now = change_stamp_read(disk->image_fd, disk->overlay_fd);
     if (!change_stamp_matches(saved, &now)) {
-        disk->loss = !now.file.ctime_ns                  ? CHANGES_NO_FILE
-                     : now.file.size != saved->file.size ? CHANGES_RESIZED
-                                                         : CHANGES_FILE_CHANGED;
+        disk->loss = !now.file.ctime_ns                                 ? CHANGES_NO_FILE
+                     : !disk->size && now.file.size != saved->file.size ? CHANGES_RESIZED
+                                                                        : CHANGES_FILE_CHANGED;
         return;
     }
-    disk->map =
-        change_map_create(disk->overlay_fd < 0 ? now.file.size : overlay_disk_size(now.file.size));
+    const uint64_t size = disk->overlay_fd < 0 ? now.file.size : overlay_disk_size(now.file.size);
+    disk->map = change_map_create(disk->size ? disk->size : size);
     if (!disk->map || change_map_merge(disk->map, map, length))
         return;
     change_map_free(disk->map);

@@ -43,6 +43,7 @@ void change_stamp_settle(const struct change_stamp *stamp);
 struct tracked_disk {
     unsigned number; // as in "disk0"
     int image_fd, overlay_fd;
+    uint64_t size;          // of a qcow2 disk. 0: the image's file has the disk's size
     struct change_map *map; // NULL: none
     enum change_loss loss;
 };

@@ -7,6 +7,7 @@
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
+#include "vmm/machine_migration.h"
 
 static struct device *machine_changes_device(struct machine *m, unsigned index)
 {
@@ -37,7 +38,8 @@ void machine_changes_void(struct machine *m, unsigned index, enum change_loss lo
 const struct change_map *machine_changes_get(struct machine *m, unsigned index, struct error *err)
 {
     struct machine_disk_changes *disk = &m->changes.disks[index];
-    off_t size = lseek(m->lock_fds[index], 0, SEEK_END);
+    off_t size = m->config.disks[index].is_qcow2 ? (off_t)m->disks[index]->size
+                                                 : lseek(m->lock_fds[index], 0, SEEK_END);
     if (size > 0 && m->map_fds[index] >= 0)
         size = (off_t)overlay_disk_size((uint64_t)size);
     if (disk->map && change_map_size(disk->map) != (uint64_t)size)
@@ -85,11 +87,13 @@ int machine_changes_write_overlay(struct machine *m, unsigned index, int fd)
 static void machine_changes_list(const struct machine *m, struct tracked_disk *disks)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++)
-        disks[i] = (struct tracked_disk){.number = m->config.disks[i].number,
-                                         .image_fd = m->lock_fds[i],
-                                         .overlay_fd = m->map_fds[i],
-                                         .map = m->changes.disks[i].map,
-                                         .loss = m->changes.disks[i].loss};
+        disks[i] =
+            (struct tracked_disk){.number = m->config.disks[i].number,
+                                  .image_fd = m->lock_fds[i],
+                                  .overlay_fd = m->map_fds[i],
+                                  .size = m->config.disks[i].is_qcow2 ? m->disks[i]->size : 0,
+                                  .map = m->changes.disks[i].map,
+                                  .loss = m->changes.disks[i].loss};
 }
 
 void machine_changes_load(struct machine *m, int fd)
@@ -130,10 +134,11 @@ void machine_changes_save(struct machine *m)
         !machine_lease_holds(m))
         return;
     // A write that is still held has no mark, but may be done in part. After a failed flush, blocks
-    // may return to their earlier contents.
+    // may return to their earlier contents. The server of a qcow2 disk may write when it ends.
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (m->disks[i]->holding || m->disks[i]->unsaved ||
-            virtio_blk_errors(machine_changes_device(m, i)))
+            virtio_blk_errors(machine_changes_device(m, i)) ||
+            machine_disk_open_server(m, i, false, &(struct error){0}) != 0)
             machine_changes_void(m, i, CHANGES_WRITE_FAILED);
     machine_changes_list(m, disks);
     int r = change_file_save(m->changes.fd, disks, m->config.disk_count);

@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "devices/block/block_nbd.h"
 #include "devices/virtio/virtio_blk.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
@@ -13,7 +14,7 @@ bool machine_disk_can_be_copied(struct machine *m, unsigned index)
 {
     // The copy is a file, which has sectors of 512 bytes unless the description names others.
     const struct block_backend *disk = m->disks[index];
-    return disk->ops->find &&
+    return (disk->ops->find || m->config.disks[index].is_qcow2) &&
            (disk->logical_block_size == 512 || m->config.disks[index].sector_size);
 }
 
@@ -24,12 +25,13 @@ void machine_disk_track(struct machine *m, unsigned index, struct block_changes 
                      bytes_per_second);
 }
 
-// Finds the next part of the disk that may have data, from `offset` on. Returns false if there is
-// none. A hole of the file reads as zero.
-static bool find_data(const struct block_backend *disk, uint64_t *offset, uint64_t *length)
+uint64_t machine_disk_find_data(struct machine *m, unsigned index, uint64_t *offset, uint64_t end)
 {
-    while (*offset < disk->size) {
-        uint64_t run = disk->size - *offset;
+    struct block_backend *disk = m->disks[index];
+    if (m->config.disks[index].is_qcow2)
+        return block_nbd_find_data(disk, offset, end);
+    while (*offset < end) {
+        uint64_t run = end - *offset;
         int fd = disk->ops->find(disk, BLOCK_IN_IMAGE, *offset, &run);
         off_t data = fd < 0 ? -1 : lseek(fd, (off_t)*offset, SEEK_DATA);
         if (fd >= 0 && data < 0 && errno != ENXIO)
@@ -39,27 +41,47 @@ static bool find_data(const struct block_backend *disk, uint64_t *offset, uint64
             continue;
         }
         off_t hole = lseek(fd, data, SEEK_HOLE);
-        uint64_t end = *offset + run;
+        const uint64_t run_end = *offset + run;
         *offset = (uint64_t)data;
-        *length = (hole > data && (uint64_t)hole < end ? (uint64_t)hole : end) - *offset;
-        return true;
+        return (hole > data && (uint64_t)hole < run_end ? (uint64_t)hole : run_end) - *offset;
     }
-    return false;
+    return 0;
+}
+
+// Returns the bytes that are no holes, and marks them if there are `changes`.
+static uint64_t machine_disk_visit_data(struct machine *m, unsigned index,
+                                        struct block_changes *changes)
+{
+    const uint64_t size = m->disks[index]->size;
+    uint64_t sum = 0;
+    for (uint64_t at = 0, length; at < size; at += length) {
+        length = machine_disk_find_data(m, index, &at, size);
+        if (changes && length)
+            block_changes_mark(changes, at, length);
+        sum += length;
+    }
+    return sum;
 }
 
 void machine_disk_mark_data(struct machine *m, unsigned index, struct block_changes *changes)
 {
-    uint64_t length;
-    for (uint64_t at = 0; find_data(m->disks[index], &at, &length); at += length)
-        block_changes_mark(changes, at, length);
+    machine_disk_visit_data(m, index, changes);
 }
 
 uint64_t machine_disk_data(struct machine *m, unsigned index)
 {
-    uint64_t length, sum = 0;
-    for (uint64_t at = 0; find_data(m->disks[index], &at, &length); at += length)
-        sum += length;
-    return sum;
+    return machine_disk_visit_data(m, index, NULL);
+}
+
+int machine_disk_write(struct machine *m, unsigned index, const uint8_t *buffer, uint64_t length,
+                       uint64_t offset)
+{
+    return block_nbd_write(m->disks[index], buffer, length, offset);
+}
+
+int machine_disk_flush_writes(struct machine *m, unsigned index)
+{
+    return block_nbd_flush(m->disks[index]);
 }
 
 int machine_file_read(int fd, uint8_t *buffer, size_t length, uint64_t offset)
@@ -78,8 +100,9 @@ int machine_disk_read(struct machine *m, unsigned index, uint8_t *buffer, size_t
                       uint64_t offset, struct error *err)
 {
     const struct block_backend *disk = m->disks[index];
-    int r = 0;
-    for (size_t done = 0; done < length && r == 0;) {
+    const bool is_served = m->config.disks[index].is_qcow2;
+    int r = is_served ? block_nbd_read(m->disks[index], buffer, length, offset) : 0;
+    for (size_t done = 0; !is_served && done < length && r == 0;) {
         uint64_t run = length - done;
         int fd = disk->ops->find(disk, BLOCK_IN_IMAGE, offset + done, &run);
         if (fd < 0)

@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
+#include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/firmware/flash.h"
 #include "devices/virtio/virtio_blk.h"
@@ -29,13 +30,35 @@ static bool machine_disks_is_file(const struct disk_config *disk)
     return !disk_config_is_served(disk);
 }
 
+// Whether lock_fds has the disk's file. That of a qcow2 disk is only open for reading.
+static bool machine_disks_has_file(const struct disk_config *disk)
+{
+    return !block_nbd_is_address(disk->path);
+}
+
 static bool is_to_be_flushed(const struct disk_config *disk)
 {
     return !disk->read_only && machine_disks_is_file(disk);
 }
 
+int machine_disk_open_server(struct machine *m, unsigned index, bool open, struct error *err)
+{
+    const struct disk_config *disk = &m->config.disks[index];
+    return disk->is_qcow2 && !disk->read_only
+               ? block_nbd_command(m->disks[index], open ? BLOCK_NBD_OPEN : BLOCK_NBD_CLOSE, 0, err)
+               : 0;
+}
+
+// A disk that is being copied stays on this host, so its server needn't end during the pause.
+static int machine_disk_release_server(struct machine *m, unsigned index, struct error *err)
+{
+    return m->disks[index]->changes ? 0 : machine_disk_open_server(m, index, false, err);
+}
+
 static void machine_disk_unlock(struct machine *m, unsigned index)
 {
+    if (m->config.disks[index].is_qcow2)
+        machine_disk_release_server(m, index, &(struct error){0});
     if (!machine_disks_is_file(&m->config.disks[index]))
         return;
     block_image_unlock(m->lock_fds[index]);
@@ -47,7 +70,7 @@ static int machine_disks_lock(struct machine *m, unsigned index, struct error *e
 {
     const struct disk_config *disk = &m->config.disks[index];
     if (!machine_disks_is_file(disk))
-        return 0;
+        return machine_disk_open_server(m, index, true, err);
     int r = block_image_lock(m->lock_fds[index], disk->path, disk->read_only, err);
     if (r < 0 || m->map_fds[index] < 0)
         return r;
@@ -172,6 +195,13 @@ int machine_disks_release(struct machine *m, struct error *err)
         if (r < 0)
             return r;
     }
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        int r = machine_disk_release_server(m, i, err);
+        for (unsigned k = 0; r < 0 && k <= i; k++) // the machine continues here
+            machine_disk_open_server(m, k, true, &(struct error){0});
+        if (r < 0)
+            return r;
+    }
     machine_disks_unlock(m);
     return 0;
 }
@@ -269,7 +299,7 @@ int machine_find_file(const struct machine *m, const char *path, int *disk, int 
     *disk = *map_fd = -1;
     for (unsigned i = 0; i < m->config.disk_count; i++) {
         const struct disk_config *config = &m->config.disks[i];
-        if (config->read_only || !machine_disks_is_file(config))
+        if (config->read_only || !machine_disks_has_file(config))
             continue;
         if (strcmp(config->path, path) == 0) {
             *disk = (int)i;
@@ -322,14 +352,16 @@ void machine_disks_disown(struct machine *m, unsigned disks)
 {
     struct error err = {0};
     m->disowned_disks = disks;
+    // A server may write to its file when it ends, so it must end before the file is stamped.
     for (unsigned i = 0; i < m->config.disk_count; i++)
-        if (disks & 1u << i && machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0)
+        if (disks & 1u << i && (machine_disk_open_server(m, i, false, &err) < 0 ||
+                                machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0))
             log_warning("can't flag a disk as an old copy: %s", err.message);
 }
 
 bool machine_disk_is_disowned(const struct machine *m, unsigned index, struct stat *st)
 {
-    if (!machine_disks_is_file(&m->config.disks[index]) || fstat(m->lock_fds[index], st) != 0)
+    if (!machine_disks_has_file(&m->config.disks[index]) || fstat(m->lock_fds[index], st) != 0)
         *st = (struct stat){0};
     return m->disowned_disks & 1u << index;
 }
@@ -350,7 +382,7 @@ int machine_disk_fingerprint(struct machine *m, unsigned index, bool flush, uint
                              uint64_t *changed_ns, struct error *err)
 {
     const struct disk_config *disk = &m->config.disks[index];
-    if (!machine_disks_is_file(disk)) { // there is no file to compare
+    if (!machine_disks_has_file(disk)) { // there is no file to compare
         *size = *changed_ns = 0;
         return 0;
     }

@@ -20,8 +20,8 @@ int helper_await_connection(int socket, int limit_ms, struct error *err)
         return error_set(err, ETIMEDOUT,
                          "the helper process that opens connections doesn't answer");
     ssize_t n = recv(socket, text, sizeof(text) - 1, MSG_PEEK | MSG_DONTWAIT);
-    if (n == 1)
-        return 0; // "c": a connection
+    if (n == 1 || (n > 1 && !text[0]))
+        return 0; // "c", which is a connection, or a struct block_nbd_answer
     text[n > 0 ? n : 0] = 0;
     return error_set(err, ENOTCONN, "%s",
                      n > 0 ? text : "the helper process that opens connections has ended");

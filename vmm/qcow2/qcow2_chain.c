@@ -44,7 +44,7 @@ int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
 }
 
 // Afterwards QEMU's bytes claim everything, and allow nothing but `qemu-img info --force-share`.
-static int qcow2_chain_lock_for_writing(int fd, const char *path, struct error *err)
+int qcow2_chain_lock_for_writing(int fd, const char *path, struct error *err)
 {
     struct flock shared = {
         .l_type = F_RDLCK, .l_start = QEMU_READS, .l_len = QEMU_LOCKS_END - QEMU_READS};
@@ -182,6 +182,27 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
                                  .read_only = true};
     }
     return -err->code;
+}
+
+int qcow2_chain_allow_backing(struct disk_config *disk, qcow2_backing_rule *allows,
+                              const void *opaque, struct error *err)
+{
+    char named[PATH_MAX], path[PATH_MAX];
+    const char *file = disk->path;
+    for (unsigned i = 0; i < QCOW2_CHAIN_LIMIT; i++) {
+        struct qcow2_header header = {0};
+        int r = qcow2_chain_peek(file, &header, named, err);
+        if (r || !*named)
+            return r;
+        if (!allows(opaque, named, path))
+            return error_set(err, EPERM, "disk image '%s' names a backing file that isn't allowed",
+                             file);
+        r = disk_config_allow_backing(disk, path, err);
+        if (r || strcmp(header.backing_format, "qcow2") != 0)
+            return r;
+        file = path;
+    }
+    return error_set(err, EINVAL, "the backing files of '%s' form a loop", disk->path);
 }
 
 void qcow2_chain_close(struct qcow2_chain *chain)

@@ -32,5 +32,13 @@ void qcow2_chain_close(struct qcow2_chain *chain);
 // Reads the header of the file at `path`. `backing` returns the path of its backing file, or "".
 int qcow2_chain_peek(const char *path, struct qcow2_header *header, char backing[PATH_MAX],
                      struct error *err);
+// Decides about a backing file that a header names. Writes the path that the description gets.
+typedef bool qcow2_backing_rule(const void *opaque, const char *named, char path[PATH_MAX]);
+// Follows the headers of a disk that has no backing files yet, and adds each file that `allows`
+// accepts. Fails with -EPERM at the first other file.
+int qcow2_chain_allow_backing(struct disk_config *disk, qcow2_backing_rule *allows,
+                              const void *opaque, struct error *err);
+// Takes ferry's exclusive lock, and the locks of a QEMU that writes, or fails with -EAGAIN.
+int qcow2_chain_lock_for_writing(int fd, const char *path, struct error *err);
 // Locks a file of any format against writers, as QEMU does, or fails with -EAGAIN.
 int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err);

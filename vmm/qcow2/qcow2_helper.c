@@ -8,6 +8,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/un.h>
 #include <sys/wait.h>
 
@@ -18,6 +19,7 @@
 #include "base/process/run_program.h"
 #include "base/sandbox/confined_program.h"
 #include "base/sandbox/helper_process.h"
+#include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/qcow2/qcow2_chain.h"
@@ -39,8 +41,12 @@ static const uint8_t descriptors_library[] = {
 };
 
 struct qcow2_task {
-    enum { QCOW2_SERVE, QCOW2_CONVERT, QCOW2_RESIZE } action;
+    enum { QCOW2_SERVE, QCOW2_CONVERT, QCOW2_RESIZE, QCOW2_GROW } action;
     bool read_only, is_direct;
+    // A guest survives a killed helper, because its server only ends with its connection. But if
+    // that ends before the handshake, such a server stays.
+    bool has_guest;
+    bool is_closed; // the disk's own file isn't locked yet
     unsigned layers;
     uint64_t size;
     char image[2048]; // QEMU's name for the whole chain
@@ -54,14 +60,14 @@ struct qcow2_program {
     int errors;
 };
 
-static void qcow2_program_execute(const struct qcow2_program *program, bool is_server)
+static void qcow2_program_execute(const struct qcow2_program *program, bool outlives_helper)
 {
     char preload[48], pid[32];
     snprintf(preload, sizeof(preload), "LD_PRELOAD=/proc/self/fd/%d", FD_LIBRARY);
     snprintf(pid, sizeof(pid), "LISTEN_PID=%d", (int)getpid());
     const char *const environment[] = {preload, pid, "LISTEN_FDS=1", NULL};
     helper_ignore_signals();
-    if (is_server) // it ends with its connection, so the guest survives a killed helper
+    if (outlives_helper)
         prctl(PR_SET_PDEATHSIG, 0);
     if (!thread_filter_is_available() || refused_calls_enter(CALLS_READ_FILES | CALLS_EXEC) == 0)
         execve(program->arguments[0], (char *const *)program->arguments,
@@ -84,7 +90,7 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
         spawn.fds[fd] = (int)fd;
     program->pid = program->errors < 0 ? -errno : process_fork(&spawn);
     if (program->pid == 0)
-        qcow2_program_execute(program, listener >= 0);
+        qcow2_program_execute(program, listener >= 0 && task->has_guest);
     if (program->pid > 0)
         return 0;
     cleanup_close(&program->errors);
@@ -107,7 +113,7 @@ static int qcow2_program_wait(const struct qcow2_program *program, struct error 
 }
 
 // Connects to a listener whose queue holds one connection, and closes the listener to all others.
-static bool qcow2_helper_connect(int listener, int connection)
+static bool qcow2_server_connect(int listener, int connection)
 {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     struct sockaddr *name = (struct sockaddr *)&address;
@@ -115,52 +121,6 @@ static bool qcow2_helper_connect(int listener, int connection)
     return bind(listener, name, sizeof(address.sun_family)) == 0 && listen(listener, 0) == 0 &&
            getsockname(listener, name, &length) == 0 && connect(connection, name, length) == 0 &&
            shutdown(listener, SHUT_RD) == 0;
-}
-
-// Runs one server until its connection or the machine ends. Returns whether the machine got the
-// connection. `err` says why the server has failed, if it has.
-static bool qcow2_helper_serve_once(const struct qcow2_task *task, struct error *err)
-{
-    struct qcow2_program program = {
-        .arguments = (const char *const[]){
-            QEMU_NBD, "--format=qcow2", task->is_direct ? "--cache=none" : "--cache=writeback",
-            task->read_only ? "--read-only" : "--discard=unmap", task->image, NULL}};
-    auto_close int connection = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    int listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    int r = qcow2_helper_connect(listener, connection)
-                ? qcow2_program_start(&program, task, listener, err)
-                : error_set_errno(err, errno, "creating a socket for qemu-nbd");
-    cleanup_close(&listener);
-    if (r)
-        return false;
-    char greeting;
-    bool is_served = helper_wait(HELPER_SOCKET, connection, POLLIN, -1) &&
-                     recv(connection, &greeting, 1, MSG_PEEK) == 1 &&
-                     helper_provide(HELPER_SOCKET, connection) == 0;
-    if (is_served)
-        helper_wait(HELPER_SOCKET, connection, POLLRDHUP, -1);
-    shutdown(connection, SHUT_RDWR);
-    kill(program.pid, SIGTERM);
-    kill(program.pid, SIGCONT);
-    // Without a time limit: a second server must never write beside the first one.
-    if (qcow2_program_wait(&program, err) == 0 && !is_served)
-        error_set(err, EIO, "qemu-nbd has ended without serving the disk");
-    return is_served;
-}
-
-static int qcow2_helper_supervise(const struct qcow2_task *task, struct error *err)
-{
-    bool was_served = qcow2_helper_serve_once(task, err);
-    if (!was_served)
-        return -EIO;
-    for (;;) {
-        if (err->code)
-            helper_report(HELPER_SOCKET, err->message);
-        err->code = 0;
-        if (!helper_wait(HELPER_SOCKET, -1, 0, was_served ? HELPER_PAUSE_MS : RETRY_MS))
-            return 0;
-        was_served = qcow2_helper_serve_once(task, err);
-    }
 }
 
 static int qcow2_helper_run_tool(const struct qcow2_task *task, struct error *err)
@@ -172,10 +132,182 @@ static int qcow2_helper_run_tool(const struct qcow2_task *task, struct error *er
     const char *const convert[] = {
         QEMU_IMG,    "convert", "-n", "--target-is-zero", "--target-image-opts",
         task->image, target,    NULL};
-    const char *const resize[] = {QEMU_IMG, "resize", "--shrink", task->image, size, NULL};
+    const char *const resize[] = {
+        QEMU_IMG,    "resize", task->action == QCOW2_RESIZE ? "--shrink" : "-q",
+        task->image, size,     NULL};
     struct qcow2_program program = {.arguments = task->action == QCOW2_CONVERT ? convert : resize};
     int r = qcow2_program_start(&program, task, -1, err);
     return r ? r : qcow2_program_wait(&program, err);
+}
+
+struct qcow2_server {
+    const struct qcow2_task *task;
+    const char *arguments[6];
+    struct qcow2_program process;
+    int connection; // -1: no server runs
+    bool is_closed;
+};
+
+static int qcow2_server_stop(struct qcow2_server *server, struct error *err)
+{
+    if (server->connection < 0)
+        return 0;
+    shutdown(server->connection, SHUT_RDWR);
+    close(server->connection);
+    server->connection = -1;
+    kill(server->process.pid, SIGTERM);
+    kill(server->process.pid, SIGCONT);
+    // Without a time limit: a second server must never write beside the first one.
+    return qcow2_program_wait(&server->process, err);
+}
+
+// Starts a server, and gives its connection to the machine.
+static int qcow2_server_start(struct qcow2_server *server, struct error *err)
+{
+    int connection = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    int listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    char greeting;
+    server->process.arguments = server->arguments;
+    int r = qcow2_server_connect(listener, connection)
+                ? qcow2_program_start(&server->process, server->task, listener, err)
+                : error_set_errno(err, errno, "creating a socket for qemu-nbd");
+    cleanup_close(&listener);
+    if (r) {
+        cleanup_close(&connection);
+        return r;
+    }
+    server->connection = connection;
+    if (helper_wait(HELPER_SOCKET, connection, POLLIN, -1) &&
+        recv(connection, &greeting, 1, MSG_PEEK) == 1 &&
+        helper_provide(HELPER_SOCKET, connection) == 0)
+        return 0;
+    r = qcow2_server_stop(server, err);
+    return r ? r : error_set(err, EIO, "qemu-nbd has ended without serving the disk");
+}
+
+static int qcow2_server_open(struct qcow2_server *server, struct error *err)
+{
+    if (!server->is_closed)
+        return 0;
+    if (qcow2_chain_lock_for_writing(FD_LAYERS, "", err) != 0)
+        return err->code == EAGAIN ? error_set(err, EAGAIN, "another process has locked the file")
+                                   : -err->code;
+    int r = qcow2_server_start(server, err);
+    if (r)
+        block_image_unlock(FD_LAYERS);
+    server->is_closed = r != 0;
+    return r;
+}
+
+static int qcow2_server_close(struct qcow2_server *server, struct error *err)
+{
+    int r = qcow2_server_stop(server, err);
+    block_image_unlock(FD_LAYERS);
+    server->is_closed = true;
+    return r;
+}
+
+// The file stays locked meanwhile.
+static int qcow2_server_grow(struct qcow2_server *server, uint64_t size, struct error *err)
+{
+    struct qcow2_task task = *server->task;
+    struct error ignored = {0}; // the machine repeats the writes that this server may have lost
+    if (server->is_closed)
+        return error_set(err, EBUSY, "the file is closed");
+    task.action = QCOW2_GROW;
+    task.size = size;
+    qcow2_server_stop(server, &ignored);
+    int r = qcow2_helper_run_tool(&task, err);
+    const int started = qcow2_server_start(server, r ? &ignored : err);
+    return r ? r : started;
+}
+
+static int qcow2_server_mark(const struct qcow2_task *task, uint64_t probe, struct error *err)
+{
+    int r = 0;
+    for (unsigned i = 0; i < task->layers && !r; i++) {
+        const int fd = FD_LAYERS + (int)i;
+        block_image_unmark(fd);
+        r = probe ? block_image_set_probe(fd, i > 0 || task->read_only, probe) : 0;
+    }
+    return r ? error_set_errno(err, -r, "setting a probe lock") : 0;
+}
+
+// The machine may be hostile. It can't shrink the disk, or write without the lock.
+static int qcow2_server_perform(struct qcow2_server *server,
+                                const struct block_nbd_request *request, struct error *err)
+{
+    if (request->command == BLOCK_NBD_MARK || request->command == BLOCK_NBD_UNMARK)
+        return qcow2_server_mark(server->task,
+                                 request->command == BLOCK_NBD_MARK ? request->value : 0, err);
+    if (server->task->read_only)
+        return error_set(err, EROFS, "it is read-only");
+    switch (request->command) {
+    case BLOCK_NBD_OPEN:
+        return qcow2_server_open(server, err);
+    case BLOCK_NBD_CLOSE:
+        return qcow2_server_close(server, err);
+    case BLOCK_NBD_GROW:
+        return qcow2_server_grow(server, request->value, err);
+    default:
+        return error_set(err, EINVAL, "unknown command");
+    }
+}
+
+static void qcow2_server_answer(const struct qcow2_server *server, uint32_t serial,
+                                const struct error *outcome)
+{
+    struct block_nbd_answer answer = {.is_answer = true,
+                                      .code = (uint16_t)outcome->code,
+                                      .serial = serial,
+                                      .size = server->task->size};
+    snprintf(answer.message, sizeof(answer.message), "%.*s", (int)sizeof(answer.message) - 1,
+             outcome->message);
+    helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1);
+}
+
+// Waits for one event, and handles it. Returns false if the machine has ended. *pause_ms is the
+// time until a server that has ended gets a successor.
+static bool qcow2_server_step(struct qcow2_server *server, int *pause_ms)
+{
+    struct pollfd fds[] = {{.fd = HELPER_SOCKET, .events = POLLIN},
+                           {.fd = server->connection, .events = POLLRDHUP}};
+    struct block_nbd_request request;
+    struct error why = {0};
+    if (poll(fds, 2, server->connection < 0 && !server->is_closed ? *pause_ms : -1) < 0)
+        return errno == EINTR;
+    if (fds[0].revents) {
+        if (recv(HELPER_SOCKET, &request, sizeof(request), 0) != sizeof(request))
+            return false;
+        why.code = -qcow2_server_perform(server, &request, &why);
+        qcow2_server_answer(server, request.serial, &why);
+        return true;
+    }
+    *pause_ms = fds[1].revents ? HELPER_PAUSE_MS : RETRY_MS;
+    if ((fds[1].revents ? qcow2_server_stop(server, &why) : qcow2_server_start(server, &why)) != 0)
+        helper_report(HELPER_SOCKET, why.message);
+    return true;
+}
+
+static int qcow2_helper_supervise(const struct qcow2_task *task, struct error *err)
+{
+    struct qcow2_server server = {
+        .task = task,
+        .arguments = {QEMU_NBD, "--format=qcow2",
+                      task->is_direct ? "--cache=none" : "--cache=writeback",
+                      task->read_only ? "--read-only" : "--discard=unmap", task->image},
+        .connection = -1,
+        .is_closed = task->is_closed};
+    struct error ignored = {0};
+    int pause_ms = HELPER_PAUSE_MS;
+    if (task->is_closed)
+        qcow2_server_answer(&server, 0, &ignored);
+    else if (qcow2_server_start(&server, err) != 0)
+        return -EIO;
+    while (qcow2_server_step(&server, &pause_ms))
+        continue;
+    qcow2_server_stop(&server, &ignored);
+    return 0;
 }
 
 static int qcow2_helper_run(void *arguments, struct error *err)
@@ -225,19 +357,41 @@ static int qcow2_helper_await(const struct helper_request *request, struct error
     return r;
 }
 
-// Without `socket`, waits for the end of the task.
+// Opens the file of a layer again, only for reading. Returns a descriptor, or -errno with a
+// message.
+static int qcow2_helper_reopen(const struct disk_config *disk, int layer, struct error *err)
+{
+    const struct block_file_config config = {.read_only = true, .no_links = disk->no_links};
+    struct stat first, second;
+    const int fd = block_image_open(disk->path, &config, err);
+    if (fd < 0 || (fstat(layer, &first) == 0 && fstat(fd, &second) == 0 &&
+                   first.st_dev == second.st_dev && first.st_ino == second.st_ino))
+        return fd;
+    close(fd);
+    return error_set(err, ESTALE, "disk image '%s' has just been replaced", disk->path);
+}
+
+// Without `files`, waits for the end of the task. The caller closes `files` even after a failure.
 static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task task, int target,
-                              int *socket, struct error *err)
+                              struct block_files *files, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};
-    const char *program = socket ? QEMU_NBD : QEMU_IMG;
+    const char *program = files ? QEMU_NBD : QEMU_IMG;
     if (access(program, X_OK) != 0)
         return error_set(err, ENOENT,
                          "the qcow2 disk '%s' needs %s: install the package qemu-utils", disk->path,
                          program);
-    int r = qcow2_chain_open(&chain, disk, true, err);
+    int r = qcow2_chain_open(&chain, disk, !task.is_closed, err);
+    for (unsigned i = 1; task.is_closed && i < chain.count && !r; i++)
+        r = qcow2_chain_lock_for_reading(chain.layers[i].fd, chain.layers[i].path, err);
     if (r)
         return r;
+    if (files) {
+        files->fds[BLOCK_IN_IMAGE] = qcow2_helper_reopen(disk, chain.layers[0].fd, err);
+        if (files->fds[BLOCK_IN_IMAGE] < 0)
+            return files->fds[BLOCK_IN_IMAGE];
+        task.size = chain.size;
+    }
     auto_close int library = memfd_create("descriptors.so", MFD_CLOEXEC);
     if (library < 0 ||
         file_range_write(library, descriptors_library, sizeof(descriptors_library), 0) != 0 ||
@@ -258,20 +412,45 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
                                    layer->path);
         request.fds[request.fd_count++] = layer->fd;
     }
-    r = socket ? helper_start(&request, socket, err) : qcow2_helper_await(&request, err);
+    r = files ? helper_start(&request, &files->fds[BLOCK_IN_BASE], err)
+              : qcow2_helper_await(&request, err);
     return r ? error_prefix(err, "disk '%s'", disk->path) : 0;
 }
 
-int qcow2_helper_serve(const struct disk_config *disk, int *socket, struct error *err)
+static int qcow2_helper_start_server(const struct disk_config *disk, struct qcow2_task task,
+                                     struct block_files *files, struct error *err)
 {
-    const struct qcow2_task task = {.action = QCOW2_SERVE,
-                                    .is_direct = disk->cache == BLOCK_CACHE_NONE};
-    int r = qcow2_helper_start(disk, task, -1, socket, err);
-    if (r || helper_await_connection(*socket, OPEN_MS, err) == 0)
-        return r;
-    close(*socket);
-    *socket = -1;
-    return error_prefix(err, "disk '%s'", disk->path);
+    task.action = QCOW2_SERVE;
+    task.is_direct = disk->cache == BLOCK_CACHE_NONE;
+    *files = (struct block_files){{-1, -1, -1}};
+    int r = qcow2_helper_start(disk, task, -1, files, err);
+    if (!r && helper_await_connection(files->fds[BLOCK_IN_BASE], OPEN_MS, err) != 0)
+        r = error_prefix(err, "disk '%s'", disk->path);
+    if (r)
+        block_files_close(files);
+    return r;
+}
+
+int qcow2_helper_serve(const struct disk_config *disk, bool lock, struct block_files *files,
+                       struct error *err)
+{
+    const struct qcow2_task task = {.has_guest = true, .is_closed = !lock && !disk->read_only};
+    return qcow2_helper_start_server(disk, task, files, err);
+}
+
+int qcow2_helper_connect(const struct disk_config *disk, struct block_backend **backend,
+                         struct error *err)
+{
+    const struct block_file_config config = {.read_only = disk->read_only,
+                                             .sector_size = disk->sector_size};
+    struct block_files files;
+    int r = qcow2_helper_start_server(disk, (struct qcow2_task){0}, &files, err);
+    if (!r)
+        r = block_nbd_create(backend, files.fds[BLOCK_IN_BASE], disk->path, &config, NULL, err);
+    if (!r)
+        files.fds[BLOCK_IN_BASE] = -1;
+    block_files_close(&files);
+    return r;
 }
 
 static int qcow2_helper_read(void *backend, uint64_t offset, void *buffer, size_t length)
@@ -283,16 +462,10 @@ int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, 
 {
     struct disk_config reading = *disk;
     struct block_backend *backend;
-    int socket = -1;
     reading.read_only = true;
-    int r = qcow2_helper_serve(&reading, &socket, err);
-    if (!r)
-        r = block_nbd_create(&backend, socket, disk->path,
-                             &(struct block_file_config){.read_only = true}, NULL, err);
-    if (r) {
-        cleanup_close(&socket);
+    int r = qcow2_helper_connect(&reading, &backend, err);
+    if (r)
         return r;
-    }
     r = boot_disk_probe(found, backend->size, qcow2_helper_read, backend);
     backend->ops->destroy(backend);
     return r ? error_set_errno(err, -r, "reading disk '%s'", disk->path) : 0;

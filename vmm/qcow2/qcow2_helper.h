@@ -8,9 +8,15 @@
 #include "vmm/boot/boot_disk.h"
 #include "vmm/config/machine_config.h"
 
-// Serves the disk, and waits until the server answers. *socket is the control socket for
-// block_nbd_create(). The server ends when that socket is closed, and else is started again.
-int qcow2_helper_serve(const struct disk_config *disk, int *socket, struct error *err);
+// Serves the disk, and waits until the server answers. `files` returns the control socket for
+// block_nbd_create(), and a read-only descriptor of the file. The server ends when that socket is
+// closed, and else is started again. Without `lock`, a writable disk gets its lock and its server
+// only with BLOCK_NBD_OPEN, because a server caches tables that the lock's holder may still change.
+int qcow2_helper_serve(const struct disk_config *disk, bool lock, struct block_files *files,
+                       struct error *err);
+// The same for a command, which uses the backend only with the functions of block_nbd.h.
+int qcow2_helper_connect(const struct disk_config *disk, struct block_backend **backend,
+                         struct error *err);
 // Finds out how the disk boots.
 int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, struct error *err);
 // Writes what the guest sees to `target`, an empty file that is open for reading and writing. The

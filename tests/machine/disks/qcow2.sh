@@ -66,15 +66,10 @@ check "but shares the backing files" qemu-io -c 'write 0 512' second.qcow2
 says "a second machine can't have the disk" 1 "*in use by*" run two idle --disk "web.qcow2,$backing"
 says "or write to a backing file" 1 "*in use by*" elsewhere run two idle --disk base.img
 says "the inventory has the disk" 0 '*"format": "qcow2"*"size_bytes": 33554432*middle.qcow2*' ferry disk inspect web/disk0
-for command in "snapshot web one" "snapshot web ./state" "clone web" \
-    "migrate web tcp://127.0.0.1:1" "device resize web disk0 1G"; do
-    # shellcheck disable=SC2086 # several words
-    says "ferry $command names the conversion" 1 '*`ferry disk convert web`*' ferry $command
-done
-says "which needs a stopped machine" 1 "*stop it first*" ferry disk convert web
+check "the machine's own descriptor can't write" not test -n "$(find "/proc/$(ferry ps --format json | jq '.[] | select(.name == "web").pid')/fd" -lname "$work/web.qcow2" -perm -200 2>/dev/null)"
+says "a conversion needs a stopped machine" 1 "*stop it first*" ferry disk convert web
 ferry kill web >/dev/null
 invariant "after the machine's end, the file is free and sound" qemu-img check web.qcow2
-says "a stopped machine has no snapshots either" 1 '*`ferry disk convert web`*' ferry snapshot web one
 ln base.img link.img
 for disk in link.img middle.qcow2,backing=base.img; do
     says "its backing files stay protected: $disk" 1 "*would destroy the disk 'web/disk0'*" run two idle --disk $disk
@@ -121,7 +116,6 @@ says "the conversion replaces no file" 0 "disk0 is now '$work/web-2.img'*" ferry
 invariant "the copy has the same contents" qemu-img compare -F raw web.qcow2 web-2.img
 check "the qcow2 file is unchanged" cmp web.qcow2 web.before
 check "and so is the backing file" cmp base.img base.before
-check "now the machine can have snapshots" ferry snapshot web one
 check "a detached qcow2 disk can be exported" ferry disk export "$work/web.qcow2" export.img
 check "as its guest saw it" cmp export.img web-2.img
 rm second.qcow2

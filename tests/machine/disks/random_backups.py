@@ -23,7 +23,7 @@ import random_commands  # first, because it finds tests/lib
 # pylint: disable=wrong-import-order
 import model
 from backup_model import BLOB, Repository, check_one_moment, reasons, result_of
-from disk_guest import SECTOR, read_disk
+from disk_guest import SECTOR
 from disk_model import Attachment, Disk, Machine, UserFile
 from model import Inapplicable, Wrong, operation
 from single_hosts import ROOT, wait_until
@@ -105,6 +105,7 @@ class World(random_commands.World):
     def crash_machine(self, machine, pid):
         self.note(machine.host, f"kill -9 the process of {machine.name}")
         os.kill(pid, signal.SIGKILL)
+        self.allow_leaks(machine.host)
         wait_until(lambda: machine.name not in {entry["name"] for entry in self.query(machine.host, "ps")}, f"the end of {machine}")
         machine.end()
 
@@ -156,11 +157,10 @@ class World(random_commands.World):
         path, sector = machine.host.outside(disk.path), 1 + int(dice.random() * (len(disk.data) // SECTOR - 1))
         self.note(machine.host, f"edit sector {sector} of {disk}, and keep its time")
         before = path.stat()
-        with open(path, "r+b") as file:
-            os.pwrite(file.fileno(), dice.randbytes(SECTOR), sector * SECTOR)
+        self.edit_sector(machine.host, disk, sector, dice.randbytes(SECTOR))
         os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
         machine.host.sync()
-        disk.data[:] = read_disk(path, disk.base and machine.host.outside(disk.base))
+        disk.data[:] = self.read_file(machine.host, disk)
         disk.diverged = bool(getattr(disk, "away", None))
 
     def pick_backup(self, dice):
@@ -226,5 +226,6 @@ class World(random_commands.World):
 if __name__ == "__main__":
     PARSER = model.arguments(__doc__)
     PARSER.add_argument("--file-system", choices=("ext4", "xfs"), help="on loop devices, which need root")
+    PARSER.add_argument("--qcow2", type=int, default=25, metavar="PERCENT", help="of the user's files")
     PARSER.add_argument("--programs", type=pathlib.Path, default=ROOT / "build", help="the directory that has ferry")
     sys.exit(model.main(World, PARSER.parse_args()))

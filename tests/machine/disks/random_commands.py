@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk,migrate_by_virsh
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
+# test[qcow2]: soak kvm namespaces cpu limit=1800 -- --seed 6000 --runs 20 --qcow2 100
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
 # test[clone-power]: soak kvm namespaces -- --file-system ext4 --replay run:3,write:1,snapshot:1,write:2,stop:1,each_step_of_snapshot:1,each_step_of_stopped:1
@@ -12,6 +13,7 @@
 - A disk keeps its PCI slot, and the guest finds its disks in the order of their slots.
 - A command that fails has changed nothing.
 - No file of the user changes, except by the guest, or by a restore, a resize or a return of that disk.
+- A qcow2 file of the user stays a sound one, with its backing file and its internal snapshot.
 - When all is removed, nothing is left.
 - A refusal needs a reason that the model knows.
 
@@ -24,16 +26,17 @@ import pathlib
 import subprocess
 import sys
 import time
+import zlib
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
 # pylint: disable=wrong-import-position
 import model
 from disk_clones import CloneOperations
-from disk_guest import fill, read_disk, summary
+from disk_guest import SECTOR, fill, read_disk, summary
 from disk_model import IMAGES, Attachment, Disk, Hosts, Machine, Snapshot, UserFile, compare, lineages, random_contents
 from disk_places import FILES, PlaceOperations
 from model import Inapplicable, Wrong, operation
-from qcow2_operations import Qcow2Operations
+from qcow2_operations import Qcow2File, Qcow2Operations
 from single_hosts import ROOT, wait_until
 
 MACHINES = ("m1", "m2", "m3")
@@ -44,6 +47,10 @@ OWNER = 4321
 
 
 class MachineOperations(Qcow2Operations, Hosts):
+    def __init__(self, options):
+        super().__init__(options)
+        self.qcow2_percent = options.qcow2
+
     def pick_host(self, dice):
         """Prefers two of the hosts, so that machines meet each other and their old copies."""
         return dice.choices(self.hosts, (6, 3, 1))[0]
@@ -54,10 +61,17 @@ class MachineOperations(Qcow2Operations, Hosts):
         return Machine(dice.pick(set(MACHINES) - {machine.name for machine in self.machines_of(host)}), host)
 
     def make_file(self, dice, host, name):
-        file = self.files[host][name] = UserFile(f"{host.home}/{name}", random_contents(dice))
+        file = UserFile(f"{host.home}/{name}", random_contents(dice))
+        if name != "base" and (kind := zlib.crc32(file.data) % 100) < self.qcow2_percent:
+            backing = (self.files[host].get("base") or self.make_file(dice, host, "base")) if kind % 2 else None
+            file = Qcow2File(file.path, file.data, backing)
+        self.files[host][name] = file
         path, link = host.outside(file.path), dice.choice([None, None, "symlink", "hardlink"])
-        self.note(host, f"make {name}" + f" with a {link}" * bool(link))
-        path.write_bytes(file.data)
+        self.note(host, f"make {name}{file.options}" + f" with a {link}" * bool(link))
+        if isinstance(file, Qcow2File):
+            self.create_qcow2(host, file)
+        else:
+            path.write_bytes(file.data)
         path.chmod(0o660)
         with contextlib.suppress(OSError):  # a user namespace has only one user
             os.chown(path, OWNER, OWNER)
@@ -79,7 +93,7 @@ class MachineOperations(Qcow2Operations, Hosts):
             return Attachment(file, False), f"{file.path},size=128K" + (f",base={base.path}" if base else "")
         file = files.get(name) or self.make_file(dice, host, name)
         path = dice.choice([file.path, *file.links])
-        return Attachment(file, read_only), path + ",ro" * read_only + f",base={file.base}" * bool(file.base)
+        return Attachment(file, read_only), path + file.options + ",ro" * read_only + f",base={file.base}" * bool(file.base)
 
     def record_files(self, machine):
         for disk in machine.attached():
@@ -206,9 +220,8 @@ class MachineOperations(Qcow2Operations, Hosts):
         path, hidden = host.outside(file.path), dice.chance(0.5)
         self.note(host, f"edit {file.path}" + ", and keep its time" * hidden)
         before = path.stat()
-        fill(file.data, dice.randrange(1, 16), 1, dice.getrandbits(48))
-        with open(path, "r+b") as opened:
-            opened.write(file.data)
+        fill(file.data, sector := dice.randrange(1, 16), 1, dice.getrandbits(48))
+        self.edit_sector(host, file, sector, file.data[sector * SECTOR:(sector + 1) * SECTOR])
         if hidden:
             os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
         host.sync()
@@ -545,12 +558,13 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
             there.guest.end_churn(there.disks[busy].disk.data)
         if busy and isinstance(left.disk, UserFile):  # only the file knows when the guest stopped writing to it
             machine.host.sync()
-            left.disk.data[:] = read_disk(machine.host.outside(left.disk.path), left.disk.base and machine.host.outside(left.disk.base))
+            left.disk.data[:] = self.read_file(machine.host, left.disk)
 
     def reboot_host(self, host):
         self.note(host, "lose power, and boot")
         host.power_off()
         host.boot()
+        self.allow_leaks(host)
         for machine in self.machines_of(host):
             machine.end()
             self.touched.add(machine)
@@ -631,5 +645,6 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
 if __name__ == "__main__":
     PARSER = model.arguments(__doc__)
     PARSER.add_argument("--file-system", choices=("ext4", "xfs", "btrfs"), help="on loop devices, which need root")
+    PARSER.add_argument("--qcow2", type=int, default=25, metavar="PERCENT", help="of the user's files")
     PARSER.add_argument("--programs", type=pathlib.Path, default=ROOT / "build", help="the directory that has ferry")
     sys.exit(model.main(World, PARSER.parse_args()))
