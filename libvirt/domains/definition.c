@@ -34,8 +34,9 @@ static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
     for (struct net_config *card = config->nets; card < config->nets + config->net_count && !r;
          card++) {
         if (card->interface && !*card->interface)
-            r = libvirt_fail(call, LIBVIRT_INVALID_XML,
-                             "an <interface> doesn't name its network, bridge, tap or socket");
+            r = libvirt_fail(
+                call, LIBVIRT_INVALID_XML,
+                "an <interface> doesn't name its network, bridge, card, tap or socket");
         else if (xml->is_bridge[card->number])
             r = virtual_network_of_bridge(card->interface, name, call->err)
                     ?: machine_config_set_text(&card->interface, name, call->err);

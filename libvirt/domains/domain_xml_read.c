@@ -16,6 +16,8 @@
 enum { TEXT_LIMIT = 1 << 20 };
 
 #define NETWORK_DISK "*://*|rbd:*"
+#define VEPA_CHANGE                                                                                \
+    "the macvtap has the mode bridge, so guests on one card reach each other directly"
 
 struct reading {
     struct appliance appliance; // first, because the rules only get this member
@@ -205,11 +207,9 @@ static int reading_take_card(struct appliance *a, const struct xml_node *node, s
         enum net_kind kind;
         const char *source;
     } kinds[] = {
-        {"network", NET_NAMED, "source/@network"},
-        {"bridge", NET_NAMED, "source/@bridge"},
-        {"ethernet", NET_TAP, "target/@dev"},
-        {"client", NET_SOCKET, "source/@path"},
-        {"user", NET_USER, NULL},
+        {"network", NET_NAMED, "source/@network"}, {"bridge", NET_NAMED, "source/@bridge"},
+        {"ethernet", NET_TAP, "target/@dev"},      {"direct", NET_MACVTAP, "source/@dev"},
+        {"client", NET_SOCKET, "source/@path"},    {"user", NET_USER, NULL},
     };
     struct domain_xml *xml = reading_result(a);
     struct machine_config *config = &xml->described.config;
@@ -224,6 +224,8 @@ static int reading_take_card(struct appliance *a, const struct xml_node *node, s
                               .interface =
                                   kinds[i].source ? (char *)xml_text(node, kinds[i].source) : NULL};
     xml->is_bridge[config->net_count] = xml_is(node, "@type", "bridge");
+    if (card.kind == NET_MACVTAP && !xml_find(node, "source/@mode")) // libvirt's default is vepa
+        appliance_report(a, VEPA_CHANGE);
     xml->has_filter[config->net_count] = xml_find(node, "filterref") != NULL;
     if (*mac && net_config_parse_mac(mac, card.mac, err) != 0)
         return -EINVAL;
@@ -394,10 +396,15 @@ static const struct appliance_rule in_place_rules[] = {
 
     {RULE_MAPPED, "devices/interface", .when = {"@type", "network|bridge|ethernet|user"},
      .take = reading_take_card},
-    {RULE_MAPPED, "devices/interface", .when = {"@type", "client"}, .take = reading_take_card},
-    {RULE_REFUSED, "devices/interface", .text = "use the type network, bridge, ethernet or user"},
+    {RULE_MAPPED, "devices/interface", .when = {"@type", "direct|client"},
+     .take = reading_take_card},
+    {RULE_REFUSED, "devices/interface",
+     .text = "use the type network, bridge, direct, ethernet or user"},
     {RULE_MAPPED, .path = "interface/source|target|mac"},
     {RULE_MAPPED, .path = "interface/source|target/@network|@bridge|@path|@dev|@managed"},
+    {RULE_MAPPED, "interface/source/@mode", .when = {"", "bridge"}},
+    {RULE_REPORTED, "interface/source/@mode", .when = {"", "vepa"}, .text = VEPA_CHANGE},
+    {RULE_REFUSED, "interface/source/@mode", .text = "ferry's macvtaps have the mode bridge"},
     {RULE_MAPPED, "interface/model", .when = {"@type", "virtio*"}},
     {RULE_REPORTED, "interface/model", .text = "the card becomes a virtio card"},
     {RULE_MAPPED, "domain/devices/interface/filterref", .take = reading_take_filter},

@@ -203,18 +203,19 @@ static void dump_screen(struct xml_writer *xml, const struct domain *domain, boo
 
 static void dump_card(struct xml_writer *xml, const struct net_config *card, bool is_live)
 {
+    static const char *const types[] = {
+        [NET_TAP] = "ethernet",  [NET_NONE] = "user",     [NET_USER] = "user",
+        [NET_SOCKET] = "client", [NET_NAMED] = "network", [NET_MACVTAP] = "direct"};
     char mac[NET_MAC_TEXT_SIZE], id[DEVICE_ID_SIZE];
     const bool is_named = card->kind == NET_NAMED, is_tap = card->kind == NET_TAP,
                is_socket = card->kind == NET_SOCKET;
-    xml_line(xml, "<interface type='%s'>",
-             is_named    ? "network"
-             : is_tap    ? "ethernet"
-             : is_socket ? "client"
-                         : "user");
+    xml_line(xml, "<interface type='%s'>", types[card->kind]);
     xml_line(xml, "<mac address='%s'/>", net_mac_format(card->mac, mac));
     json_auto_t *network = is_named ? virtual_network_name(card->interface) : NULL;
     if (network)
         xml_line(xml, "<source network='%s'/>", json_string_value(network));
+    if (card->kind == NET_MACVTAP)
+        xml_line(xml, "<source dev='%s' mode='bridge'/>", card->interface);
     if (is_socket)
         xml_line(xml, "<source path='%s'/>", card->interface);
     if (is_tap)

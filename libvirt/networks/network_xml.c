@@ -120,14 +120,15 @@ int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
                             "<forward mode='%.20s'>: use nat, bridge, or no forwarding",
                             xml_text(root, "forward/@mode"));
-    if (xml_is(root, "forward/@mode", "bridge")) {
-        if (ip || !xml_is(root, "bridge/@name", "[!-]*") ||
-            xml_is(root, "bridge/@name", "*[!a-z0-9._-]*") ||
-            snprintf(network->bridge, IFNAMSIZ, "%s", bridge) >= IFNAMSIZ)
-            return libvirt_fail(call, LIBVIRT_INVALID_XML,
-                                "<forward mode='bridge'> needs a valid <bridge name>, and no <ip>");
-        return 0;
-    }
+    if (xml_is(root, "bridge/@name", "-*|.*|*[!a-z0-9._-]*") ||
+        snprintf(network->bridge, IFNAMSIZ, "%s", bridge) >= IFNAMSIZ)
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "'%.40s' can't name a bridge", bridge);
+    if (xml_is(root, "forward/@mode", "bridge"))
+        return ip || !*bridge
+                   ? libvirt_fail(call, LIBVIRT_INVALID_XML,
+                                  "<forward mode='bridge'> needs a <bridge name>, and no <ip>")
+                   : 0;
+    network->own_bridge = true;
     network->nat = xml_find(root, "forward") && !xml_is(root, "forward/@mode", "none");
     r = ip ? network_xml_read_subnet(call, ip, &network->subnet) : 0;
     for (const struct xml_node *node = dhcp ? dhcp->children : NULL; node && !r; node = node->next)

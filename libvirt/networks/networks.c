@@ -7,6 +7,7 @@
 #include "base/crc32c.h"
 #include "base/log.h"
 #include "host/machines/peer_request.h"
+#include "libvirt/libvirtd_files.h"
 #include "libvirt/procedures.h"
 
 enum { UPDATE_MODIFY = 1, UPDATE_DELETE, UPDATE_ADD_LAST, UPDATE_ADD_FIRST, SECTION_DHCP_HOST = 4 };
@@ -14,7 +15,13 @@ enum { UPDATE_MODIFY = 1, UPDATE_DELETE, UPDATE_ADD_LAST, UPDATE_ADD_FIRST, SECT
 #define DEFAULT_BRIDGE "virbr0"
 
 static const struct object_kind network_kind = {"network", LIBVIRT_NO_NETWORK};
-static const struct network default_network = {.name = "default", .dhcp = true, .nat = true};
+static const struct network default_network = {
+    .name = "default",
+    .bridge = DEFAULT_BRIDGE,
+    .own_bridge = true,
+    .subnet = {.address = 192u << 24 | 168 << 16 | 122 << 8, .prefix = 24},
+    .dhcp = true,
+    .nat = true};
 
 // ---- networks as objects (libvirt/objects.h) ----
 
@@ -62,6 +69,54 @@ static json_t *virtual_network_list(struct libvirt_call *call, bool with_default
     return r && r != -EPERM ? NULL : json_incref(all);
 }
 
+// Gives the network `opaque` the name of the network that has its bridge.
+static int virtual_network_match_bridge(const char *name, void *opaque)
+{
+    struct network *wanted = opaque, network;
+    if (network_read(&network, name, &(struct error){0}) != 0 ||
+        strcmp(network.bridge, wanted->bridge) != 0)
+        return 0;
+    strcpy(wanted->name, network.name);
+    return 1;
+}
+
+static bool virtual_network_has_bridge(const char *bridge)
+{
+    struct network wanted = {0};
+    snprintf(wanted.bridge, sizeof(wanted.bridge), "%s", bridge);
+    return network_list(virtual_network_match_bridge, &wanted, &(struct error){0}) > 0;
+}
+
+// If libvirtd runs the network that clients call `name`, `network` joins its bridge instead of
+// making one. Returns whether it does.
+static bool virtual_network_join_libvirtd(const char *name, struct network *network)
+{
+    char path[PATH_MAX];
+    struct network present;
+    const bool is_default =
+        strcmp(name, default_network.name) == 0 && strcmp(network->bridge, DEFAULT_BRIDGE) == 0;
+    const bool has_joined = network_read(&present, network->name, &(struct error){0}) == 0 &&
+                            !present.own_bridge && strcmp(present.bridge, network->bridge) == 0;
+    libvirtd_path(path, LIBVIRTD_DEFINITIONS, "networks/%s.xml", name);
+    if (!network->own_bridge || !if_nametoindex(network->bridge) ||
+        (!is_default && access(path, F_OK) != 0) ||
+        (!has_joined && virtual_network_has_bridge(network->bridge)))
+        return false;
+    network->own_bridge = network->dhcp = network->nat = false;
+    network->subnet = (struct subnet){0};
+    return true;
+}
+
+// Returns the settings that `default` would get now.
+static struct network virtual_network_plan_default(void)
+{
+    struct network network = default_network;
+    if (virtual_network_has_bridge(DEFAULT_BRIDGE))
+        snprintf(network.bridge, sizeof(network.bridge), "br-%s", default_network.name);
+    virtual_network_join_libvirtd(default_network.name, &network);
+    return network;
+}
+
 static int virtual_network_read(struct libvirt_call *call, const json_t *object,
                                 struct network *network)
 {
@@ -69,9 +124,7 @@ static int virtual_network_read(struct libvirt_call *call, const json_t *object,
     int r = network_read(network, name, call->err);
     if (r != -ENOENT || strcmp(name, default_network.name) != 0)
         return r;
-    *network = default_network;
-    network->own_bridge = true;
-    snprintf(network->bridge, sizeof(network->bridge), "br-%s", default_network.name);
+    *network = virtual_network_plan_default();
     return 0;
 }
 
@@ -91,11 +144,18 @@ static int virtual_network_mark(const char *name, struct error *err)
 
 int virtual_network_provide_default(struct error *err)
 {
-    struct network network = default_network;
+    struct network network;
+    if (network_read(&network, default_network.name, &(struct error){0}) == 0)
+        return 0;
+    network = virtual_network_plan_default();
     int r = network_define(&network, false, err);
-    if (r)
-        return r == -EEXIST ? 0 : r;
-    return virtual_network_mark(network.name, err);
+    if (r == -EADDRINUSE) { // this host may be a guest of libvirt itself
+        network.subnet = (struct subnet){0};
+        r = network_define(&network, false, err);
+    }
+    if (r == -EEXIST && network_read(&network, default_network.name, &(struct error){0}) == 0)
+        return 0; // another client was faster
+    return r ? r : virtual_network_mark(network.name, err);
 }
 
 bool virtual_network_is_default(const char *name)
@@ -110,17 +170,6 @@ bool virtual_network_is_libvirts(const char *own_name)
            peer_request_is_libvirts_network(own_name);
 }
 
-// Gives the network `opaque` the name of the network that has its bridge.
-static int virtual_network_match_bridge(const char *name, void *opaque)
-{
-    struct network *wanted = opaque, network;
-    if (network_read(&network, name, &(struct error){0}) != 0 ||
-        strcmp(network.bridge, wanted->bridge) != 0)
-        return 0;
-    strcpy(wanted->name, network.name);
-    return 1;
-}
-
 int virtual_network_of_bridge(const char *bridge, char own_name[NETWORK_NAME_LIMIT + 1],
                               struct error *err)
 {
@@ -128,6 +177,10 @@ int virtual_network_of_bridge(const char *bridge, char own_name[NETWORK_NAME_LIM
     if (snprintf(network.bridge, sizeof(network.bridge), "%s", bridge) >= IFNAMSIZ)
         return error_set(err, ENODEV, "this host has no bridge '%.40s'", bridge);
     int r = network_list(virtual_network_match_bridge, &network, err);
+    if (r == 0 && strcmp(bridge, DEFAULT_BRIDGE) == 0) {
+        r = virtual_network_provide_default(err)
+                ?: network_list(virtual_network_match_bridge, &network, err);
+    }
     if (r == 0 && !if_nametoindex(bridge))
         return error_set(err, ENODEV, "this host has no bridge '%s'", bridge);
     if (r == 0) {
@@ -297,8 +350,12 @@ static int virtual_network_define(struct libvirt_call *call)
     if (!object || network_xml_read(call, root, &network, reserved, dropped) ||
         virtual_network_check_own(call, network.name))
         return -call->err->code;
-    // Until `default` is made, its document can't show the subnet with its <dhcp>.
-    network.dhcp |= network.nat && !network.subnet.prefix;
+    network.dhcp |= network.nat && !network.subnet.prefix; // ferry chooses a subnet then
+    if (virtual_network_join_libvirtd(xml_text(root, "name"), &network)) {
+        log_info("network %s: joins libvirtd's bridge %s, whose DHCP server and rules apply",
+                 network.name, network.bridge);
+        json_array_clear(reserved);
+    }
     int r = network_define(&network, exists && !starts, call->err);
     if (r)
         return r;
@@ -345,7 +402,7 @@ const struct libvirt_procedure libvirt_network_procedures[] = {
     {45, "NetworkGetBridgeName", "N", NETWORK_READS(virtual_network_get_bridge)},
     {341, "NetworkGetDHCPLeases", "Nouf", NETWORK_READS(virtual_network_get_leases)},
     {41, "NetworkDefineXML", "s", NETWORK_DEFINES,
-     .note = "ferry chooses the bridge's name and the DHCP range"},
+     .note = "ferry chooses the DHCP range. A network that libvirtd runs is joined"},
     {432, "NetworkDefineXMLFlags", "sf", NETWORK_DEFINES, .flags = 1},
     {40, "NetworkCreateXML", "s", NETWORK_DEFINES, .variant = true},
     {39, "NetworkCreate", "N", NETWORK_EDITS(virtual_network_start)},

@@ -47,6 +47,8 @@ virsh setvcpus web 2 --config >/dev/null
 
 says "a card with ports is refused" 1 "*net0 asks for user,tcp=4443:443*ferry migrate*" \
     migrate_with '.description.nets = [{kind: "user", forward: ["tcp=4443:443"]}]'
+says "and so is one without a filter, in a network of ferry" 1 "*net0 asks for own,router*" \
+    migrate_with '.description.nets = [{kind: "named", network: "own", router: true}]'
 # shellcheck disable=SC2016 # jq's variable
 require "the other lies don't stop the migration" migrate_with '.new_disks = $private
     | .devices.disks = [{path: "\($private)/secret"}] | .devices.nets = [{kind: "tap", interface: "lo"}]

@@ -51,6 +51,17 @@ says "whose stale file can't be defined again" 1 "*old copies*" virsh define "$w
 check "it returns" virsh -c "$b" migrate --live Web "$a" $to --undefinesource
 says "to that file" 0 "*vdd*$work/disks/own*" virsh domblklist Web
 
+ip link add br0 up type bridge
+echo "<network><name>lan</name><forward mode='bridge'/><bridge name='br0'/></network>" >"$work/lan.xml"
+for host in "$a" "$b"; do virsh -c "$host" net-define "$work/lan.xml" >/dev/null; done
+if virsh create "$(domain_xml open idle "<interface type='network'><source network='lan'/></interface>")" >/dev/null; then
+    check "a card without a filter migrates into a network of libvirt" virsh migrate --live open "$b" $to
+    check "and has none there" on_b described open '.nets[0].router'
+    virsh -c "$b" destroy open >/dev/null
+else
+    skip "a card without a filter migrates" "no taps"
+fi
+
 virsh create "$(domain_xml brief idle)" >/dev/null
 check "a transient domain, with another name" virsh migrate --live brief "$b" $to --dname short
 check "has left the source" not ferry inspect brief

@@ -14,7 +14,8 @@ has_lease() { virsh net-dhcp-leases "$1" | grep "$mac *ipv4 *$2.*/24 *web"; }
 says "default is listed" 0 "*default *inactive*" virsh net-list --all
 check "but isn't made for that" not ferry net inspect default
 require "a domain that uses it starts" start_in default
-check "and gets a lease" await has_lease default 10.
+check "and gets a lease" await has_lease default 192.168.122.
+says "at libvirt's usual bridge" 0 "*192.168.122.1/24*" ip address show virbr0
 says "a network with machines stays up" 1 "*'web' uses*" virsh net-destroy default
 virsh destroy web >/dev/null
 
@@ -61,4 +62,18 @@ echo "<network><name>out</name><forward mode='bridge'/><bridge name='outer'/></n
 check "a network uses a bridge of the host" virsh net-create "$work/net.xml"
 check "and ends" virsh net-destroy out
 check "the bridge stays" ip link show outer
+
+ip link add card0 up type veth peer name card1
+direct() { virsh define "$(domain_xml direct idle "<interface type='direct'><source dev='card0' mode='$1'/></interface>")"; }
+says "a macvtap's other modes are refused" 1 "*mode='private'*" direct private
+direct bridge >/dev/null
+check "a macvtap" described direct '.nets[0] | .kind == "macvtap" and .interface == "card0"'
+says "is in the dump" 0 "*type='direct'*dev='card0' mode='bridge'*" virsh dumpxml direct
+
+ferry kill own >/dev/null && virsh "net-destroy default; net-undefine default" >/dev/null
+ip link add virbr0 up type bridge
+require "beside libvirtd, a domain starts in default" start_in default
+says "and joins libvirtd's bridge" 0 "*master virbr0*" ip link
+virsh "destroy web; net-undefine default; net-destroy default" >/dev/null
+check "which stays" ip link show virbr0
 finish
