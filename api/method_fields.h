@@ -623,6 +623,11 @@ static const struct api_field etcd_fields[] = {
         "keep", API_STRING, "which backups of a machine to keep, such as `7d,4w,12m` (all)",       \
             OPTIONAL, .min = 1, .max = 63                                                          \
     }
+#define ZONE                                                                                       \
+    {                                                                                              \
+        "zone", API_STRING, "the time zone in which days begin, such as `Europe/Berlin` (UTC)",    \
+            OPTIONAL, .max = 63                                                                    \
+    }
 #define SLOW_GUEST                                                                                 \
     {                                                                                              \
         "slow_guest", API_BOOLEAN, "slow down a guest that writes too fast, instead of failing",   \

@@ -243,5 +243,5 @@ api_method api_backup_repositories, api_backup_repository_add, api_backup_reposi
     api_backup_secrets;
 api_fill api_backup_repository_remove, api_backup_schedule_set, api_backup_schedule_remove;
 api_method api_backup_schedules, api_backup_job, api_backup_ages, api_backup_list;
-api_method api_backup_restore, api_vm_backup_create, api_vm_backup_status;
+api_method api_backup_restore, api_vm_backup_create, api_vm_backup_status, api_backup_damage;
 api_method api_cluster_audit, api_audit_write;

@@ -152,15 +152,14 @@ static void ps_add_forwarding(const struct runtime_dir *dir, json_t *list)
     }
 }
 
-// Returns when the last good backup of one of this host's own machines began, or 0.
-static uint64_t ps_read_backup_time(const char *runtime_dir, const char *name)
+// Returns the histories of the backups of one of this host's own machines, or NULL.
+static json_t *ps_read_backups(const char *runtime_dir, const char *name)
 {
     auto_config struct machine_config config = {0};
     if (machine_config_init(&config) ||
         saved_machine_read(runtime_dir, name, &config, &(struct error){0}))
-        return 0;
-    json_auto_t *histories = backup_histories_read(runtime_dir, &config.uuid);
-    return backup_history_get(histories, backup_history_find_newest(histories)).good_ms;
+        return NULL;
+    return backup_histories_read(runtime_dir, &config.uuid);
 }
 
 // Only ferryd knows the backups of a cluster's machines, whose names here are their UUIDs.
@@ -182,9 +181,14 @@ static void ps_add_backups(const char *runtime_dir, json_t *list)
     json_array_foreach (list, i, machine) {
         const char *name = json_field_text(machine, "name");
         uint64_t good_ms = json_field_number(json_object_get(answer, "good_ms"), name);
-        if (!good_ms && has_own)
-            good_ms = ps_read_backup_time(runtime_dir, name);
-        json_object_del(machine, "backup_age_ms"); // a machine could claim one
+        json_auto_t *own = !good_ms && has_own ? ps_read_backups(runtime_dir, name) : NULL;
+        if (own)
+            good_ms = backup_history_get(own, backup_history_find_newest(own)).good_ms;
+        json_object_del(machine, "backup_age_ms"); // a machine could claim these
+        json_object_del(machine, "backup_damaged");
+        if (backup_history_has_damage(own) ||
+            json_list_has(json_object_get(answer, "damaged"), name))
+            json_object_set_new(machine, "backup_damaged", json_true());
         if (good_ms)
             json_object_set_new(
                 machine, "backup_age_ms",
@@ -276,8 +280,11 @@ static void ps_add_row(struct table *table, const json_t *machine)
     table_add(table, runs ? "%" PRIu64 : "-", output_number_of(machine, "pid"));
     table_add(table, "%s", address_of(machine));
     const json_t *age = json_object_get(machine, "backup_age_ms");
-    table_add(table, age ? "%s ago" : "%s",
-              age ? format_uptime(json_integer_value(age), uptime, sizeof(uptime)) : "");
+    if (json_object_get(machine, "backup_damaged"))
+        table_add(table, "damaged");
+    else
+        table_add(table, age ? "%s ago" : "%s",
+                  age ? format_uptime(json_integer_value(age), uptime, sizeof(uptime)) : "");
     table_add(table, "%s", forwarding_text_format(json_object_get(machine, "forwarding"), carried));
     ps_add_command(table, json_object_get(machine, "command"));
     table_add(table, "%s", output_text_of(machine, "uuid"));

@@ -8,6 +8,7 @@
 #include "base/process/terminal.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
+#include "cli/backups/backups.h"
 #include "cli/cluster/vm.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -224,6 +225,8 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (!r)
         r = rm_end_forwarding(dir->path, name, err);
+    if (!r && backups_drop_schedules(common->runtime_dir, name, &why) != 0)
+        fprintf(stderr, "warning: '%s' may still have a schedule: %s\n", name, why.message);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;

@@ -177,6 +177,23 @@ static void change_control_keep(void *opaque, struct control_request *request, j
     control_request_reply(request, json_object());
 }
 
+// Says which descriptors a backup needs if a file has been deleted or replaced since the start.
+static void change_control_list_files(void *opaque, struct control_request *request, json_t *params)
+{
+    const struct change_control *changes = opaque;
+    const struct machine_config *config = machine_config(changes->machine);
+    json_t *files = json_object();
+    if (config->kernel)
+        json_object_set_new(files, "kernel", json_integer(machine_image_fd(changes->machine, 0)));
+    if (config->initrd)
+        json_object_set_new(files, "initrd", json_integer(machine_image_fd(changes->machine, 1)));
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (config->disks[i].read_only)
+            json_object_set_new(files, DISK_ID(config->disks[i].number),
+                                json_integer(machine_changes_image_fd(changes->machine, i)));
+    control_request_reply(request, json_pack("{s:o}", "descriptors", files));
+}
+
 static void change_control_end_limit(uv_timer_t *timer)
 {
     machine_changes_limit(timer->data, 0);
@@ -207,6 +224,7 @@ static const struct control_method methods[] = {
     {"changes.keep", change_control_keep},
     {"changes.limit", change_control_limit},
     {"changes.read", change_control_read},
+    {"changes.files", change_control_list_files},
     {NULL, NULL},
 };
 static const char *const features[] = {"changes", NULL};

@@ -108,12 +108,16 @@ static json_t *disks_to_json(const struct migrate_description *d)
     return list;
 }
 
-// The identities of the disks are in the list above, where ferry 0.2.0 ignores them.
+// The identities of the disks, and the lineage, are beside the machine, where ferry 0.2.0 ignores
+// them.
 static json_t *description_machine_to_json(const struct machine_config *config)
 {
     struct machine_config borrowed = *config;
-    for (unsigned i = 0; i < borrowed.disk_count; i++)
+    borrowed.lineage = (struct machine_lineage){0};
+    for (unsigned i = 0; i < borrowed.disk_count; i++) {
         borrowed.disks[i].identity = (struct disk_identity){0};
+        borrowed.disks[i].no_backup = false; // no target takes this setting from a stream
+    }
     return machine_config_to_json(&borrowed);
 }
 
@@ -145,6 +149,9 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
                                (json_int_t)d->image_size[1], "disks", disks_to_json(d), "machine",
                                description_machine_to_json(&d->config));
     bool complete = json_object_update_new(object, migrate_processor_to_json(&d->cpuid)) == 0;
+    if (d->config.lineage.restores &&
+        json_object_set_new(object, "restored", machine_lineage_to_json(&d->config.lineage)) != 0)
+        complete = false;
     char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     json_decref(object);
     if (text)
@@ -226,6 +233,8 @@ static int description_decode(struct migrate_description *d, const json_t *objec
     int rc = machine_offer_read(&d->offer, json_object_get(object, "machine"), ORIGIN_STREAM, err);
     if (rc == 0 && d->offer.has_shares)
         rc = error_set(err, ENOTSUP, "the machine can't run here, because it has a shared folder");
+    if (rc == 0)
+        rc = machine_lineage_from_json(&d->offer.lineage, json_object_get(object, "restored"), err);
     if (rc == 0)
         rc = machine_offer_describe(&d->offer, &d->config, err);
     if (rc == 0)

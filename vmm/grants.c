@@ -310,6 +310,7 @@ static void grants_take_disk_options(const struct disk_config *from, struct disk
         disk->reconnect_delay = from->reconnect_delay;
     if (from->cache != BLOCK_CACHE_WRITEBACK)
         disk->cache = from->cache;
+    disk->no_backup |= from->no_backup;
     disk->size = disk->read_only ? 0 : from->size;
 }
 

@@ -44,6 +44,7 @@ void machine_halt(struct machine *m)
 
 static void resume_halted(struct machine *m)
 {
+    machine_changes_resuming(m);
     for (struct device *d = m->devices; d; d = d->next)
         if (d->ops->resume)
             d->ops->resume(d);
@@ -200,6 +201,7 @@ static void serve_panic(struct machine *m, unsigned events)
     } else if (panicked && m->config.on_panic == ON_PANIC_PAUSE) {
         machine_halt(m);
         m->state = MACHINE_PAUSED;
+        machine_changes_paused(m);
         machine_emit(m, MACHINE_EVENT_PAUSED);
     } else {
         machine_reopen_gate(m);
@@ -586,10 +588,12 @@ int machine_start_loaded(struct machine *m, bool running, struct error *err)
     m->started_ns = clock_monotonic_ns();
     machine_emit(m, running ? MACHINE_EVENT_RUNNING : MACHINE_EVENT_PAUSED);
     machine_hotplug_serve(m); // removes devices that the guest ejected during the migration
-    if (running)
+    if (running) {
         resume_halted(m);
-    else
+    } else {
         machine_halt(m); // writes the UEFI variables to this host's file
+        machine_changes_paused(m);
+    }
     return 0;
 }
 
@@ -674,6 +678,7 @@ int machine_pause(struct machine *m, struct error *err)
     if (m->state == MACHINE_LEASE_LOST)
         return machine_refuse(m, "pause", err);
     m->state = MACHINE_PAUSED;
+    machine_changes_paused(m);
     machine_emit(m, MACHINE_EVENT_PAUSED);
     return 0;
 }

@@ -1,4 +1,4 @@
-// vm.backup.create, vm.backup.status, backup.ages, backup.job
+// vm.backup.create, vm.backup.status, backup.ages, backup.damage, backup.job
 //
 // A job is a worker that outlives ferryd. It holds the lock of a file in the runtime directory, and
 // writes its progress and its result there. Whoever checks a job whose file isn't locked moves the
@@ -16,6 +16,7 @@
 #include "base/log.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
+#include "base/time_zone.h"
 #include "cluster/worker/cluster_backups.h"
 #include "cluster/worker/worker_program.h"
 #include "host/backups/backup.h"
@@ -262,6 +263,7 @@ static const char *backup_job_admit(struct api_call *call, const json_t *options
     *entry = api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
     if (!*entry || api_check_format(call, FORMAT_BACKUPS, "backups") ||
         (keep[0] && backup_check_keep(keep, &call->err)) ||
+        time_zone_check(json_field_text(options, "zone"), &call->err) ||
         backup_repository_find(call, json_field_text(options, "location"), repository) ||
         backup_repository_check_machine(call, repository, &(*entry)->machine) ||
         api_snapshots_check_state(*entry, &call->err))
@@ -424,7 +426,7 @@ int api_backup_ages(struct api_call *call)
     const json_t *machines = json_object_get(call->params, "machines");
     auto_backup_records struct backup_records all = {0};
     auto_backup_record struct record record = {0};
-    json_auto_t *times = json_object();
+    json_auto_t *times = json_object(), *damaged = json_array();
     if (json_array_size(machines) > AGES_LIMIT)
         return error_set(&call->err, EINVAL, "\"machines\" can have at most %d UUIDs", AGES_LIMIT);
     call->records.stale = true; // `ferry ps` must not wait for a leader
@@ -435,7 +437,32 @@ int api_backup_ages(struct api_call *call)
         const uint64_t good_ms = r ? 0 : backup_record_good_ms(&record.value.backup);
         if (good_ms)
             json_object_set_new(times, uuid, json_integer((json_int_t)good_ms));
+        json_auto_t *histories = backup_record_histories(&record.value.backup);
+        if (good_ms && backup_history_has_damage(histories))
+            json_array_append_new(damaged, json_string(uuid));
     }
-    call->result = json_pack("{s:O}", "good_ms", times);
+    call->result = json_pack("{s:O, s:O}", "good_ms", times, "damaged", damaged);
     return r;
+}
+
+int api_backup_damage(struct api_call *call)
+{
+    const char *uuid = api_text(call, "uuid");
+    auto_backup_record struct record record = {0};
+    struct record repository;
+    if (uuid_parse(uuid, &(struct uuid){0}) != 0)
+        return error_set(&call->err, EINVAL, "'%s' is not a UUID", uuid);
+    if (backup_repository_find(call, api_text(call, "location"), &repository) ||
+        backup_job_read(call, uuid, &record))
+        return -call->err.code;
+    struct backup_record backup = record.value.backup;
+    json_auto_t *histories = backup_record_histories(&backup);
+    call->result = json_object();
+    if (!json_object_get(histories, repository.key.name))
+        return 0; // this cluster hasn't made that backup
+    backup_history_add_damage(histories, repository.key.name, api_text(call, "reason"));
+    auto_free char *text = json_dumps(histories, JSON_COMPACT);
+    backup.histories = text;
+    return text ? backup_job_write(call, uuid, &backup)
+                : error_set(&call->err, ENOMEM, "out of memory");
 }

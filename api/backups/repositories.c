@@ -192,7 +192,8 @@ static int backup_schedule_locate(struct api_call *call, struct change *change,
 int api_backup_schedule_set(struct api_call *call, struct change *change)
 {
     const struct backup_times times = {api_number(call, "every_ms", 0),
-                                       api_number(call, "offset_ms", 0)};
+                                       api_number(call, "offset_ms", 0),
+                                       json_field_text(call->params, "zone")};
     const char *keep = api_text(call, "keep");
     char name[RECORD_NAME_SIZE];
     if (api_check_format(call, FORMAT_BACKUPS, "backups") ||
@@ -204,6 +205,7 @@ int api_backup_schedule_set(struct api_call *call, struct change *change)
     struct schedule_record *schedule = &change_put(change, RECORD_SCHEDULE, name)->schedule;
     schedule->every_ms = times.every_ms;
     schedule->offset_ms = times.offset_ms;
+    snprintf(schedule->zone, sizeof(schedule->zone), "%s", times.zone);
     schedule->slows_guest = json_is_true(json_object_get(call->params, "slow_guest"));
     snprintf(schedule->keep, sizeof(schedule->keep), "%s", keep ? keep : "");
     return 0;
@@ -255,6 +257,7 @@ static void backup_schedule_list(struct api_call *call, const struct backup_reco
             {"location", json_string(repository->value.repository.location)},
             {"every_ms", json_integer((json_int_t)schedule->every_ms)},
             {"offset_ms", json_integer((json_int_t)schedule->offset_ms)},
+            {"zone", json_string(schedule->zone)},
             {"keep", json_string(schedule->keep)},
             {"slow_guest", json_boolean(schedule->slows_guest)},
             {"due", json_integer(0)},

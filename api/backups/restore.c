@@ -2,27 +2,37 @@
 //
 // A restore only writes records. The machine's host copies the disks before the first start
 // (cluster/worker/cluster_copy.h). The backup is hostile: it names no file of a host, and its
-// network cards get no more than a tenant could choose. The answer lists its other claims.
+// claims apply only if the caller accepts them (vmm/config/claimed_settings.h).
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "api/ask_worker.h"
 #include "api/backups/backups.h"
 #include "api/copy_plan.h"
 #include "api/record_rules.h"
-#include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/text/text_list.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "host/backups/backup.h"
 #include "host/disks/inventory.h"
 #include "host/pools/pools.h"
+#include "vmm/config/claimed_settings.h"
 #include "vmm/config/machine_offer.h"
 
 // Starts and takeovers that are under way can still raise the epoch of a deleted machine.
 enum { EPOCH_MARGIN = 1000 };
 enum { UNCOUNTED_SIZE = 4 << 20 };
+
+static struct machine_lineage restore_lineage_of(const struct machine_entry *entry)
+{
+    auto_description struct cluster_description description = {0};
+    cluster_description_parse(&description, entry->machine.description, NULL);
+    return description.config.lineage;
+}
 
 int backup_restore_note_deletion(struct api_call *call, const struct machine_entry *entry,
                                  struct change *change)
@@ -42,6 +52,10 @@ int backup_restore_note_deletion(struct api_call *call, const struct machine_ent
     free(backup->ended);
     backup->ended = NULL;
     backup->deleted_epoch = (owner->epoch > first ? owner->epoch : first) + EPOCH_MARGIN;
+    const struct machine_lineage lineage = restore_lineage_of(entry);
+    backup->deleted_ms = record_client_time_ms(&call->records);
+    backup->restores = lineage.restores;
+    backup->restored_ms = lineage.restored_ms;
     change_compare(change, RECORD_BACKUP, entry->uuid, backup->mod);
     change_put(change, RECORD_BACKUP, entry->uuid)->backup = *backup;
     return 0;
@@ -97,10 +111,11 @@ struct restoring {
     struct api_call *call;
     struct record repository;
     const json_t *summary, *files, *record, *extra, *hosts;
+    const json_t *newest; // the summary of the machine's newest backup
     struct guest_hardware hardware;
     // The description in the original's cluster. It is empty, and has no image, if there was none.
-    bool has_claims;
     struct machine_offer claims;
+    const json_t *settings; // that description, or else the one that each backup has
     const json_t *image;
     const struct machine_config *asked; // the cards that the caller has given
     // Of the present attempt:
@@ -122,6 +137,11 @@ static bool restore_may_replace(const struct record_view *view, const struct mac
     return has_failed || backup_judge_disks(view, entry) == DISKS_LOST;
 }
 
+static bool restore_is_declared_dead(const struct api_call *call)
+{
+    return json_is_true(json_object_get(call->params, "original_is_dead"));
+}
+
 static int restore_decide_known(struct restoring *restoring)
 {
     struct api_call *call = restoring->call;
@@ -131,7 +151,7 @@ static int restore_decide_known(struct restoring *restoring)
     const char *name = is_deleted ? entry->tombstone.name : entry->machine.name;
     if (strcmp(name, machine->name) != 0 ||
         strcmp(is_deleted ? entry->tombstone.tenant : entry->machine.tenant, machine->tenant) != 0)
-        return json_is_true(json_object_get(call->params, "original_is_dead"))
+        return restore_is_declared_dead(call)
                    ? error_set(&call->err, EBUSY,
                                "the original is '%s' in this cluster: delete it first", name)
                    : 0;
@@ -140,6 +160,12 @@ static int restore_decide_known(struct restoring *restoring)
             &call->err, "busy", EBUSY,
             "a host hasn't confirmed the deletion of '%s' yet (`ferry vm ls --all`)", name);
     if (restore_may_replace(&call->view, entry)) {
+        const struct machine_lineage lineage = restore_lineage_of(entry);
+        if (backup_shows_successor(restoring->newest, &lineage) && !restore_is_declared_dead(call))
+            return error_set(&call->err, EBUSY,
+                             "'%s' was restored elsewhere, and has made backups there: restore a "
+                             "copy with --name, or if that machine is gone, say --declare-dead",
+                             name);
         restoring->kind = RESTORE_REPLACES;
         return 0;
     }
@@ -167,13 +193,23 @@ static int restore_decide(struct restoring *restoring)
     record_free(RECORD_BACKUP, &restoring->proof.value);
     int r = record_client_get(&call->records, RECORD_BACKUP, uuid, &restoring->proof, &call->err);
     json_auto_t *histories = r ? NULL : backup_record_histories(proof);
+    const json_t *history = json_object_get(histories, restoring->repository.key.name);
     // Whoever can write to a tenant's repository could claim the UUID of another tenant's machine.
-    const bool is_authentic = !restoring->repository.value.repository.tenant[0] ||
-                              json_object_get(histories, restoring->repository.key.name);
-    if ((is_authentic &&
-         proof->deleted_epoch > generation_first_epoch(call->view.settings.generation)) ||
-        json_is_true(json_object_get(call->params, "original_is_dead")))
+    const bool is_authentic = !restoring->repository.value.repository.tenant[0] || history;
+    struct backup_removal removal = {.lineage = {proof->restores, proof->restored_ms}};
+    if (is_authentic &&
+        proof->deleted_epoch > generation_first_epoch(call->view.settings.generation))
+        removal.time_ns = proof->deleted_ms * NSEC_PER_MSEC;
+    // The cluster's own last backup came before the deletion, whatever its host's clock has said.
+    if (removal.time_ns &&
+        strcmp(json_field_text(history, "id"), json_field_text(restoring->newest, "id")) == 0)
+        removal.time_ns = UINT64_MAX;
+    if (restore_is_declared_dead(call) || backup_original_is_gone(restoring->newest, &removal))
         restoring->kind = RESTORE_REVIVES;
+    else if (removal.time_ns)
+        json_array_append_new(restoring->notes,
+                              json_string("the machine is a copy, because the original has made "
+                                          "backups elsewhere, and may still run there"));
     return r;
 }
 
@@ -199,51 +235,58 @@ static bool restore_has_network(const struct restoring *restoring, const char *n
     return false;
 }
 
-// Grants a card the part of its claims that a tenant could choose, and lists the rest.
-static int restore_grant_card(const struct restoring *restoring, unsigned index,
-                              struct machine_config *config, struct error *err)
+static bool restore_accepts_settings(const struct api_call *call)
 {
-    const struct guest_card *seen = &restoring->hardware.cards[index];
-    const bool is_claimed = index < restoring->claims.hardware.card_count;
-    struct net_config net;
-    char claims[400] = "?";
-    if (is_claimed)
-        machine_offer_format_card(&restoring->claims, index, claims, sizeof(claims));
-    if (!is_claimed || !machine_offer_plain_card(&restoring->claims, index, &net) ||
-        (net.kind == NET_NAMED && !restore_has_network(restoring, net.interface))) {
-        json_array_append_new(
-            restoring->notes,
-            json_sprintf(
-                "net%u is left out, because its network is missing here or needs an administrator. "
-                "The backup says --net %s, and `ferry vm device add` adds a card",
-                seen->number, claims));
-        return 0;
-    }
-    if (!machine_offer_card_is_plain(&restoring->claims, index))
-        json_array_append_new(
-            restoring->notes,
-            json_sprintf(
-                "net%u publishes no ports and is no router, because a backup can't ask for that. "
-                "The backup says --net %s, which `ferry set --net net%u=...` applies",
-                seen->number, claims, seen->number));
-    guest_card_apply(seen, &net);
-    return machine_config_append_net(config, &net, net.number, err);
+    return json_is_true(json_object_get(call->params, "accept_settings"));
 }
 
-// A card is connected as the caller asks, or as in the original's cluster, or else by `--net user`.
-static int restore_choose_card(const struct restoring *restoring, unsigned index,
-                               struct machine_config *config, struct error *err)
+// A tenant can't accept settings, but gets the networks that it could choose itself.
+static enum card_grant restore_choose_grant(const struct restoring *restoring, const char *network)
 {
-    const struct guest_card *seen = &restoring->hardware.cards[index];
-    const bool is_asked = index < restoring->asked->net_count;
-    if (!is_asked && restoring->has_claims)
-        return restore_grant_card(restoring, index, config, err);
-    struct net_config net =
-        is_asked ? restoring->asked->nets[index] : (struct net_config){.kind = NET_USER};
-    net.slot = net.slot ? net.slot : seen->slot;
-    if (bytes_are_zero(net.mac, sizeof(net.mac)))
-        memcpy(net.mac, seen->mac, sizeof(net.mac));
-    return machine_config_append_net(config, &net, seen->number, err);
+    if (network && !restore_has_network(restoring, network))
+        return CARD_GETS_NOTHING;
+    if (restore_accepts_settings(restoring->call))
+        return CARD_GETS_ALL;
+    return restoring->call->caller->tenant[0] ? CARD_GETS_NETWORK : CARD_GETS_NOTHING;
+}
+
+static int restore_add_cards(const struct restoring *restoring, struct claimed_settings *claims,
+                             struct machine_config *config, struct error *err)
+{
+    const struct guest_hardware *hardware = &restoring->hardware;
+    const struct machine_config *asked = restoring->asked;
+    const bool wants_none = asked->net_count && !machine_config_card_count(asked);
+    int r = 0;
+    for (unsigned i = 0; i < hardware->card_count && !wants_none && !r; i++) {
+        const char *network = claimed_settings_network(claims, hardware->cards[i].number);
+        r = claimed_settings_add_card(claims, &hardware->cards[i],
+                                      i < asked->net_count ? &asked->nets[i] : NULL,
+                                      restore_choose_grant(restoring, network), config, err);
+    }
+    if (wants_none)
+        claims->settled_cards = UINT32_MAX;
+    if (!r && !config->net_count && (hardware->has_net_none || hardware->card_count))
+        r = machine_config_add_net(config, "none", err);
+    return r;
+}
+
+static void restore_note_claims(const struct restoring *restoring,
+                                const struct claimed_settings *claims)
+{
+    const bool is_accepted = restore_accepts_settings(restoring->call);
+    auto_free char *options =
+        claimed_settings_format(claims, is_accepted ? CONFIG_NETS : CLAIMS_IN_CLUSTER);
+    if (claims->closed_cards)
+        json_array_append_new(restoring->notes,
+                              json_string("a card that doesn't get its network reaches nothing"));
+    if (options && *options)
+        json_array_append_new(
+            restoring->notes,
+            json_sprintf("%s: %s",
+                         is_accepted ? "the machine can't use these networks of the backup here"
+                                     : "these settings of the backup need --accept-settings, or an "
+                                       "operator's `ferry set`",
+                         options));
 }
 
 // Describes the settings and the network cards. A machine that is replaced keeps those of its
@@ -259,23 +302,18 @@ static int restore_describe(const struct restoring *restoring, struct machine_co
             &description, machine->next ? machine->next : machine->description, err);
         return r ? r : machine_config_copy(config, &description.config, err);
     }
-    const bool wants_none =
-        restoring->asked->net_count && !machine_config_card_count(restoring->asked);
-    int r = guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err);
-    for (unsigned i = 0; i < hardware->card_count && !wants_none && !r; i++)
-        r = restore_choose_card(restoring, i, config, err);
-    if (!r && !config->net_count && (hardware->has_net_none || hardware->card_count))
-        r = machine_config_add_net(config, "none", err);
-    char dropped[MACHINE_OFFER_DROPPED_SIZE];
-    const char *omitted =
-        restoring->has_claims
-            ? config_members_format(restoring->claims.dropped, dropped, sizeof(dropped))
-            : json_field_text(restoring->record, "host_settings");
-    if (omitted[0])
-        json_array_append_new(
-            restoring->notes,
-            json_sprintf("these settings of the original are left out: %.400s", omitted));
-    return r;
+    const config_members accepted =
+        restore_accepts_settings(restoring->call) ? CLAIMS_IN_CLUSTER : 0;
+    auto_claims struct claimed_settings claims;
+    if (claimed_settings_read(&claims, restoring->settings, err) ||
+        guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err) ||
+        restore_add_cards(restoring, &claims, config, err) ||
+        claimed_settings_apply(&claims, accepted, config, err))
+        return -err->code;
+    if (restoring->kind == RESTORE_REVIVES)
+        config->lineage = claimed_settings_lineage(&claims);
+    restore_note_claims(restoring, &claims);
+    return 0;
 }
 
 // Returns {"file"}, or NULL if the backup lacks the file.
@@ -286,21 +324,18 @@ static json_t *restore_source(const struct restoring *restoring, const char *fil
 
 // Gives a disk the limits and the cache mode that it had in the record or in the backup.
 static void restore_keep_disk_options(const struct restoring *restoring,
+                                      const struct claimed_settings *claims,
                                       const struct machine_config *present,
                                       struct disk_config *disk)
 {
     const struct disk_config *recorded = machine_config_find_disk(present, disk->number);
-    if (recorded) {
-        disk->limits = recorded->limits;
-        disk->cache = recorded->cache;
+    if (restoring->kind != RESTORE_REPLACES || !recorded) {
+        claimed_settings_apply_disk(claims, disk);
+        return;
     }
-    for (unsigned i = 0;
-         restoring->kind != RESTORE_REPLACES && i < restoring->claims.hardware.disk_count; i++) {
-        if (restoring->claims.hardware.disks[i].number != disk->number)
-            continue;
-        disk->limits = restoring->claims.disks[i].limits;
-        disk->cache = restoring->claims.disks[i].cache;
-    }
+    disk->limits = recorded->limits;
+    disk->cache = recorded->cache;
+    disk->no_backup = recorded->no_backup;
 }
 
 // Replaces the disks of `config` by those of the backup, with placeholders for their paths.
@@ -308,19 +343,21 @@ static int restore_describe_disks(const struct restoring *restoring,
                                   const struct machine_config *present,
                                   struct machine_config *config, struct error *err)
 {
-    int r = machine_config_reset(config, CONFIG_DISKS | CONFIG_BOOT, err);
+    auto_claims struct claimed_settings claims;
+    int r = claimed_settings_read(&claims, restoring->settings, err);
+    if (!r)
+        r = machine_config_reset(config, CONFIG_DISKS | CONFIG_BOOT, err);
     for (unsigned i = 0; i < restoring->hardware.disk_count && !r; i++) {
         char file[DEVICE_ID_SIZE + 4];
         struct disk_config disk = {.path = file};
         guest_disk_apply(&restoring->hardware.disks[i], &disk);
-        restore_keep_disk_options(restoring, present, &disk);
+        restore_keep_disk_options(restoring, &claims, present, &disk);
         snprintf(file, sizeof(file), "%s.raw", DISK_ID(disk.number));
         if (json_object_get(restoring->files, file))
             r = machine_config_append_disk(config, &disk, disk.number, err);
-        else if (disk.read_only)
-            json_array_append_new(
-                restoring->notes,
-                json_sprintf("the read-only disk%u isn't in the backup", disk.number));
+        else if (disk.read_only || backup_find_omission(restoring->record, DISK_ID(disk.number)))
+            json_array_append_new(restoring->notes,
+                                  json_sprintf("disk%u isn't in the backup", disk.number));
         else
             r = error_set(err, EBADMSG, "the backup lacks disk%u", disk.number);
     }
@@ -390,6 +427,16 @@ static int restore_plan_identity(const struct restoring *restoring, struct copy_
     return r;
 }
 
+// `config` has the lineage of the machine that is replaced, or else that in the backup.
+static struct machine_lineage restore_next_lineage(const struct restoring *restoring,
+                                                   const struct machine_config *config)
+{
+    const struct machine_lineage known = {
+        .restores = MAX(config->lineage.restores, restoring->proof.value.backup.restores)};
+    return backup_next_lineage(restoring->newest, &known,
+                               record_client_time_ms(&restoring->call->records));
+}
+
 static int restore_plan_disks(const struct restoring *restoring, struct copy_plan *plan,
                               struct error *err)
 {
@@ -406,6 +453,7 @@ static int restore_plan_disks(const struct restoring *restoring, struct copy_pla
     if (restoring->kind == RESTORE_COPY)
         return restore_plan_identity(restoring, plan, seed, err);
     uuid_parse(json_field_text(restoring->summary, "uuid"), &plan->config.uuid);
+    plan->config.lineage = restore_next_lineage(restoring, &plan->config);
     return seed ? copy_plan_add_file(plan, &seed->path, CLUSTER_COPY_SEED,
                                      restore_source(restoring, seed->path), err)
                 : 0;
@@ -603,11 +651,12 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
     struct api_call *call = restoring->call;
     struct machine_record *machine = &restoring->machine;
     restoring->summary = json_object_get(backup, "summary");
+    restoring->newest = json_object_get(backup, "newest");
     restoring->files = json_object_get(backup, "files");
     restoring->record = json_object_get(backup, "record");
     restoring->extra = json_object_get(restoring->record, "extra");
     const json_t *settings = json_object_get(restoring->extra, "settings");
-    restoring->has_claims = settings;
+    restoring->settings = settings ? settings : json_object_get(restoring->record, "description");
     restoring->image = cluster_description_image_in(settings);
     if (!restoring->record)
         return error_set(&call->err, EINVAL,
@@ -636,11 +685,11 @@ int api_backup_restore(struct api_call *call)
 {
     const char *pool = api_text(call, "pool");
     if (call->caller->tenant[0] &&
-        (json_is_true(json_object_get(call->params, "original_is_dead")) ||
+        (restore_is_declared_dead(call) || restore_accepts_settings(call) ||
          (pool && !name_is_valid(pool))))
-        return error_set(
-            &call->err, EPERM,
-            "a tenant restores into a pool of the cluster, and can't declare a machine dead");
+        return error_set(&call->err, EPERM,
+                         "a tenant restores into a pool of the cluster, and can't declare a "
+                         "machine dead, nor accept settings");
     json_auto_t *hosts = NULL, *notes = json_array(),
                 *cards = config_members_pick(call->params, CONFIG_NETS);
     auto_config struct machine_config asked = {0};

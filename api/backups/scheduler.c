@@ -9,7 +9,9 @@
 #include "base/json_fields.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/worker/cluster_copy.h"
+#include "host/backups/backup.h"
 #include "store/client/store_backup.h"
+#include "vmm/config/cluster_description.h"
 
 enum {
     JOBS_PER_HOST = 2, // for one repository, so that a dead repository holds up no other one
@@ -29,7 +31,7 @@ struct backup_round {
     json_t *jobs; // numbers of running jobs, by host
     unsigned running;
     struct backup_history retention;
-    json_t *rules; // --keep, by the subjects that have new backups since the last retention job
+    json_t *rules; // for the subjects that have new backups since the last retention job
 };
 
 static bool backup_round_is_over(const struct backup_round *round)
@@ -100,13 +102,19 @@ static void backup_round_begin_duty(void *opaque, const struct backup_duty *duty
         backup_round_count_job(round, host);
 }
 
-// Old backups are only removed after a new one, so that failures never use up the good backups.
 static void backup_round_note_rule(void *opaque, const struct backup_duty *duty)
 {
     struct backup_round *round = opaque;
-    if (duty->schedule->keep[0] && duty->history.good_ms > round->retention.good_ms &&
-        duty->history.good_ms <= round->now_ms)
-        json_object_set_new(round->rules, duty->subject, json_string(duty->schedule->keep));
+    auto_description struct cluster_description description = {0};
+    if (!duty->schedule->keep[0] ||
+        !backup_retention_is_due(&duty->history, &round->retention, round->now_ms))
+        return;
+    // The records don't know the states of the disks, so only the lineage counts.
+    if (duty->machine)
+        cluster_description_parse(&description, duty->machine->machine.description, NULL);
+    const struct machine_config copy = {.lineage = description.config.lineage};
+    backup_rules_add(round->rules, duty->subject, duty->schedule->keep, duty->schedule->zone,
+                     duty->machine ? &copy : NULL);
 }
 
 // restic needs a repository for itself to remove backups. So that happens when no backup is due, or

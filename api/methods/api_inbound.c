@@ -145,6 +145,7 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
     if (random_bytes(&number, sizeof(number)))
         return error_set(&call->err, EIO, "getrandom() failed");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
+    config->lineage = offer.lineage;
     description.given = offer.hardware.given | CONFIG_CPUS | CONFIG_MEMORY | CONFIG_DEVICES;
     if (guest_hardware_apply(&offer.hardware, CONFIG_GUEST_SETTINGS, config, &call->err) ||
         inbound_take_disks(call, &offer, directory, config) ||

@@ -3,6 +3,8 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "base/time_zone.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/backups/backups.h"
@@ -11,6 +13,7 @@
 #include "cli/command_group.h"
 #include "cli/commands.h"
 #include "cli/text/other_names.h"
+#include "cli/text/output.h"
 #include "host/backups/backup_schedules.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -86,8 +89,9 @@ static void backups_thaw(void *display)
 }
 
 int backups_make_here(const struct backup_options *o, const struct backup_target *target,
-                      const char *name, json_t **summary, struct error *err)
+                      const char *name, json_t **summary, json_t *rules, struct error *err)
 {
+    char zone[TIME_ZONE_SIZE];
     const struct snapshot_home *home = SNAPSHOTS_OF(o->common.runtime_dir, name);
     struct backups_machine machine = {.record = -1};
     auto_display struct backup_display display;
@@ -101,13 +105,12 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
                                            .config = &machine.config,
                                            .client = machine.client,
                                            .reads_all = o->full,
+                                           .is_declared_real = o->is_declared_real,
                                            .slows_guest = o->slow_guest,
                                            .buffer_size = o->buffer,
                                            .freeze = backups_freeze,
                                            .thaw = backups_thaw,
                                            .observer = display.observer};
-    if (!r && machine.config.share_count)
-        backup_observer_note(&display.observer, "shared folders aren't part of a backup");
     if (!r)
         r = backup_make(&request, summary, err);
     struct error why = {0};
@@ -115,6 +118,9 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
                                    *summary, NULL, &why))
         backup_observer_note(&display.observer,
                              "`ferry ps` and schedules won't know this backup: %s", why.message);
+    if (!r && o->keep)
+        backup_rules_add(rules, json_field_text(*summary, "uuid"), o->keep, time_zone_local(zone),
+                         &machine.config);
     control_client_close(machine.client);
     cleanup_close(&machine.record);
     machine_config_free(&machine.config);
@@ -125,25 +131,32 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
 
 void backups_print_made(const json_t *summary, int format)
 {
-    char read[32], added[32], text[120];
-    snprintf(text, sizeof(text), "is complete: %s read, %s added",
+    const json_t *omitted = json_object_get(summary, "omitted");
+    const unsigned long long cycle = json_field_number(summary, "check_cycle");
+    char read[32], added[32], lacking[300] = "", text[500];
+    for (size_t i = 0; i < json_array_size(omitted); i++)
+        text_list_add(lacking, sizeof(lacking), ", ", "%s",
+                      output_text_of(json_array_get(omitted, i), "what"));
+    snprintf(text, sizeof(text), "is complete%s%s: %s read, %s added",
+             *lacking ? " except for " : "", lacking,
              units_format_size(json_field_number(summary, "read_bytes"), read, sizeof(read)),
              units_format_size(json_field_number(summary, "added_bytes"), added, sizeof(added)));
+    if (cycle > 1)
+        text_list_add(text, sizeof(text), "; ", "spot checks cover the disks in %llu backups",
+                      cycle);
     backups_print(summary, text, format);
 }
 
 static int backups_create_one(const struct backup_options *o, const struct backup_target *target,
                               const char *name, struct error *err)
 {
-    json_auto_t *summary = NULL;
-    struct uuid uuid;
+    json_auto_t *summary = NULL, *rules = json_object();
     if (o->common.in_cluster)
         return backups_cluster_make(o, target->location, name, err);
-    if (backups_make_here(o, target, name, &summary, err))
+    if (backups_make_here(o, target, name, &summary, rules, err))
         return o->common.arguments[1] ? error_prefix(err, "%s", name) : -err->code;
     backups_print_made(summary, o->common.format);
-    uuid_parse(json_field_text(summary, "uuid"), &uuid);
-    if (o->keep && backup_forget(target, &uuid, o->keep, true, err))
+    if (o->keep && backup_remove_old(target, rules, false, err))
         return error_prefix(err, "'%s' is backed up, but its old backups aren't removed", name);
     return 0;
 }
@@ -195,6 +208,9 @@ static const struct option_spec create_options[] = {
                   "briefly freeze the guest's file systems (auto: if the guest has an agent)"),
     FLAG_OPTION("full", struct backup_options, full,
                 "read the whole disks; only blocks that the repository lacks are stored"),
+    FLAG_OPTION("declare-real", struct backup_options, is_declared_real,
+                "this copy of the machine is the real one, although another has made the newest "
+                "backup; that copy can then make no more"),
     SIZE_OPTION("buffer", "SIZE", struct backup_options, buffer,
                 "the most local space for a running guest's last changes (4G)", .min = 1 << 20),
     FLAG_OPTION(
@@ -233,10 +249,9 @@ int backups_run_group(const struct subcommand *command, int argc, char **argv)
 }
 
 static const struct subcommand *const backup_commands[] = {
-    &backup_create_command,     &backup_ls_command,
-    &backup_restore_command,    &backup_verify_command,
-    &backup_prune_command,      &backup_schedule_command,
-    &backup_repository_command, NULL,
+    &backup_create_command,   &backup_ls_command,         &backup_inspect_command,
+    &backup_restore_command,  &backup_verify_command,     &backup_prune_command,
+    &backup_schedule_command, &backup_repository_command, NULL,
 };
 const struct subcommand command_backup = {
     .name = "backup",

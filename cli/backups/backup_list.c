@@ -3,10 +3,12 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/time_zone.h"
 #include "cli/backups/backups.h"
 #include "cli/backups/in_cluster.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/text/output.h"
+#include "host/backups/backup_hosts.h"
 
 // Returns a new array with --from, or else with the known locations; or NULL with a message.
 static json_t *backups_list_locations(const struct backup_options *o, struct error *err)
@@ -26,39 +28,61 @@ static json_t *backups_list_locations(const struct backup_options *o, struct err
     return NULL;
 }
 
-// Appends the argument's backups in one repository to `all`, even if some are damaged.
-static int backups_collect(const struct backup_options *o, const json_t *location,
-                           struct backup_target *target, json_t *all, struct error *err)
+static int backups_refuse_locations(struct error *err)
+{
+    return error_set(err, EINVAL, "this host has several repositories: choose one with --from");
+}
+
+// Appends the backups of a name or UUID in one repository to `all`, even if some are damaged.
+static int backups_collect(const struct backup_options *o, const char *machine,
+                           const json_t *location, struct backup_target *target, json_t *all,
+                           struct error *err)
 {
     json_auto_t *list = NULL;
     const bool is_remote = cluster_access_is_elsewhere(&o->common) && !o->password_file;
     int r = is_remote ? backup_target_parse(target, json_string_value(location), err)
                       : backups_find_target(o, json_string_value(location), target, err);
     if (!r)
-        r = is_remote ? backups_cluster_list(o, target->location, &list, err)
-                      : backup_list(target, o->common.arguments[0], &list, err);
+        r = is_remote ? backups_cluster_list(o, machine, target->location, &list, err)
+                      : backup_list(target, machine, &list, err);
     for (size_t i = 0; i < json_array_size(list); i++)
         json_object_set_new(json_array_get(list, i), "repository", json_string(target->location));
     json_array_extend(all, list);
     return r;
 }
 
-int backups_find_source(const struct backup_options *o, struct backup_target *target,
-                        struct error *err)
+// Appends the backups that backup_resolve() needs.
+static int backups_collect_choice(const struct backup_options *o,
+                                  const struct backup_choice *choice, const json_t *location,
+                                  struct backup_target *target, json_t *all, struct error *err)
+{
+    int r = backups_collect(o, choice->machine, location, target, all, err);
+    if (!r && choice->uuid && !json_list_find(all, "uuid", choice->uuid))
+        r = backups_collect(o, choice->uuid, location, target, all, err);
+    return r;
+}
+
+int backups_find_source(const struct backup_options *o, bool takes_namesake,
+                        struct backup_target *target, struct error *err)
 {
     json_auto_t *locations = backups_list_locations(o, err), *all = json_array();
-    char uuid[UUID_TEXT_SIZE];
+    char own[UUID_TEXT_SIZE], uuid[UUID_TEXT_SIZE];
     if (!locations)
         return -ENOENT;
-    for (size_t i = 0; json_array_size(locations) > 1 && i < json_array_size(locations); i++)
-        if (backups_collect(o, json_array_get(locations, i), target, all, err))
+    if (json_array_size(locations) == 1)
+        return backups_find_target(o, json_string_value(json_array_get(locations, 0)), target, err);
+    if (!o->common.arguments[0])
+        return backups_refuse_locations(err);
+    const struct backup_choice choice = backups_choose(o, takes_namesake, own);
+    for (size_t i = 0; i < json_array_size(locations); i++)
+        if (backups_collect_choice(o, &choice, json_array_get(locations, i), target, all, err))
             return error_prefix(err, "without --from, all repositories of this host are searched");
-    const json_t *chosen = backup_choose(
-        all, o->at, backups_find_uuid(o->common.runtime_dir, o->common.arguments[0], uuid));
-    return backups_find_target(o,
-                               chosen ? json_field_text(chosen, "repository")
-                                      : json_string_value(json_array_get(locations, 0)),
-                               target, err);
+    if (backup_resolve(all, &choice, uuid, err))
+        return -err->code;
+    const json_t *chosen = backup_choose(all, o->at, uuid);
+    if (!chosen) // the repository will say that no backup is old enough
+        chosen = backup_choose(all, NULL, uuid);
+    return backups_find_target(o, json_field_text(chosen, "repository"), target, err);
 }
 
 // ---- ferry backup ls ----
@@ -71,6 +95,7 @@ static void backups_add_row(struct table *table, const json_t *summary)
     table_add_local_time(table, "%F %T", output_number_of(summary, "time_ns") / NSEC_PER_SEC);
     table_add_size(table, output_number_of(summary, "bytes"));
     table_add(table, "%s", output_text_of(summary, "uuid"));
+    table_add(table, "%s", output_text_of(summary, "host"));
     table_add(table, "%s", output_text_of(summary, "repository"));
 }
 
@@ -82,6 +107,7 @@ void backups_print_list(const json_t *list, const struct common_options *common)
         {.title = "TIME"},
         {.title = "SIZE", .right = true},
         {.title = "UUID", .wide = true},
+        {.title = "HOST", .wide = true},
         {.title = "REPOSITORY", .optional = true, .least = 12},
         {0},
     };
@@ -97,7 +123,8 @@ static int backups_ls(const struct subcommand *command, void *values, struct err
     if (!locations)
         return -ENOENT;
     for (size_t i = 0; i < json_array_size(locations); i++)
-        if (backups_collect(o, json_array_get(locations, i), &target, all, err))
+        if (backups_collect(o, o->common.arguments[0], json_array_get(locations, i), &target, all,
+                            err))
             status = command_fail(command, err);
     if (status == STATUS_OK || json_array_size(all))
         backups_print_list(all, &o->common);
@@ -122,20 +149,23 @@ const struct subcommand backup_ls_command = {
 
 // ---- ferry backup prune ----
 
-// Another host's machine of the same name must not lose its backups.
-static int backups_find_only_machine(const char *name, const json_t *list, struct uuid *uuid,
-                                     struct error *err)
+// Adds the rule for the machine that the argument means.
+static int backups_prune_add_rule(const struct backup_options *o, const json_t *location,
+                                  struct backup_target *target, json_t *rules, struct error *err)
 {
-    const char *first = json_field_text(json_array_get(list, 0), "uuid");
-    for (size_t i = 1; i < json_array_size(list); i++)
-        if (strcmp(json_field_text(json_array_get(list, i), "uuid"), first) != 0)
-            return error_set(err, EINVAL,
-                             "several machines have had the name '%s': give a UUID instead (see "
-                             "`ferry backup ls --wide`)",
-                             name);
-    return uuid_parse(first, uuid)
-               ? error_set(err, ENOENT, "there is no backup of '%s' (see `ferry backup ls`)", name)
-               : 0;
+    char own[UUID_TEXT_SIZE], uuid[UUID_TEXT_SIZE], zone[TIME_ZONE_SIZE];
+    const struct backup_choice choice = backups_choose(o, false, own);
+    auto_config struct machine_config copy = {0};
+    json_auto_t *list = json_array();
+    struct uuid parsed;
+    if (backups_collect_choice(o, &choice, location, target, list, err) ||
+        backup_resolve(list, &choice, uuid, err))
+        return -err->code;
+    uuid_parse(uuid, &parsed);
+    int r = backup_host_find_copy(o->common.runtime_dir, &parsed, &copy, err);
+    if (r >= 0)
+        backup_rules_add(rules, uuid, o->keep, time_zone_local(zone), r ? &copy : NULL);
+    return r < 0 ? r : 0;
 }
 
 static int backups_prune(const struct subcommand *command, void *values, struct error *err)
@@ -144,18 +174,15 @@ static int backups_prune(const struct subcommand *command, void *values, struct 
     const char *name = o->common.arguments[0];
     if (!name != !o->keep)
         return options_usage_error(command, "give both a machine's name and --keep, or neither");
-    json_auto_t *locations = backups_list_locations(o, err), *list = json_array();
+    json_auto_t *locations = backups_list_locations(o, err), *rules = json_object();
+    const json_t *location = json_array_get(locations, 0);
     struct backup_target target;
-    struct uuid uuid;
     if (json_array_size(locations) != 1)
-        return locations ? error_set(err, EINVAL,
-                                     "this host has several repositories: choose one with --from")
-                         : -ENOENT;
-    int r = backups_collect(o, json_array_get(locations, 0), &target, list, err);
-    if (!r && name && !(r = backups_find_only_machine(name, list, &uuid, err)))
-        r = backup_forget(&target, &uuid, o->keep, false, err);
+        return locations ? backups_refuse_locations(err) : -ENOENT;
+    int r = name ? backups_prune_add_rule(o, location, &target, rules, err)
+                 : backups_find_target(o, json_string_value(location), &target, err);
     if (!r)
-        r = backup_prune(&target, err);
+        r = backup_remove_old(&target, rules, true, err);
     if (!r)
         output_name(target.location, "pruned", o->common.format);
     return r;

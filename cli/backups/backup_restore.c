@@ -8,6 +8,7 @@
 #include "cli/backups/in_cluster.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/cluster/vm.h"
+#include "host/backups/backup_hosts.h"
 #include "host/machines/machine_spawn.h"
 
 static int backups_option_net(void *opaque, const char *text, struct error *err)
@@ -40,8 +41,11 @@ static int backups_restore_from(const struct backup_options *o, struct backup *b
     char file[BACKUP_FILE_SIZE];
     struct backup_restore restore = o->restore;
     restore.runtime_dir = o->common.runtime_dir;
+    const char *asked = o->common.arguments[0];
+    if (uuid_parse(asked, &(struct uuid){0}) == 0)
+        asked = json_field_text(backup->summary, "machine");
     if (!restore.name)
-        restore.name = basename(json_field_text(backup->summary, "machine")); // without a tenant
+        restore.name = basename(asked); // without a tenant
     json_object_set_new(backup->summary, o->output ? "file" : "name",
                         json_string(o->output ? o->output : restore.name));
     if (o->output && backup->record && !o->disk)
@@ -60,25 +64,89 @@ static int backups_restore_from(const struct backup_options *o, struct backup *b
     return r;
 }
 
-static int backups_restore_here(const struct backup_options *o, unsigned disk, json_t **summary,
-                                struct error *err)
+static int backups_restore_here(const struct backup_options *o, const struct backup_target *target,
+                                unsigned disk, json_t **summary, struct error *err)
 {
-    struct backup_target target;
-    int r = backups_find_source(o, &target, err);
-    if (r)
-        return r;
     auto_display struct backup_display display;
     backup_display_begin(&display, IMAGE_STEP_RESTORE);
     auto_backup struct backup backup;
-    r = backups_open(o, &target, &display, &backup, err);
+    int r = backups_open(o, true, target, &display, &backup, err);
     *summary = json_incref(backup.summary);
-    return r ? r : backups_restore_from(o, &backup, disk, err);
+    if (!r)
+        r = backups_restore_from(o, &backup, disk, err);
+    if (r)
+        backups_record_damage(o, target, &backup, err);
+    return r;
+}
+
+static int backups_restore_one(const struct backup_options *o, const struct backup_target *target,
+                               unsigned disk, struct error *err)
+{
+    json_auto_t *summary = NULL;
+    char outcome[PATH_MAX];
+    int r = backups_restore_here(o, target, disk, &summary, err);
+    if (r)
+        return r;
+    const char *name = json_field_text(summary, "name");
+    if (o->start &&
+        machine_spawn_saved(name, &(struct start_request){.runtime_dir = o->common.runtime_dir},
+                            err) != STATUS_OK) {
+        error_prefix(err, "'%s' is restored, but doesn't start", name);
+        return -EIO;
+    }
+    if (o->output)
+        snprintf(outcome, sizeof(outcome), "is restored to %s", o->output);
+    else if (o->start)
+        snprintf(outcome, sizeof(outcome), "is restored, and '%s' runs", name);
+    else
+        snprintf(outcome, sizeof(outcome), "is restored. To start it: ferry start %s", name);
+    backups_print(summary, outcome, o->common.format);
+    return 0;
+}
+
+// A machine that is here already is left alone, so the command can be repeated after a failure.
+static int backups_restore_next(const struct backup_options *o, const struct backup_target *target,
+                                const json_t *newest, struct error *err)
+{
+    const char *name = json_field_text(newest, "machine");
+    auto_config struct machine_config present = {0};
+    char text[UUID_TEXT_SIZE];
+    struct backup_options one = *o;
+    struct uuid uuid;
+    uuid_parse(json_field_text(newest, "uuid"), &uuid);
+    int r = backup_host_find_copy(o->common.runtime_dir, &uuid, &present, err);
+    if (r > 0) {
+        fprintf(stderr, "note: '%s' is on this host already\n", present.name);
+        return 0;
+    }
+    one.common.arguments = (char *[]){uuid_format(&uuid, text), NULL};
+    one.restore.name = basename(name);
+    return r || backups_restore_one(&one, target, 0, err) ? error_prefix(err, "%s", name) : 0;
+}
+
+static int backups_restore_all(const struct subcommand *command, const struct backup_options *o,
+                               const struct backup_target *target, struct error *err)
+{
+    json_auto_t *summaries = NULL;
+    struct backup_display display;
+    int status = STATUS_OK;
+    backup_display_begin(&display, IMAGE_STEP_RESTORE);
+    int r = backup_host_find_machines(target, o->host, &display.observer, &summaries, err);
+    backup_display_end(&display);
+    for (size_t i = 0; i < json_array_size(summaries); i++)
+        if (backups_restore_next(o, target, json_array_get(summaries, i), err))
+            status = command_fail(command, err);
+    return r ? r : status;
 }
 
 // A machine goes to the cluster if the user says so, or if the original is there.
 static int backups_restore_find_place(const struct subcommand *command, struct backup_options *o,
                                       struct error *err)
 {
+    if (o->all && (command->cluster_only || cluster_access_is_elsewhere(&o->common)))
+        return error_set(err, EINVAL, "--all restores to one host: name each machine of a cluster");
+    if (o->all)
+        return 0;
     if (o->output)
         o->common.cluster = NULL; // this computer reads the repository, whatever FERRY_CLUSTER says
     else if ((o->pool || o->tenant) && cluster_access_is_none(&o->common))
@@ -93,8 +161,7 @@ static int backups_restore_find_place(const struct subcommand *command, struct b
 static int backups_restore(const struct subcommand *command, void *values, struct error *err)
 {
     const struct backup_options *o = values;
-    json_auto_t *summary = NULL;
-    char outcome[PATH_MAX];
+    struct backup_target target;
     const int disk = o->disk ? disk_id_parse(o->disk) : 0;
     if (disk < 0)
         return options_usage_error(command, "--disk takes the ID of a disk, such as disk0");
@@ -102,27 +169,25 @@ static int backups_restore(const struct subcommand *command, void *values, struc
         options_check_form(command, o->common.given, "with --output",
                            "output disk from at password-file format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
+    if (o->all == (o->common.arguments[0] != NULL))
+        return options_usage_error(command, "give either a machine's name or --all");
+    if (o->all &&
+        options_check_form(command, o->common.given, "with --all",
+                           "all host from at password-file declare-dead accept-settings disk-dir "
+                           "start format runtime-dir cluster") != OPTIONS_GO)
+        return STATUS_USAGE;
     if (backups_restore_find_place(command, values, err))
         return -err->code;
+    if (o->common.in_cluster && o->restore.disk_dir)
+        return error_set(err, EINVAL, "--disk-dir is for one host: a cluster takes --pool");
     if (o->common.in_cluster)
         return backups_cluster_restore(o, err);
-    int r = backups_restore_here(o, (unsigned)disk, &summary, err);
-    if (r)
-        return r;
-    const char *name = json_field_text(summary, "name");
-    if (o->start &&
-        machine_spawn_saved(name, &(struct start_request){.runtime_dir = o->common.runtime_dir},
-                            err) != STATUS_OK) {
-        error_prefix(err, "'%s' is restored, but doesn't start", name);
-        return command_fail(command, err);
-    }
-    snprintf(outcome, sizeof(outcome),
-             o->output  ? "is restored to %s"
-             : o->start ? "is restored, and '%s' runs"
-                        : "is restored. To start it: ferry start %s",
-             o->output ? o->output : name);
-    backups_print(summary, outcome, o->common.format);
-    return STATUS_OK;
+    if (backups_find_source(o, true, &target, err))
+        return -err->code;
+    if (o->all)
+        return backups_restore_all(command, o, &target, err);
+    return backups_restore_one(o, &target, (unsigned)disk, err) ? command_fail(command, err)
+                                                                : STATUS_OK;
 }
 
 static const struct option_spec options[] = {
@@ -134,9 +199,20 @@ static const struct option_spec options[] = {
     FLAG_OPTION("declare-dead", struct backup_options, restore.is_original_dead,
                 "the original will never run again, so keep its UUID, MAC addresses and SSH keys",
                 .excludes = "disk"),
+    FLAG_OPTION("accept-settings", struct backup_options, restore.accepts_settings,
+                "also give the machine the networks, ports, folders and policies that the backup "
+                "names (see `ferry backup inspect`)",
+                .excludes = "disk"),
+    TEXT_OPTION("disk-dir", "DIR", struct backup_options, restore.disk_dir,
+                "where the disks go (the machine's data directory)", .excludes = "disk"),
+    FLAG_OPTION("all", struct backup_options, all,
+                "restore all machines of a lost host, as of its last backups"),
+    TEXT_OPTION("host", "NAME", struct backup_options, host,
+                "that host, as in `ferry backup ls --wide` (the only one in the repository)",
+                .needs = "all"),
     OPTION_USE_ROOM(struct backup_options, use_room),
     MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,
-                       "the network of the next card, as for `ferry run`; can be repeated (user)",
+                       "the network of the next card, as for `ferry run`; can be repeated",
                        .excludes = "disk"),
     FLAG_OPTION("start", struct backup_options, start,
                 "then start the machine, as a cluster always does"),
@@ -157,12 +233,13 @@ static const struct option_spec options[] = {
 };
 const struct subcommand backup_restore_command = {
     .name = "backup restore",
-    .arguments = "NAME",
+    .arguments = "[NAME]",
     .summary = "makes a machine, or one disk, from a backup",
     .details = "The machine keeps its UUID and MAC addresses only if the original was removed or "
-               "is declared dead. Otherwise it is a copy. NAME may also be a UUID.",
+               "is declared dead. Otherwise it is a copy. Limits and other restrictions always "
+               "come back. NAME may also be a UUID.",
     .examples = "ferry backup restore web --at 2026-12-20 --name web2\n"
-                "ferry backup restore web --from /mnt/nas/backups --declare-dead --start\n"
+                "ferry backup restore --all --from /mnt/nas/backups --declare-dead --start\n"
                 "ferry backup restore web --disk disk0 --output web.raw\n",
     .options = options,
     OPTION_VALUES(struct backup_options),

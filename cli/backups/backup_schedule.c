@@ -5,6 +5,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/time_zone.h"
 #include "base/units.h"
 #include "cli/access/daemon_access.h"
 #include "cli/backups/in_cluster.h"
@@ -23,11 +24,12 @@ struct schedule_options {
 
 // ---- the machines of a schedule on this host ----
 
-// A machine whose present interval lacks a good backup.
+// A machine that a schedule covers.
 struct schedule_duty {
     const char *name, *failure;
-    struct uuid uuid;
-    bool may_begin;
+    const struct machine_config *config; // NULL if its description can't be read
+    struct backup_history history;
+    bool is_due;
 };
 
 struct schedule_walk {
@@ -37,13 +39,24 @@ struct schedule_walk {
     void (*visit)(struct schedule_walk *walk, const struct schedule_duty *duty);
     const struct backup_options *options;
     unsigned failures;
-    bool has_forgotten; // restic has removed backups, whose space isn't free yet
+    // For the removal of old backups:
+    struct backup_history retention;
+    json_t *rules;
 };
+
+// The histories of removing old backups are kept like those of a machine with this UUID.
+static const struct uuid retention_subject;
+
+static uint64_t schedule_now_ms(void)
+{
+    return clock_realtime_ns() / NSEC_PER_MSEC;
+}
 
 static struct backup_times schedule_times_of(const json_t *schedule)
 {
     return (struct backup_times){json_field_number(schedule, "every_ms"),
-                                 json_field_number(schedule, "offset_ms")};
+                                 json_field_number(schedule, "offset_ms"),
+                                 json_field_text(schedule, "zone")};
 }
 
 // --all leaves out temporary machines, and those that have migrated away.
@@ -52,7 +65,6 @@ static int schedule_walk_machine(const char *name, void *opaque)
     struct schedule_walk *walk = opaque;
     const char *location = json_field_text(walk->schedule, "location");
     const struct backup_times times = schedule_times_of(walk->schedule);
-    const uint64_t now_ms = clock_realtime_ns() / NSEC_PER_MSEC;
     const bool is_named = json_field_text(walk->schedule, "machine")[0];
     auto_config struct machine_config config = {0};
     struct error why = {0};
@@ -61,7 +73,7 @@ static int schedule_walk_machine(const char *name, void *opaque)
         return 0;
     if (machine_config_init(&config) ||
         saved_machine_read(walk->runtime_dir, name, &config, &why)) {
-        walk->visit(walk, &(struct schedule_duty){.name = name, .failure = why.message});
+        walk->visit(walk, &(struct schedule_duty){name, why.message, .is_due = true});
         return 0;
     }
     if (!is_named &&
@@ -69,11 +81,9 @@ static int schedule_walk_machine(const char *name, void *opaque)
         return 0;
     json_auto_t *histories = backup_histories_read(walk->runtime_dir, &config.uuid);
     const struct backup_history history = backup_history_get(histories, location);
-    if (backup_is_due(&times, &history, now_ms))
-        walk->visit(walk,
-                    &(struct schedule_duty){
-                        name, json_field_text(json_object_get(histories, location), "failure"),
-                        config.uuid, backup_may_retry(&history, now_ms)});
+    walk->visit(walk, &(struct schedule_duty){
+                          name, json_field_text(json_object_get(histories, location), "failure"),
+                          &config, history, backup_is_due(&times, &history, schedule_now_ms())});
     return 0;
 }
 
@@ -95,48 +105,119 @@ static void schedule_report(struct schedule_walk *walk, const char *what, const 
 // The repository is never created here: its directory may be a mount point without its file system.
 static void schedule_back_up(struct schedule_walk *walk, const struct schedule_duty *duty)
 {
-    const char *location = json_field_text(walk->schedule, "location"),
-               *keep = json_field_text(walk->schedule, "keep");
+    const char *location = json_field_text(walk->schedule, "location");
     struct backup_options o = *walk->options;
     struct backup_target target;
     json_auto_t *summary = NULL;
     struct error err = {0};
     o.slow_guest = json_is_true(json_object_get(walk->schedule, "slow_guest"));
-    if (!duty->may_begin) {
+    if (!duty->is_due)
+        return;
+    if (!duty->config || !backup_may_retry(&duty->history, schedule_now_ms())) {
         error_set(&err, EAGAIN, "the backup is still missing: %s", duty->failure);
     } else if (backups_find_target(&o, location, &target, &err) ||
-               backups_make_here(&o, &target, duty->name, &summary, &err)) {
-        backup_histories_add(walk->runtime_dir, &duty->uuid, location, NULL, err.message,
+               backups_make_here(&o, &target, duty->name, &summary, NULL, &err)) {
+        backup_histories_add(walk->runtime_dir, &duty->config->uuid, location, NULL, err.message,
                              &(struct error){0});
     } else {
         backups_print_made(summary, o.common.format);
-        walk->has_forgotten |= keep[0] != 0;
-        if (!keep[0] || backup_forget(&target, &duty->uuid, keep, false, &err) == 0)
-            return;
-        error_prefix(&err, "removing old backups");
+        return;
     }
     schedule_report(walk, duty->name, err.message);
+}
+
+static void schedule_note_rule(struct schedule_walk *walk, const struct schedule_duty *duty)
+{
+    const char *keep = json_field_text(walk->schedule, "keep");
+    char uuid[UUID_TEXT_SIZE];
+    if (keep[0] && backup_retention_is_due(&duty->history, &walk->retention, schedule_now_ms()))
+        backup_rules_add(walk->rules, uuid_format(&duty->config->uuid, uuid), keep,
+                         json_field_text(walk->schedule, "zone"), duty->config);
+}
+
+// Visits the machines of all schedules for one repository.
+static void schedule_walk_repository(struct schedule_walk *walk, const char *location)
+{
+    size_t i;
+    json_array_foreach (walk->schedules, i, walk->schedule) {
+        struct error err = {0};
+        if (strcmp(json_field_text(walk->schedule, "location"), location) == 0 &&
+            schedule_walk(walk, &err))
+            schedule_report(walk, location, err.message);
+    }
+}
+
+// A failure stays in the history, and fails each run, until a later attempt succeeds.
+static void schedule_remove_old(struct schedule_walk *walk, const char *location)
+{
+    json_auto_t *histories = backup_histories_read(walk->runtime_dir, &retention_subject),
+                *rules = json_object(),
+                *begun = json_pack("{s:I}", "time_ns", (json_int_t)clock_realtime_ns());
+    struct backup_target target;
+    struct error err = {0};
+    walk->retention = backup_history_get(histories, location);
+    walk->rules = rules;
+    walk->visit = schedule_note_rule;
+    schedule_walk_repository(walk, location);
+    if (!json_object_size(rules))
+        return;
+    if (!backup_may_retry(&walk->retention, schedule_now_ms())) {
+        schedule_report(walk, location,
+                        json_field_text(json_object_get(histories, location), "failure"));
+        return;
+    }
+    if (backups_find_target(walk->options, location, &target, &err) ||
+        backup_remove_old(&target, rules, true, &err)) {
+        error_prefix(&err, "removing old backups");
+        schedule_report(walk, location, err.message);
+    }
+    backup_histories_add(walk->runtime_dir, &retention_subject, location, err.code ? NULL : begun,
+                         err.message, &(struct error){0});
+}
+
+// `ferry rm` does that itself, but machines also go in other ways, such as by `virsh undefine`.
+static int schedule_drop_orphans(const char *runtime_dir, struct error *err)
+{
+    json_auto_t *schedules = NULL;
+    const json_t *schedule;
+    size_t i;
+    int r = backup_schedules_read(runtime_dir, &schedules, err);
+    json_array_foreach (schedules, i, schedule) {
+        const char *name = json_field_text(schedule, "machine");
+        if (r >= 0 && name[0] && !saved_machine_has_directory(runtime_dir, name))
+            r = backups_drop_schedules(runtime_dir, name, err);
+    }
+    return r;
+}
+
+int backups_drop_schedules(const char *runtime_dir, const char *name, struct error *err)
+{
+    const int count = backup_schedules_drop(runtime_dir, name, err);
+    if (count > 0)
+        fprintf(stderr, "note: %s: its schedule of backups has ended with it. The backups stay\n",
+                name);
+    return count < 0 ? count : 0;
 }
 
 static int schedule_run(const struct subcommand *command, void *values, struct error *err)
 {
     struct backup_options *o = values;
-    json_auto_t *schedules = NULL;
+    json_auto_t *schedules = NULL, *locations = json_object();
+    const char *location;
+    const json_t *value;
+    size_t i;
     o->common.cluster = "none";
     auto_close int lock = backup_schedules_lock_run(o->common.runtime_dir, err);
-    if (lock < 0 || backup_schedules_read(o->common.runtime_dir, &schedules, err))
+    if (lock < 0 || schedule_drop_orphans(o->common.runtime_dir, err) ||
+        backup_schedules_read(o->common.runtime_dir, &schedules, err))
         return -err->code;
-    struct schedule_walk walk = {o->common.runtime_dir, schedules, .visit = schedule_back_up,
-                                 .options = o};
-    size_t i;
-    json_array_foreach (schedules, i, walk.schedule) {
-        const char *location = json_field_text(walk.schedule, "location");
-        struct backup_target target;
-        walk.has_forgotten = false;
-        if (schedule_walk(&walk, err) ||
-            (walk.has_forgotten &&
-             (backups_find_target(o, location, &target, err) || backup_prune(&target, err))))
-            schedule_report(&walk, location, err->message);
+    struct schedule_walk walk = {o->common.runtime_dir, schedules, .options = o};
+    json_array_foreach (schedules, i, value)
+        json_set_change(locations, json_field_text(value, "location"), true);
+    json_object_foreach (locations, location, value) {
+        walk.visit = schedule_back_up;
+        schedule_walk_repository(&walk, location);
+        schedule_remove_old(&walk, location);
     }
     return walk.failures ? STATUS_FAILED : STATUS_OK;
 }
@@ -145,22 +226,27 @@ static int schedule_run(const struct subcommand *command, void *values, struct e
 
 static void schedule_count_due(struct schedule_walk *walk, const struct schedule_duty *duty)
 {
-    json_object_set_new(walk->schedule, "due",
-                        json_integer((json_int_t)json_field_number(walk->schedule, "due") + 1));
-    if (duty->failure[0])
+    const uint64_t due = json_field_number(walk->schedule, "due") + duty->is_due;
+    json_object_set_new(walk->schedule, "due", json_integer((json_int_t)due));
+    if (duty->is_due && duty->failure[0])
         json_object_set_new(walk->schedule, "failure",
                             json_sprintf("%s: %s", duty->name, duty->failure));
 }
 
 static int schedule_list_here(const char *runtime_dir, json_t *all, struct error *err)
 {
-    json_auto_t *schedules = NULL;
+    json_auto_t *schedules = NULL,
+                *retention = backup_histories_read(runtime_dir, &retention_subject);
     int r = backup_schedules_read(runtime_dir, &schedules, err);
     struct schedule_walk walk = {runtime_dir, schedules, .visit = schedule_count_due};
     size_t i;
     json_array_foreach (schedules, i, walk.schedule) {
-        json_object_update_new(
-            walk.schedule, json_pack("{s:s, s:i, s:s}", "scope", "host", "due", 0, "failure", ""));
+        const json_t *history = NULL;
+        if (json_field_text(walk.schedule, "keep")[0])
+            history = json_object_get(retention, json_field_text(walk.schedule, "location"));
+        json_object_update_new(walk.schedule,
+                               json_pack("{s:s, s:i, s:s}", "scope", "host", "due", 0, "failure",
+                                         json_field_text(history, "failure")));
         r = r ? r : schedule_walk(&walk, err);
     }
     json_array_extend(all, schedules);
@@ -177,11 +263,11 @@ static void schedule_add_row(struct table *table, const json_t *schedule)
     table_add(table, "%s", output_text_of(schedule, "scope"));
     table_add(table, "%s",
               units_format_duration(times.every_ms * NSEC_PER_MSEC, every, sizeof(every)));
-    table_add_local_time(table, "%F %R",
-                         backup_times_next(&times, clock_realtime_ns() / NSEC_PER_MSEC) / 1000);
+    table_add_local_time(table, "%F %R", backup_times_next(&times, schedule_now_ms()) / 1000);
     table_add(table, "%s", keep[0] ? keep : "all");
     table_add(table, "%" PRIu64, output_number_of(schedule, "due"));
     table_add(table, "%s", output_text_of(schedule, "location"));
+    table_add(table, "%s", output_text_of(schedule, "zone"));
     table_add(table, "%s", output_text_of(schedule, "failure"));
 }
 
@@ -195,6 +281,7 @@ static int schedule_ls(const struct subcommand *command, void *values, struct er
         {.title = "KEEP"},
         {.title = "DUE", .right = true},
         {.title = "REPOSITORY", .least = 16},
+        {.title = "ZONE", .wide = true},
         {.title = "FAILURE", .optional = true, .least = 24},
         {0},
     };
@@ -295,13 +382,13 @@ static int schedule_add(const struct subcommand *command, void *values, struct e
     struct schedule_options *o = values;
     struct backup_target target;
     struct backup_times times;
-    struct tm local = {0};
-    localtime_r(&(time_t){time(NULL)}, &local);
-    if (backup_times_parse(&times, o->every, o->time_of_day, local.tm_gmtoff, err))
+    char zone[TIME_ZONE_SIZE];
+    if (backup_times_parse(&times, o->every, o->time_of_day, time_zone_local(zone), err))
         return options_usage_error(command, "%s", err->message);
-    json_auto_t *schedule = json_pack(
-        "{s:I, s:I, s:s*, s:b}", "every_ms", (json_int_t)times.every_ms, "offset_ms",
-        (json_int_t)times.offset_ms, "keep", o->backup.keep, "slow_guest", o->backup.slow_guest);
+    json_auto_t *schedule =
+        json_pack("{s:s, s:I, s:I, s:s*, s:b}", "zone", zone, "every_ms",
+                  (json_int_t)times.every_ms, "offset_ms", (json_int_t)times.offset_ms, "keep",
+                  o->backup.keep, "slow_guest", o->backup.slow_guest);
     int r = schedule_find(command, o, err);
     if (!r)
         r = (o->backup.common.in_cluster ? schedule_add_in_cluster
@@ -385,7 +472,8 @@ static const struct subcommand schedule_run_command = {
     .name = "backup schedule run",
     .arguments = "",
     .summary = "makes the backups that are due on this host; the timer calls this",
-    .details = "The command fails for as long as a scheduled backup is missing.",
+    .details = "The command fails for as long as a scheduled backup is missing, or old backups "
+               "can't be removed.",
     .options = options_here,
     OPTION_VALUES(struct backup_options),
     .act = schedule_run,

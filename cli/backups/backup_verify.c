@@ -138,15 +138,21 @@ static int backups_verify(const struct subcommand *command, void *values, struct
     struct backup_target target;
     if (o->expect && (!*o->expect || strlen(o->expect) > EXPECT_LIMIT))
         return options_usage_error(command, "--expect takes 1 to %d characters", EXPECT_LIMIT);
-    int r = backups_find_source(o, &target, err);
+    int r = backups_find_source(o, false, &target, err);
     if (r)
         return r;
     auto_display struct backup_display display;
     backup_display_begin(&display, IMAGE_STEP_COMPARE);
     auto_backup struct backup backup;
-    r = backups_open(o, &target, &display, &backup, err);
-    if (r || (r = o->boot ? backups_verify_boot(o, &backup, err) : backup_verify(&backup, err)))
+    r = backups_open(o, false, &target, &display, &backup, err);
+    if (!r)
+        r = o->boot ? backups_verify_boot(o, &backup, err) : backup_verify(&backup, err);
+    if (r == -EBADMSG && o->boot && backup.record) // the restore has stopped at the first damage
+        backup_verify(&backup, &(struct error){0});
+    if (r) {
+        backups_record_damage(o, &target, &backup, err);
         return r;
+    }
     image_progress_end(&display.progress);
     json_object_set_new(backup.summary, "state", json_string(o->boot ? "booted" : "intact"));
     backups_print(backup.summary, o->boot ? "is intact, and boots" : "is intact", o->common.format);

@@ -8,6 +8,7 @@
 #include "base/process/terminal.h"
 #include "cli/backups/in_cluster.h"
 #include "cli/text/output.h"
+#include "host/backups/backup_schedules.h"
 #include "host/machines/saved_machine.h"
 
 enum { FIRST_PROGRESS_MS = 1000, PROGRESS_MS = 200, CLEANUP_SECONDS = 30 };
@@ -145,23 +146,42 @@ const char *backups_find_uuid(const char *runtime_dir, const char *name, char te
     return uuid_format(&config.uuid, text);
 }
 
-int backups_open(const struct backup_options *o, const struct backup_target *target,
-                 const struct backup_display *display, struct backup *backup, struct error *err)
+struct backup_choice backups_choose(const struct backup_options *o, bool takes_namesake,
+                                    char text[UUID_TEXT_SIZE])
 {
     const char *name = o->common.arguments[0];
+    const char *uuid = backups_find_uuid(o->common.runtime_dir, name, text);
+    if (!uuid)
+        uuid = backups_cluster_find_uuid(&o->common, name, text);
+    return (struct backup_choice){name, o->at, uuid, .takes_namesake = takes_namesake};
+}
+
+int backups_open(const struct backup_options *o, bool takes_namesake,
+                 const struct backup_target *target, const struct backup_display *display,
+                 struct backup *backup, struct error *err)
+{
     char text[UUID_TEXT_SIZE];
-    const struct backup_choice choice = {
-        name, o->at, backups_find_uuid(o->common.runtime_dir, name, text), display->observer};
+    struct backup_choice choice = backups_choose(o, takes_namesake, text);
+    choice.observer = display->observer;
     int r = backup_open_choice(backup, target, &choice, err);
     const char *chosen = json_field_text(backup->summary, "uuid");
-    bool is_ambiguous = choice.uuid && strcmp(choice.uuid, chosen) != 0;
-    for (size_t i = 0; !choice.uuid && i < json_array_size(backup->list); i++)
-        is_ambiguous |=
-            strcmp(json_field_text(json_array_get(backup->list, i), "uuid"), chosen) != 0;
-    if (!r && is_ambiguous)
+    if (!r && choice.uuid && strcmp(choice.uuid, chosen) != 0)
         backup_observer_note(&display->observer,
-                             "several machines have had the name '%s', and this backup is of %s "
-                             "(see `ferry backup ls --wide`)",
-                             name, chosen);
+                             "this backup is of %s, which is another machine than your '%s'",
+                             chosen, choice.machine);
     return r;
+}
+
+void backups_record_damage(const struct backup_options *o, const struct backup_target *target,
+                           const struct backup *backup, const struct error *failure)
+{
+    const char *text = json_field_text(backup->summary, "uuid");
+    struct uuid uuid;
+    if (failure->code != EBADMSG || uuid_parse(text, &uuid) != 0)
+        return;
+    json_auto_t *histories = backup_histories_read(o->common.runtime_dir, &uuid);
+    if (json_object_get(histories, target->location))
+        backup_histories_add_damage(o->common.runtime_dir, &uuid, target->location,
+                                    failure->message, &(struct error){0});
+    backups_cluster_record_damage(&o->common, text, target->location, failure->message);
 }

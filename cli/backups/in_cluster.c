@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/time_zone.h"
 #include "cli/access/daemon_access.h"
 #include "cli/cluster/cluster_access.h"
 #include "cli/cluster/vm.h"
@@ -13,6 +14,7 @@
 #include "cluster/worker/cluster_backups.h"
 
 enum { SILENCE_SECONDS = 120 }; // how long a command waits for a ferryd that doesn't answer
+enum { QUESTION_MS = 10000 };   // the same if the command can do without the answer
 
 int backups_choose_cluster(const struct subcommand *command, struct common_options *common,
                            struct error *err)
@@ -223,6 +225,9 @@ int backups_cluster_make(const struct backup_options *o, const char *location, c
                                location, "keep", o->keep, "freeze", freeze_choice_names[o->freeze],
                                "read_all", o->full, "slow_guest", o->slow_guest, "buffer",
                                o->buffer ? json_integer((json_int_t)o->buffer) : NULL);
+    char zone[TIME_ZONE_SIZE];
+    json_object_update_new(params, json_pack("{s:s, s:b}", "zone", time_zone_local(zone),
+                                             "is_declared_real", o->is_declared_real));
     int r = daemon_call_patiently(&o->common, "vm.backup.create", params, &begun, err);
     json_auto_t *status =
         r ? NULL : backups_cluster_await(&o->common, name, json_field_text(begun, "job"), err);
@@ -242,16 +247,39 @@ int backups_cluster_make(const struct backup_options *o, const char *location, c
     return failure[0] ? error_set(err, EIO, "%s: %s", name, failure) : 0;
 }
 
-int backups_cluster_list(const struct backup_options *o, const char *location, json_t **list,
-                         struct error *err)
+int backups_cluster_list(const struct backup_options *o, const char *machine, const char *location,
+                         json_t **list, struct error *err)
 {
     json_auto_t *result = NULL;
-    int r = daemon_call_patiently(
-        &o->common, "backup.list",
-        json_pack("{s:s, s:s*}", "location", location, "name", o->common.arguments[0]), &result,
-        err);
+    int r = daemon_call_patiently(&o->common, "backup.list",
+                                  json_pack("{s:s, s:s*}", "location", location, "name", machine),
+                                  &result, err);
     *list = json_incref(json_object_get(result, "backups"));
     return r;
+}
+
+const char *backups_cluster_find_uuid(const struct common_options *common, const char *name,
+                                      char text[UUID_TEXT_SIZE])
+{
+    json_auto_t *machine = NULL;
+    struct uuid uuid;
+    if (cluster_access_is_none(common) ||
+        daemon_call_for(common, QUESTION_MS, "vm.show", json_pack("{s:s}", "name", name), &machine,
+                        &(struct error){0}) != 0 ||
+        uuid_parse(json_field_text(machine, "uuid"), &uuid) != 0)
+        return NULL;
+    return uuid_format(&uuid, text);
+}
+
+void backups_cluster_record_damage(const struct common_options *common, const char *uuid,
+                                   const char *location, const char *reason)
+{
+    if (!cluster_access_is_none(common))
+        daemon_call_for(
+            &(struct common_options){.runtime_dir = common->runtime_dir}, QUESTION_MS,
+            "backup.damage",
+            json_pack("{s:s, s:s, s:s}", "uuid", uuid, "location", location, "reason", reason),
+            NULL, &(struct error){0});
 }
 
 // ---- restores ----
@@ -307,6 +335,7 @@ int backups_cluster_restore(const struct backup_options *o, struct error *err)
         backups_cluster_find_source(o, &target, err))
         return -err->code;
     json_object_set_new(params, "location", json_string(target.location));
+    json_object_set_new(params, "accept_settings", json_boolean(o->restore.accepts_settings));
     if (daemon_call_patiently(&o->common, "backup.restore", json_incref(params), &result, err))
         return -err->code;
     backups_cluster_print_notes(result);

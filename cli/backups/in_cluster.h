@@ -22,9 +22,15 @@ void backups_cluster_find_secrets(const struct common_options *common,
 int backups_cluster_make(const struct backup_options *o, const char *location, const char *name,
                          struct error *err);
 // Lists the argument's backups through a remote cluster. The caller owns *list.
-int backups_cluster_list(const struct backup_options *o, const char *location, json_t **list,
-                         struct error *err);
+int backups_cluster_list(const struct backup_options *o, const char *machine, const char *location,
+                         json_t **list, struct error *err);
 // Restores the argument's machine, waits until it runs, and prints the result.
 int backups_cluster_restore(const struct backup_options *o, struct error *err);
 
 extern const struct subcommand backup_repository_command, backup_schedule_command;
+// Writes the UUID of the cluster's machine. Returns NULL if there is none, or else `text`.
+const char *backups_cluster_find_uuid(const struct common_options *common, const char *name,
+                                      char text[UUID_TEXT_SIZE]);
+// Tells this host's cluster, if there is one, that a backup of the machine is damaged.
+void backups_cluster_record_damage(const struct common_options *common, const char *uuid,
+                                   const char *location, const char *reason);

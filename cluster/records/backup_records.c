@@ -144,7 +144,8 @@ void backup_records_visit_duties(const struct backup_records *all, const struct 
                                    .name = BACKUP_RECORDS_NAME};
         if (entry)
             record_name_of(entry->machine.tenant, entry->machine.name, duty.name);
-        const struct backup_times times = {duty.schedule->every_ms, duty.schedule->offset_ms};
+        const struct backup_times times = {duty.schedule->every_ms, duty.schedule->offset_ms,
+                                           duty.schedule->zone};
         duty.backup = &record_list_find(&all->backups, duty.subject)->value.backup;
         json_auto_t *histories = backup_record_histories(duty.backup);
         duty.history = backup_history_get(histories, repository->key.name);

@@ -5,7 +5,7 @@
 //   RECORD_BACKUP      SUBJECT          a machine's UUID; the cluster's UUID, for its records; or a
 //                                       repository's ID, for the removal of its old backups
 //
-// Only backup_records_read() uses the store. The rest is pure.
+// Only backup_records_read() uses the store. The rest reads only the files of time zones.
 #pragma once
 
 #include "cluster/records/record_client.h"

@@ -439,6 +439,7 @@ static const struct field repository_fields[] = {
 static const struct field schedule_fields[] = {
     FIELD("every_ms", schedule_record, every_ms, FIELD_NUMBER, false),
     FIELD("offset_ms", schedule_record, offset_ms, FIELD_NUMBER, false),
+    FIELD("zone", schedule_record, zone, FIELD_TEXT, false),
     FIELD("keep", schedule_record, keep, FIELD_TEXT, false),
     FIELD("slows_guest", schedule_record, slows_guest, FIELD_BOOL, false),
     {0},
@@ -451,6 +452,9 @@ static const struct field backup_fields[] = {
     FIELD("begun_ms", backup_record, begun_ms, FIELD_NUMBER, false),
     FIELD("failure", backup_record, failure, FIELD_TEXT, false),
     FIELD("deleted_epoch", backup_record, deleted_epoch, FIELD_NUMBER, false),
+    FIELD("deleted_ms", backup_record, deleted_ms, FIELD_NUMBER, false),
+    FIELD("restores", backup_record, restores, FIELD_NUMBER, false),
+    FIELD("restored_ms", backup_record, restored_ms, FIELD_NUMBER, false),
     {0},
 };
 

@@ -556,6 +556,7 @@ struct repository_record {
 struct schedule_record {
     uint64_t mod;
     uint64_t every_ms, offset_ms; // as in struct backup_times
+    char zone[64];                // the same
     char keep[64];                // as for backup_check_keep(); "": all backups are kept
     bool slows_guest;
 };
@@ -577,6 +578,7 @@ struct backup_record {
     // Proves that the machine was deleted, and hasn't migrated to another cluster: an epoch of the
     // generation in which that happened, above all epochs of the machine. 0: no proof.
     uint64_t deleted_epoch;
+    uint64_t deleted_ms, restores, restored_ms; // with a proof: its time, and the machine's lineage
 };
 
 struct uuid_record { // RECORD_NAME

@@ -135,6 +135,7 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
         .client = op->client,
         .extra = json_object_get(worker->request, "extra"),
         .reads_all = json_is_true(json_object_get(options, "read_all")),
+        .is_declared_real = json_is_true(json_object_get(options, "is_declared_real")),
         .slows_guest = json_is_true(json_object_get(options, "slow_guest")),
         .buffer_size = json_field_number(options, "buffer"),
         .freeze = backup_worker_freeze,
@@ -163,26 +164,13 @@ static int backup_worker_save_machine(struct backup_worker *worker, json_t *mach
         r = snapshot_op_connect(op, err);
     if (!r)
         r = backup_worker_read_machine(worker, options, err);
-    const struct uuid uuid = op->config.uuid;
+    json_auto_t *rules = json_object();
+    backup_rules_add(rules, json_field_text(worker->summary, "uuid"), keep,
+                     json_field_text(options, "zone"), &op->config);
     snapshot_op_close(op);
-    if (!r && keep[0] && backup_forget(&worker->target, &uuid, keep, true, err))
+    if (!r && keep[0] && backup_remove_old(&worker->target, rules, false, err))
         r = error_prefix(err, "the backup is complete, but old backups weren't removed");
     return r;
-}
-
-static int backup_worker_remove_old(struct backup_worker *worker, json_t *rules, struct error *err)
-{
-    const char *subject;
-    json_t *keep;
-    json_object_foreach (rules, subject, keep) {
-        struct uuid uuid;
-        if (uuid_parse(subject, &uuid) == 0 &&
-            backup_forget(&worker->target, &uuid, json_string_value(keep), false, err))
-            return error_prefix(err, "removing old backups");
-    }
-    return backup_prune(&worker->target, err)
-               ? error_prefix(err, "freeing the space of old backups")
-               : 0;
 }
 
 static int backup_worker_run(struct backup_worker *worker, struct error *err)
@@ -196,7 +184,9 @@ static int backup_worker_run(struct backup_worker *worker, struct error *err)
     if (machine)
         return backup_worker_save_machine(worker, machine, err);
     if (rules)
-        return backup_worker_remove_old(worker, rules, err);
+        return backup_remove_old(&worker->target, rules, true, err)
+                   ? error_prefix(err, "removing old backups")
+                   : 0;
     if (uuid_parse(json_field_text(worker->request, "subject"), &cluster))
         return error_set(err, EINVAL, "the cluster has no UUID");
     return backup_make_of_cluster(&worker->target, "cluster-records", &cluster, BACKUP_JOB_INPUT,
@@ -258,7 +248,8 @@ int cluster_backups_read(json_t *request, json_t **result, struct error *err)
     json_object_foreach (backup.files, file, size)
         r = r ? r : backup_check_file(&backup, file, err);
     if (!r)
-        *result = json_pack("{s:O, s:O, s:O*}", "summary", backup.summary, "files", backup.files,
-                            "record", backup.record);
+        *result = json_pack("{s:O, s:O, s:O, s:O*}", "summary", backup.summary, "newest",
+                            backup_choose(backup.list, NULL, NULL), "files", backup.files, "record",
+                            backup.record);
     return r;
 }

@@ -1,5 +1,6 @@
 // Makes a backup: passes what backup_source.h reads to repository.h.
 #include <fcntl.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
@@ -8,12 +9,12 @@
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
 #include "host/backups/backup.h"
+#include "host/backups/backup_hosts.h"
 #include "host/backups/backup_source.h"
 #include "host/backups/repository.h"
 #include "host/machines/login.h"
 #include "host/machines/removal_proof.h"
 #include "host/machines/saved_machine.h"
-#include "host/snapshots/snapshot_export.h"
 #include "host/snapshots/snapshot_source.h"
 
 _Static_assert((int)BACKUP_SOURCE_BLOB == (int)RESTIC_BLOCK, "the source passes whole blocks");
@@ -34,45 +35,81 @@ struct making {
     const char *why_everything; // for all disks
     struct backup_source source;
     struct making_disk disks[MACHINE_DISKS_LIMIT];
+    struct backup_line line;
+    char host[BACKUP_HOST_SIZE];
+    json_t *omitted;
+    uint64_t number; // counts the machine's backups in the repository
     uint64_t time_ns, bytes, checked_bytes;
 };
+
+// Refuses a copy of the machine that another one has replaced.
+static int making_find_line(struct making *m, const json_t *newest, struct error *err)
+{
+    const struct machine_config *config = m->request->config;
+    const struct backup_head head = {newest, json_object_get(m->last.record, "description")};
+    struct error why = {0};
+    if (backup_line_continue(&head, config, &m->line, &why) == 0)
+        return 0;
+    if (!m->request->is_declared_real) {
+        *err = why;
+        return -why.code;
+    }
+    m->line = backup_line_take_over(newest, &config->lineage, clock_realtime_ns() / NSEC_PER_MSEC);
+    backup_observer_note(&m->request->observer,
+                         "this copy is the real one now, and the other one can make no more "
+                         "backups. Its last backup stays until you remove it: restic forget %.8s",
+                         json_field_text(newest, "id"));
+    return 0;
+}
 
 // The repository is locked, so the backup that this finds can't be pruned meanwhile.
 static int making_find_last(struct making *m, struct error *err)
 {
-    char uuid[UUID_TEXT_SIZE];
     struct error why = {0};
-    int r = repository_list(m->last.repository, uuid_format(&m->request->config->uuid, uuid),
-                            &m->last.list, &why);
     json_t *newest = backup_choose(m->last.list, NULL, NULL);
-    if (newest)
-        r = backup_select(&m->last, newest, &why);
-    if (r && r != -EBADMSG)
-        return -(*err = why).code;
-    if (why.code)
+    int r = newest ? backup_select(&m->last, newest, &why) : 0;
+    if (r && r != -EBADMSG) {
+        *err = why;
+        return r;
+    }
+    if (r)
         backup_observer_note(&m->request->observer, "%s", why.message);
-    m->why_everything = !newest           ? "the repository has no earlier backup of this machine"
-                        : !m->last.record ? "the last backup can't be used"
-                        : m->request->reads_all ? "a full comparison was requested"
-                                                : NULL;
-    return 0;
+    if (!newest)
+        m->why_everything = "the repository has no earlier backup of this machine";
+    else if (!m->last.record)
+        m->why_everything = "the last backup can't be used";
+    else if (m->request->reads_all)
+        m->why_everything = "a full comparison was requested";
+    m->number = json_field_number(m->last.record, "number") % UINT32_MAX + 1;
+    return making_find_line(m, newest, err);
+}
+
+static void making_omit(struct making *m, const char *what, const char *reason)
+{
+    if (json_list_find(m->omitted, "what", what))
+        return;
+    backup_observer_note(&m->request->observer, "%s is left out, because %s", what, reason);
+    json_array_append_new(m->omitted, json_pack("{s:s, s:s}", "what", what, "reason", reason));
 }
 
 // ---- disks ----
 
-// Compares a random block of each part of the disk with the last backup.
+// After so many backups, the spot checks have compared each block of a disk of this size.
+static uint64_t making_count_check_cycle(uint64_t size)
+{
+    return (restic_block_count(size) + SPOT_CHECKS - 1) / SPOT_CHECKS;
+}
+
+// Compares one block of each part of the disk with the last backup. Each backup takes the next one.
 static int making_check_spots(struct making *m, unsigned index, struct error *err)
 {
     struct making_disk *disk = &m->disks[index];
     const uint64_t size = m->source.disks[index].size, blocks = restic_block_count(size);
-    uint32_t random[SPOT_CHECKS];
-    if (random_bytes(random, sizeof(random)))
-        return error_set(err, EIO, "getrandom() failed");
     for (unsigned i = 0; i < SPOT_CHECKS; i++) {
         const uint64_t first = blocks * i / SPOT_CHECKS, end = blocks * (i + 1) / SPOT_CHECKS;
         if (first == end)
             continue;
-        const uint64_t block = first + random[i] % (end - first), offset = block * RESTIC_BLOCK;
+        const uint64_t block = first + m->number % (end - first), offset = block * RESTIC_BLOCK;
         const size_t length = restic_block_length(size, block);
         const uint8_t *data;
         int r = backup_source_read(&m->source, index, offset, &data, err);
@@ -106,6 +143,10 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
     const struct backup_source_disk *source = &m->source.disks[index];
     const unsigned number = m->request->config->disks[index].number;
     struct making_disk *disk = &m->disks[index];
+    if (source->why_omitted) {
+        making_omit(m, DISK_ID(number), source->why_omitted);
+        return 0;
+    }
     const char *why = making_why_everything(m, backup_disk_file(number, disk->file), source->size);
     const char *since = json_field_text(json_object_get(m->last.record, "points"), disk->file);
     int r = backup_source_plan(&m->source, index, why ? NULL : since, err);
@@ -208,10 +249,23 @@ static int making_store_boot_file(struct making *m, const char *name, const char
 {
     if (!path)
         return 0;
-    auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-    return fd < 0
-               ? error_set_errno(err, -fd, "a restored machine would need the %s '%s'", name, path)
-               : making_store_file(m, name, fd, err);
+    auto_close int fd = backup_source_borrow_file(m->request->client, name, path);
+    if (fd < 0)
+        fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
+    if (fd >= 0)
+        return making_store_file(m, name, fd, err);
+    if (fd != -ENOENT)
+        return error_set_errno(err, -fd, "a restored machine would need the %s '%s'", name, path);
+    making_omit(m, name, "its file no longer exists");
+    return 0;
+}
+
+static void making_omit_folders(struct making *m)
+{
+    for (unsigned i = 0; i < m->request->config->share_count; i++) {
+        char id[DEVICE_ID_SIZE];
+        making_omit(m, device_id_format("share", i, id), "backups have no shared folders");
+    }
 }
 
 // Returns the description with all MAC addresses, which might otherwise depend on the name.
@@ -228,12 +282,21 @@ static int making_store_record(struct making *m, struct error *err)
 {
     const struct machine_config *config = m->request->config;
     const struct snapshot_home *home = m->request->home;
-    char directory[PATH_MAX], settings[SNAPSHOT_OMITTED_SIZE] = "";
-    snapshot_export_list_host_settings(config, settings);
-    json_auto_t *record = json_pack("{s:i, s:o, s:s, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION,
-                                    "description", making_describe(config), "host_settings",
-                                    settings, "points", "extra", m->request->extra);
+    char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
+    making_omit_folders(m);
+    json_auto_t *record =
+        json_pack("{s:i, s:I, s:o, s:O, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION, "number",
+                  (json_int_t)m->number, "description", making_describe(config), "omitted",
+                  m->omitted, "points", "extra", m->request->extra);
+    if (!home->config) {
+        json_t *machines = backup_host_list_machines(home->runtime_dir);
+        if (!json_list_has(machines, uuid_format(&config->uuid, uuid))) // it isn't saved
+            json_array_append_new(machines, json_string(uuid));
+        json_object_set_new(record, "host_machines", machines);
+    }
     for (unsigned i = 0; i < config->disk_count; i++) {
+        if (m->source.disks[i].why_omitted)
+            continue;
         json_object_set_new(json_object_get(record, "points"), m->disks[i].file,
                             json_string(m->source.disks[i].point));
         if (config->disks[i].read_only && snapshot_disk_is_seed(&config->disks[i], &config->uuid))
@@ -257,7 +320,7 @@ static int making_store_record(struct making *m, struct error *err)
 static int making_commit(struct making *m, const char *kind, const char *name,
                          const struct uuid *uuid, json_t **out, struct error *err)
 {
-    char text[UUID_TEXT_SIZE];
+    char text[UUID_TEXT_SIZE], line[BACKUP_LINE_SIZE];
     // Otherwise a restore would take an older backup for the newest, and retention might remove
     // this one at once.
     const uint64_t last_ns = json_field_number(m->last.summary, "time_ns");
@@ -269,9 +332,10 @@ static int making_commit(struct making *m, const char *kind, const char *name,
                              "backups with `restic forget ID`",
                              json_field_text(m->last.summary, "time"));
     }
-    json_auto_t *summary =
-        json_pack("{s:s, s:s, s:s, s:I, s:I}", "machine", name, "uuid", uuid_format(uuid, text),
-                  "kind", kind, "time_ns", (json_int_t)m->time_ns, "bytes", (json_int_t)m->bytes);
+    json_auto_t *summary = json_pack("{s:s, s:s, s:s, s:I, s:I, s:s, s:s}", "machine", name, "uuid",
+                                     uuid_format(uuid, text), "kind", kind, "time_ns",
+                                     (json_int_t)m->time_ns, "bytes", (json_int_t)m->bytes, "line",
+                                     backup_line_format(&m->line, line), "host", m->host);
     int r = repository_commit(m->last.repository, summary, err);
     *out = r ? NULL : json_incref(summary);
     return r;
@@ -282,7 +346,12 @@ static void making_report(const struct making *m, json_t *summary)
     const struct machine_config *config = m->request->config;
     json_t *disks = json_array();
     bool is_incremental = !m->why_everything;
+    uint64_t cycle = 0;
     for (unsigned i = 0; i < config->disk_count; i++) {
+        if (m->source.disks[i].why_omitted)
+            continue;
+        if (!m->disks[i].why_everything)
+            cycle = MAX(cycle, making_count_check_cycle(m->source.disks[i].size));
         json_array_append_new(disks, json_pack("{s:o, s:I, s:s?}", "id",
                                                json_sprintf("disk%u", config->disks[i].number),
                                                "bytes", (json_int_t)m->source.disks[i].size,
@@ -293,6 +362,8 @@ static void making_report(const struct making *m, json_t *summary)
         {"incremental", json_boolean(is_incremental)},
         {"read_bytes", json_integer((json_int_t)m->source.read_bytes)},
         {"checked_bytes", json_integer((json_int_t)m->checked_bytes)},
+        {"check_cycle", json_integer((json_int_t)cycle)},
+        {"omitted", json_incref(m->omitted)},
         {"buffered_bytes", json_integer((json_int_t)m->source.buffered_bytes)},
         {"rounds", json_integer(m->source.rounds)},
         {"paused_ns", json_integer((json_int_t)m->source.paused_ns)},
@@ -327,9 +398,13 @@ static int making_store_machine(struct making *m, json_t **summary, struct error
 int backup_make(const struct backup_request *request, json_t **summary, struct error *err)
 {
     const struct machine_config *config = request->config;
-    struct making m = {.request = request, .last.observer = request->observer};
-    int r = repository_open(&m.last.repository, request->target, REPOSITORY_WRITE,
-                            &request->observer, err);
+    json_auto_t *omitted = json_array();
+    struct making m = {.request = request, .omitted = omitted};
+    char uuid[UUID_TEXT_SIZE];
+    if (!request->home->config)
+        backup_host_label(request->home->runtime_dir, m.host);
+    int r = backup_open_for_writing(&m.last, request->target, uuid_format(&config->uuid, uuid),
+                                    &request->observer, err);
     if (!r)
         r = making_find_last(&m, err);
     if (!r)
@@ -348,7 +423,8 @@ int backup_make_of_cluster(const struct backup_target *target, const char *name,
                            const struct uuid *uuid, int fd, json_t **summary, struct error *err)
 {
     struct making m = {.time_ns = clock_realtime_ns()};
-    int r = repository_open(&m.last.repository, target, REPOSITORY_WRITE, NULL, err);
+    char text[UUID_TEXT_SIZE];
+    int r = backup_open_for_writing(&m.last, target, uuid_format(uuid, text), NULL, err);
     if (!r)
         r = making_store_file(&m, "cluster.backup", fd, err);
     if (!r)

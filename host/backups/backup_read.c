@@ -7,6 +7,7 @@
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
+#include "base/text/text_list.h"
 #include "host/backups/backup.h"
 #include "host/backups/repository.h"
 #include "host/backups/restic/session.h"
@@ -63,21 +64,79 @@ int backup_check_at(const char *at, struct error *err)
                            at);
 }
 
+static bool backup_fits(const json_t *summary, const char *at, uint64_t limit)
+{
+    return backup_is_id(at) ? strncmp(json_field_text(summary, "id"), at, strlen(at)) == 0
+                            : json_field_number(summary, "time_ns") <= limit;
+}
+
 json_t *backup_choose(const json_t *list, const char *at, const char *uuid)
 {
     const uint64_t limit = backup_parse_time(at);
-    json_t *newest[2] = {0}, *summary; // of other machines, and of that with the UUID
+    json_t *newest = NULL, *summary;
     size_t i;
     json_array_foreach (list, i, summary) {
-        const uint64_t time = json_field_number(summary, "time_ns");
-        const bool matches = backup_is_id(at)
-                                 ? strncmp(json_field_text(summary, "id"), at, strlen(at)) == 0
-                                 : time <= limit;
-        json_t **best = &newest[uuid && strcmp(json_field_text(summary, "uuid"), uuid) == 0];
-        if (matches && time >= json_field_number(*best, "time_ns"))
-            *best = summary;
+        if ((!uuid || strcmp(json_field_text(summary, "uuid"), uuid) == 0) &&
+            backup_fits(summary, at, limit) && backup_is_as_new(summary, newest))
+            newest = summary;
     }
-    return newest[1] ? newest[1] : newest[0];
+    return newest;
+}
+
+static int backup_refuse_choice(const struct backup_choice *choice, struct error *err)
+{
+    const char *joint = backup_is_id(choice->at) ? " with the ID " : " up to ";
+    return error_set(err, ENOENT, "there is no backup of '%s'%s%s (see `ferry backup ls`)",
+                     choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
+}
+
+// `namesakes` has the last summary of each UUID.
+static int backup_refuse_name(json_t *namesakes, const char *name, struct error *err)
+{
+    char list[300] = "";
+    const char *uuid;
+    const json_t *last;
+    json_object_foreach (namesakes, uuid, last) {
+        const char *host = json_field_text(last, "host");
+        text_list_add(list, sizeof(list), ", ", "%s (last on %.10s%s%s)", uuid,
+                      json_field_text(last, "time"), *host ? ", from " : "", host);
+    }
+    if (json_object_size(namesakes) == 1)
+        return error_set(err, ENOTUNIQ,
+                         "the backups named '%s' are of another machine than yours: if you mean "
+                         "that one, give its UUID instead of the name: %s",
+                         name, list);
+    return error_set(err, ENOTUNIQ,
+                     "several machines have had the name '%s': give a UUID instead (see `ferry "
+                     "backup ls --wide`): %s",
+                     name, list);
+}
+
+int backup_resolve(const json_t *list, const struct backup_choice *choice,
+                   char uuid[UUID_TEXT_SIZE], struct error *err)
+{
+    const bool has_id = backup_is_id(choice->at);
+    json_auto_t *namesakes = json_object();
+    json_t *summary;
+    size_t i;
+    json_array_foreach (list, i, summary) {
+        const char *one = json_field_text(summary, "uuid");
+        const bool is_meant = strcmp(one, choice->uuid ? choice->uuid : choice->machine) == 0;
+        if (has_id && !backup_fits(summary, choice->at, 0))
+            continue;
+        if (is_meant) {
+            snprintf(uuid, UUID_TEXT_SIZE, "%s", one);
+            return 0;
+        }
+        if (strcmp(json_field_text(summary, "machine"), choice->machine) == 0)
+            json_object_set(namesakes, one, summary);
+    }
+    if (!json_object_size(namesakes))
+        return backup_refuse_choice(choice, err);
+    if (json_object_size(namesakes) > 1 || (choice->uuid && !choice->takes_namesake && !has_id))
+        return backup_refuse_name(namesakes, choice->machine, err);
+    snprintf(uuid, UUID_TEXT_SIZE, "%s", json_object_iter_key(json_object_iter(namesakes)));
+    return 0;
 }
 
 static int backup_copy_to_memory(void *text, uint64_t offset, const uint8_t *data, uint64_t length,
@@ -110,11 +169,20 @@ static int backup_read_record(struct backup *backup, struct error *err)
     return 0;
 }
 
+static void backup_unselect(struct backup *backup)
+{
+    json_decrefp(&backup->summary);
+    json_decrefp(&backup->files);
+    json_decrefp(&backup->complete);
+    json_decrefp(&backup->record);
+}
+
 int backup_select(struct backup *backup, json_t *summary, struct error *err)
 {
     json_auto_t *files = NULL;
     const json_t *file;
     const char *name;
+    backup_unselect(backup);
     backup->summary = json_incref(summary);
     backup->files = json_object();
     backup->complete = json_object();
@@ -133,31 +201,56 @@ int backup_select(struct backup *backup, json_t *summary, struct error *err)
                : 0;
 }
 
+// Replaces backup->list. A snapshot that can't be read is only noted in `damage`.
+static int backup_reload_list(struct backup *backup, const char *machine, struct error *damage,
+                              struct error *err)
+{
+    struct error why = {0};
+    json_decrefp(&backup->list);
+    int r = repository_list(backup->repository, machine, &backup->list, &why);
+    if (r)
+        *(r == -EBADMSG ? damage : err) = why;
+    return r == -EBADMSG ? 0 : r;
+}
+
+// Lists all backups of the chosen machine, also those under its other names.
+static int backup_list_choice(struct backup *backup, const struct backup_choice *choice,
+                              struct error *damage, struct error *err)
+{
+    const char *first = choice->uuid ? choice->uuid : choice->machine;
+    char uuid[UUID_TEXT_SIZE];
+    int r = backup_reload_list(backup, first, damage, err);
+    if (r || (backup_resolve(backup->list, choice, uuid, &(struct error){0}) == 0 &&
+              strcmp(uuid, first) == 0))
+        return r;
+    if (choice->uuid)
+        r = backup_reload_list(backup, choice->machine, damage, err);
+    if (!r)
+        r = backup_resolve(backup->list, choice, uuid, err);
+    return r ? r : backup_reload_list(backup, uuid, damage, err);
+}
+
 int backup_open_choice(struct backup *backup, const struct backup_target *target,
                        const struct backup_choice *choice, struct error *err)
 {
-    const char *at = choice->at;
-    struct error why = {0};
+    struct error damage = {0};
     *backup = (struct backup){.observer = choice->observer};
-    int r = backup_check_at(at, err);
+    int r = backup_check_at(choice->at, err);
     if (r ||
         (r = repository_open(&backup->repository, target, REPOSITORY_READ, &backup->observer, err)))
         return r;
-    r = repository_list(backup->repository, choice->machine, &backup->list, &why);
-    json_t *summary = backup_choose(backup->list, at, choice->uuid);
-    if (r && !(summary && backup_is_id(at)))
+    r = backup_list_choice(backup, choice, &damage, err);
+    json_t *summary = r ? NULL : backup_choose(backup->list, choice->at, NULL);
+    if (damage.code && !(summary && backup_is_id(choice->at)))
         return error_set(
-            err, -r, "%s%s", why.message,
+            err, damage.code, "%s%s", damage.message,
             summary ? ", and may be the backup that you want. Choose another one by its ID (--at)"
                     : "");
-    if (!summary)
-        return error_set(err, ENOENT, "'%s' has no backup of '%s'%s%s (see `ferry backup ls`)",
-                         target->location, choice->machine,
-                         !at                ? ""
-                         : backup_is_id(at) ? " with the ID "
-                                            : " up to ",
-                         at ? at : "");
-    return backup_select(backup, summary, err);
+    if (!r && !summary)
+        r = backup_refuse_choice(choice, err);
+    if (r == -ENOENT)
+        return error_prefix(err, "the repository '%s'", target->location);
+    return r ? r : backup_select(backup, summary, err);
 }
 
 int backup_open(struct backup *backup, const struct backup_target *target, const char *machine,
@@ -171,10 +264,7 @@ void backup_close(struct backup *backup)
 {
     repository_close(&backup->repository);
     json_decref(backup->list);
-    json_decref(backup->summary);
-    json_decref(backup->files);
-    json_decref(backup->complete);
-    json_decref(backup->record);
+    backup_unselect(backup);
     *backup = (struct backup){0};
 }
 
@@ -215,6 +305,12 @@ static int backup_write_part(void *opaque, uint64_t offset, const uint8_t *data,
     return r ? error_set_errno(err, -r, "restoring %s", out->file) : 0;
 }
 
+const char *backup_find_omission(const json_t *record, const char *what)
+{
+    const json_t *entry = json_list_find(json_object_get(record, "omitted"), "what", what);
+    return entry ? json_field_text(entry, "reason") : NULL;
+}
+
 int backup_check_file(const struct backup *backup, const char *file, struct error *err)
 {
     const char *id = json_field_text(backup->summary, "id");
@@ -222,8 +318,8 @@ int backup_check_file(const struct backup *backup, const char *file, struct erro
         return error_set(err, ENOENT, "the backup %.8s has no %s", id, file);
     if (!json_object_get(backup->complete, file))
         return error_set(err, EBADMSG,
-                         "the backup %.8s is damaged, because blocks of %s are missing: run "
-                         "`restic check`, or choose another backup (--at)",
+                         "the backup %.8s is damaged, because blocks of %s are missing: make a new "
+                         "backup, or choose another backup (--at)",
                          id, file);
     return 0;
 }
@@ -239,9 +335,12 @@ int backup_extract(struct backup *backup, const char *file, int fd, struct error
     int r = backup_check_file(backup, file, err);
     if (!r && out.has_holes && ftruncate(fd, (off_t)out.size) != 0)
         r = error_set_errno(err, errno, "restoring %s", file);
-    if (r)
+    if (r && (fd >= 0 || r != -EBADMSG))
         return r;
-    r = repository_read(backup->repository, file, out.size, backup_write_part, &out, err);
+    r = (fd < 0 ? repository_check : repository_read)(backup->repository, file, out.size,
+                                                      backup_write_part, &out, err);
+    if (!r)
+        r = backup_check_file(backup, file, err);
     if (r == -EBADMSG)
         return error_prefix(err, "reading %s of the backup %.8s", file,
                             json_field_text(backup->summary, "id"));

@@ -2,15 +2,17 @@
 
 #include <fcntl.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
-#include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
+#include "host/backups/backup_hosts.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/copy_identity.h"
@@ -19,14 +21,15 @@
 #include "host/machines/removal_proof.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
-#include "vmm/config/claimed_options.h"
+#include "vmm/config/claimed_settings.h"
 #include "vmm/config/guest_hardware.h"
 #include "vmm/config/machine_offer.h"
 
 struct restoring {
     struct backup *backup;
     struct backup_restore *restore;
-    struct guest_hardware hardware;
+    struct guest_hardware hardware; // without the disks that the backup has left out
+    struct claimed_settings claims;
     struct machine_config config;
 };
 
@@ -39,19 +42,29 @@ static int restoring_read_hardware(const struct backup *backup, struct guest_har
         return error_set(err, EINVAL,
                          "this backup has a cluster's records: write them to a file (--output) for "
                          "`ferry cluster restore`");
-    return guest_hardware_read(hardware, json_object_get(backup->record, "description"),
-                               ORIGIN_BACKUP, err)
-               ? error_prefix(err, "the description in the backup")
-               : 0;
+    if (guest_hardware_read(hardware, json_object_get(backup->record, "description"), ORIGIN_BACKUP,
+                            err))
+        return error_prefix(err, "the description in the backup");
+    unsigned kept = 0;
+    for (unsigned i = 0; i < hardware->disk_count; i++)
+        if (!backup_find_omission(backup->record, DISK_ID(hardware->disks[i].number)))
+            hardware->disks[kept++] = hardware->disks[i];
+    hardware->disk_count = kept;
+    return 0;
+}
+
+static int restoring_check_image(const struct backup *backup, const char *file, struct error *err)
+{
+    return backup_find_omission(backup->record, file) ? 0 : backup_check_file(backup, file, err);
 }
 
 static int restoring_check_files(const struct backup *backup, const struct guest_hardware *hardware,
                                  struct error *err)
 {
     char file[BACKUP_FILE_SIZE];
-    int r = hardware->has_kernel ? backup_check_file(backup, "kernel", err) : 0;
+    int r = hardware->has_kernel ? restoring_check_image(backup, "kernel", err) : 0;
     if (!r && hardware->has_initrd)
-        r = backup_check_file(backup, "initrd", err);
+        r = restoring_check_image(backup, "initrd", err);
     for (unsigned i = 0; i < hardware->disk_count && !r; i++)
         r = backup_check_file(backup, backup_disk_file(hardware->disks[i].number, file), err);
     return r;
@@ -66,8 +79,16 @@ int backup_verify(struct backup *backup, struct error *err)
                            : backup_check_file(backup, "cluster.backup", err);
     if (!r)
         r = restoring_check_files(backup, &hardware, err);
-    json_object_foreach (backup->files, file, size)
-        r = r ? r : backup_extract(backup, file, -1, err);
+    // All damage is looked for, so that the next backup replaces all of it.
+    json_object_foreach (backup->files, file, size) {
+        struct error why = {0};
+        if (r && r != -EBADMSG)
+            break;
+        if (backup_extract(backup, file, -1, &why) == 0 || (r && why.code == EBADMSG))
+            continue;
+        *err = why;
+        r = -why.code;
+    }
     return r;
 }
 
@@ -163,54 +184,43 @@ static int restoring_add_disk(struct machine_config *config, const struct guest_
 
 // ---- identity ----
 
-struct restoring_search {
-    const char *runtime_dir;
-    const struct uuid *uuid;
-    char name[NAME_LIMIT + 1];
-};
-
-static int restoring_find_original(const char *name, void *opaque)
-{
-    struct restoring_search *search = opaque;
-    auto_config struct machine_config config;
-    if (machine_config_init(&config) == 0 &&
-        saved_machine_read(search->runtime_dir, name, &config, &(struct error){0}) == 0 &&
-        uuid_equal(&config.uuid, search->uuid))
-        snprintf(search->name, sizeof(search->name), "%s", name);
-    return 0;
-}
-
 // Returns -EEXIST if this host has a machine with the UUID.
 static int restoring_check_unique(const struct restoring *s, struct error *err)
 {
-    struct restoring_search search = {.runtime_dir = s->restore->runtime_dir,
-                                      .uuid = &s->config.uuid};
-    int r = saved_machine_list(search.runtime_dir, restoring_find_original, &search, err);
-    if (r || !*search.name)
+    auto_config struct machine_config original = {0};
+    int r = backup_host_find_copy(s->restore->runtime_dir, &s->config.uuid, &original, err);
+    if (r <= 0)
         return r;
     return error_set(err, EEXIST,
                      "this host still has the original machine, as '%s': remove it (ferry rm %s), "
                      "or restore a copy without --declare-dead",
-                     search.name, search.name);
+                     original.name, original.name);
 }
 
 static int restoring_choose_identity(struct restoring *s, struct error *err)
 {
     struct backup_restore *restore = s->restore;
-    const char *uuid = json_field_text(s->backup->summary, "uuid");
-    const uint64_t last_seen_ns =
-        json_field_number(backup_choose(s->backup->list, NULL, uuid), "time_ns");
+    const json_t *newest = backup_choose(s->backup->list, NULL, NULL);
+    struct backup_removal removal;
     struct error why = {0};
-    uuid_parse(uuid, &s->config.uuid);
+    uuid_parse(json_field_text(s->backup->summary, "uuid"), &s->config.uuid);
+    removal.time_ns = removal_proof_find(restore->runtime_dir, &s->config.uuid, &removal.lineage);
     int r = restoring_check_unique(s, &why);
-    if (r && restore->is_original_dead)
-        return -(*err = why).code;
+    if (r && restore->is_original_dead) {
+        *err = why;
+        return r;
+    }
     restore->keeps_identity =
         !r && !restore->is_trial &&
-        (restore->is_original_dead ||
-         removal_proof_exists(restore->runtime_dir, &s->config.uuid, last_seen_ns));
-    if (restore->keeps_identity)
+        (restore->is_original_dead || backup_original_is_gone(newest, &removal));
+    if (restore->keeps_identity) {
+        const struct machine_lineage known = {
+            .restores =
+                MAX(removal.lineage.restores, claimed_settings_lineage(&s->claims).restores)};
+        s->config.lineage =
+            backup_next_lineage(newest, &known, clock_realtime_ns() / NSEC_PER_MSEC);
         return 0;
+    }
     if (!restore->is_trial)
         backup_observer_note(&s->backup->observer,
                              "'%s' is a copy with a new UUID and new MAC addresses, because %s",
@@ -223,29 +233,42 @@ static int restoring_choose_identity(struct restoring *s, struct error *err)
 
 // ---- the description ----
 
+// `asked` is the user's choice for the card, or NULL.
+static int restoring_add_card(struct restoring *s, const struct guest_card *seen,
+                              const struct net_config *asked, struct error *err)
+{
+    struct guest_card card = *seen;
+    if (!s->restore->keeps_identity)
+        memset(card.mac, 0, sizeof(card.mac));
+    int r = claimed_settings_add_card(
+        &s->claims, &card, asked, s->restore->accepts_settings ? CARD_GETS_ALL : CARD_GETS_NOTHING,
+        &s->config, err);
+    if (!r && !asked && !s->restore->keeps_identity)
+        machine_config_forget_addresses(&s->config.nets[s->config.net_count - 1]);
+    return r;
+}
+
 static int restoring_describe_cards(struct restoring *s, struct error *err)
 {
     const struct backup_restore *restore = s->restore;
-    struct machine_config *config = &s->config;
-    if (restore->is_trial ||
-        (restore->net_count ? restore->net_count == 1 && strcmp(restore->nets[0], "none") == 0
-                            : s->hardware.has_net_none))
-        return machine_config_add_net(config, "none", err);
-    for (unsigned i = 0; i < s->hardware.card_count || i < restore->net_count; i++) {
-        int r =
-            machine_config_add_net(config, i < restore->net_count ? restore->nets[i] : "user", err);
-        if (r)
-            return r;
-        if (i >= s->hardware.card_count)
-            continue;
-        struct net_config *net = &config->nets[i];
-        net->number = s->hardware.cards[i].number;
-        net->slot = s->hardware.cards[i].slot;
-        if (restore->keeps_identity && bytes_are_zero(net->mac, sizeof(net->mac)))
-            memcpy(net->mac, s->hardware.cards[i].mac, sizeof(net->mac));
+    auto_config struct machine_config asked = {0};
+    int r = 0;
+    for (unsigned i = 0; i < restore->net_count && !r; i++)
+        r = machine_config_add_net(&asked, restore->nets[i], err);
+    if (r)
+        return r;
+    const bool wants_none = asked.net_count == 1 && !machine_config_card_count(&asked);
+    if (restore->is_trial || wants_none || (!asked.net_count && s->hardware.has_net_none)) {
+        s->claims.settled_cards = UINT32_MAX;
+        return machine_config_add_net(&s->config, "none", err);
     }
+    for (unsigned i = 0; i < s->hardware.card_count && !r; i++)
+        r = restoring_add_card(s, &s->hardware.cards[i],
+                               i < asked.net_count ? &asked.nets[i] : NULL, err);
+    for (unsigned i = s->hardware.card_count; i < asked.net_count && !r; i++)
+        r = machine_config_append_net(&s->config, &asked.nets[i], DEVICE_NUMBER_ANY, err);
     // Addresses that depend on the name could be those of the original.
-    return machine_config_add_macs(config, err);
+    return r ? r : machine_config_add_macs(&s->config, err);
 }
 
 static bool restoring_is_seed(const struct restoring *s, const struct guest_disk *disk)
@@ -262,12 +285,47 @@ static int restoring_name_file(const struct restoring *s, const char *file, char
     return r ? r : machine_config_set_text(member, path, err);
 }
 
+// Other machines and hosts may use the user's directory, so the name there has a random part.
+static int restoring_name_disk(const struct restoring *s, const struct guest_disk *disk,
+                               char **path, struct error *err)
+{
+    char file[PATH_MAX];
+    uint32_t number;
+    if (restoring_is_seed(s, disk))
+        return restoring_name_file(s, "seed.iso", path, err);
+    if (!s->restore->disk_dir) {
+        snprintf(file, sizeof(file), "disk%.0u", disk->number);
+        return restoring_name_file(s, file, path, err);
+    }
+    auto_free char *directory = realpath(s->restore->disk_dir, NULL);
+    if (!directory || access(directory, W_OK | X_OK) != 0)
+        return error_set_errno(err, errno, "--disk-dir '%s'", s->restore->disk_dir);
+    if (random_bytes(&number, sizeof(number)))
+        return error_set(err, EIO, "getrandom() failed");
+    if (snprintf(file, sizeof(file), "%s/%s-disk%u-%08x.raw", directory, s->restore->name,
+                 disk->number, number) >= (int)sizeof(file))
+        return error_set(err, ENAMETOOLONG, "--disk-dir is too long");
+    return machine_config_set_text(path, file, err);
+}
+
+static void restoring_trim_boot_order(struct machine_config *config)
+{
+    unsigned kept = 0;
+    for (unsigned i = 0; i < config->boot_count; i++)
+        if (machine_config_find_disk(config, config->boot[i]))
+            config->boot[kept++] = config->boot[i];
+    config->boot_count = kept;
+}
+
 static int restoring_describe(struct restoring *s, struct error *err)
 {
     const struct guest_hardware *hardware = &s->hardware;
     struct machine_config *config = &s->config;
     snprintf(config->name, sizeof(config->name), "%s", s->restore->name);
     int r = guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err);
+    if (!r && !s->restore->is_trial)
+        r = claimed_settings_apply(&s->claims, s->restore->accepts_settings ? CLAIMS_ON_HOST : 0,
+                                   config, err);
     if (!r && hardware->has_kernel)
         r = restoring_name_file(s, "kernel", &config->kernel, err);
     if (!r && hardware->has_initrd)
@@ -277,16 +335,17 @@ static int restoring_describe(struct restoring *s, struct error *err)
     for (unsigned i = 0; i < hardware->disk_count && !r; i++) {
         const struct guest_disk *disk = &hardware->disks[i];
         auto_free char *path = NULL;
-        char file[BACKUP_FILE_SIZE];
-        snprintf(file, sizeof(file), "disk%.0u", disk->number);
-        r = restoring_name_file(s, restoring_is_seed(s, disk) ? "seed.iso" : file, &path, err);
+        r = restoring_name_disk(s, disk, &path, err);
         if (!r)
             r = restoring_add_disk(config, disk, path, err);
+        if (!r)
+            claimed_settings_apply_disk(&s->claims, &config->disks[i]);
         // The original may be gone. Then this is the only copy of a user's file.
         if (!r && !s->restore->is_trial)
             config->disks[i].identity.needs_consent =
                 restoring_read_identity(s->backup, disk->number).needs_consent;
     }
+    restoring_trim_boot_order(config);
     if (!r)
         r = restoring_describe_cards(s, err);
     if (!r)
@@ -313,6 +372,21 @@ static int restoring_renew_seed(struct restoring *s, const char *directory, stru
     return r;
 }
 
+// The new place of a disk may lack direct I/O.
+static void restoring_check_cache(const struct restoring *s, struct disk_config *disk)
+{
+    if (disk->cache != BLOCK_CACHE_NONE)
+        return;
+    auto_close int fd = open(disk->path, O_RDONLY | O_DIRECT | O_CLOEXEC);
+    if (fd >= 0)
+        return;
+    disk->cache = BLOCK_CACHE_WRITEBACK;
+    backup_observer_note(&s->backup->observer,
+                         "disk%u gets cache=writeback, because its file system can't bypass the "
+                         "page cache",
+                         disk->number);
+}
+
 static int restoring_write_files(struct restoring *s, struct error *err)
 {
     const struct backup_restore *restore = s->restore;
@@ -332,6 +406,8 @@ static int restoring_write_files(struct restoring *s, struct error *err)
             r = restoring_renew_seed(s, directory, err);
             login = NULL;
         }
+        if (!r)
+            restoring_check_cache(s, &s->config.disks[i]);
     }
     return r || !login ? r : login_import(&s->config, directory, login, 0, err);
 }
@@ -394,26 +470,50 @@ static int restoring_create(struct restoring *s, struct error *err)
     return r;
 }
 
+// Says how the machine differs from the original.
+static void restoring_report(const struct restoring *s)
+{
+    const struct backup_observer *observer = &s->backup->observer;
+    const char *name = s->restore->name;
+    const json_t *omitted;
+    char members[200];
+    size_t i;
+    json_array_foreach (json_object_get(s->backup->record, "omitted"), i, omitted) {
+        if (strncmp(json_field_text(omitted, "what"), "share", strlen("share")) != 0)
+            backup_observer_note(observer,
+                                 "'%s' lacks its %.20s, which the backup has left out because "
+                                 "%.200s: add it with `ferry set`",
+                                 name, json_field_text(omitted, "what"),
+                                 json_field_text(omitted, "reason"));
+    }
+    if (s->claims.faulty)
+        backup_observer_note(observer, "these settings in the backup can't be read: %s",
+                             config_members_format(s->claims.faulty, members, sizeof(members)));
+    auto_free char *options =
+        s->restore->accepts_settings ? NULL : claimed_settings_format(&s->claims, CLAIMS_ON_HOST);
+    if (options && *options)
+        backup_observer_note(
+            observer,
+            "the backup asks for more of this host%s. If you trust it, restore with "
+            "--accept-settings, or run: ferry set %s %s",
+            s->claims.closed_cards ? ", and a card without its network reaches nothing" : "", name,
+            options);
+}
+
 int backup_restore_machine(struct backup *backup, struct backup_restore *restore, struct error *err)
 {
-    const char *settings = json_field_text(backup->record, "host_settings");
     struct restoring s = {.backup = backup, .restore = restore};
     int r = machine_config_init(&s.config) ? error_set(err, ENOMEM, "out of memory")
                                            : restoring_read_hardware(backup, &s.hardware, err);
     if (!r)
+        r = claimed_settings_read(&s.claims, json_object_get(backup->record, "description"), err);
+    if (!r)
         r = restoring_check_files(backup, &s.hardware, err);
     if (!r)
         r = restoring_create(&s, err);
-    if (!r && *settings && !restore->is_trial)
-        backup_observer_note(
-            &backup->observer,
-            "settings of the host aren't taken from a backup (see `ferry set`): %.300s", settings);
-    char options[CLAIMED_OPTIONS_SIZE];
-    if (!r && !restore->is_trial &&
-        *claimed_options_format(json_object_get(backup->record, "description"), options))
-        backup_observer_note(&backup->observer,
-                             "if you trust the backup, this applies them: ferry set %s %s",
-                             restore->name, options);
+    if (!r && !restore->is_trial)
+        restoring_report(&s);
+    claimed_settings_free(&s.claims);
     guest_hardware_free(&s.hardware);
     machine_config_free(&s.config);
     return r;

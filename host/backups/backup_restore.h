@@ -1,6 +1,7 @@
 // Makes a machine of this host, or one disk, from a backup. No existing file is overwritten.
 //
-// A backup only says what the guest sees (docs/internals/gate.md). Functions return 0, or -errno
+// A backup gets what the guest sees, and its restrictions. Its claims on the host apply only if the
+// user accepts them (vmm/config/claimed_settings.h). Functions return 0, or -errno
 // with a message, and leave nothing behind after a failure.
 #pragma once
 
@@ -9,9 +10,11 @@
 struct backup_restore {
     const char *runtime_dir; // as for saved_machine_path()
     const char *name;
-    // The --net options for the cards, in their order. Further cards get "user".
+    // The --net options for the cards, in their order. Further cards are as in the backup.
     const char *nets[MACHINE_NETS_LIMIT];
     unsigned net_count;
+    const char *disk_dir; // where the disks go; NULL: the machine's data directory
+    bool accepts_settings;
     bool is_original_dead; // the user declares that the original will never run again
     bool is_trial;         // always a copy, and without network cards
     bool keeps_identity;   // result: it has the original's UUID, MAC addresses and seed

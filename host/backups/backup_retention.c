@@ -1,16 +1,20 @@
-// Removes old backups, by `restic forget` and `restic prune`.
+// Chooses old backups, and lets `restic forget` and `restic prune` remove them.
 #include <stdlib.h>
+#include <time.h>
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
+#include "base/time_zone.h"
 #include "host/backups/backup.h"
 #include "host/backups/backup_programs.h"
 #include "host/backups/repository.h"
 
 static const char keep_units[] = "hdwmy"; // the terminating zero stands for a plain number
-static const char *const keep_options[] = {"hourly",  "daily",  "weekly",
-                                           "monthly", "yearly", "last"};
+// The backups of one period have the same time in this format. NULL: each is a period of its own.
+static const char *const keep_periods[] = {"%F %H", "%F", "%G %V", "%Y %m", "%Y", NULL};
 enum { KEEP_UNITS = sizeof(keep_units), KEEP_LIMIT = 100000, CLOCK_SKEW_SECONDS = 3600 };
+enum { PERIOD_SIZE = 32, IDS_AT_ONCE = 500 };
 
 static int retention_parse(const char *keep, unsigned counts[KEEP_UNITS], struct error *err)
 {
@@ -51,53 +55,218 @@ static int retention_run(const struct backup_route *route, const char *const *ar
     return backup_route_run_restic(route, arguments, err);
 }
 
-// All backups after one that is dated in the future get that date, so restic would keep only one.
-static int retention_check_dates(const struct backup_target *target, const char *uuid,
-                                 struct error *err)
+// ---- choosing ----
+
+static void retention_name_period(const json_t *summary, int64_t offset, unsigned unit,
+                                  char out[PERIOD_SIZE])
 {
-    json_auto_t *list = NULL;
-    int r = backup_list(target, uuid, &list, err);
-    if (r && r != -EBADMSG) // restic decides about damaged files
-        return r;
-    *err = (struct error){0};
+    const time_t local = (time_t)(json_field_number(summary, "time_ns") / NSEC_PER_SEC) + offset;
+    struct tm parts = {0};
+    gmtime_r(&local, &parts);
+    snprintf(out, PERIOD_SIZE, "%.24s", json_field_text(summary, "id"));
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wformat-nonliteral"
+    if (keep_periods[unit])
+        strftime(out, PERIOD_SIZE, keep_periods[unit], &parts);
+#pragma GCC diagnostic pop
+}
+
+// Whether a backup is the last one of another copy, and has data that the real machine has never
+// seen. Only a person may remove that. `met` is the set of lines of which a newer backup has come.
+static bool retention_is_last_of_other_copy(const json_t *summary, const json_t *newest,
+                                            json_t *met)
+{
+    const char *line = json_field_text(summary, "line");
+    const bool is_last = !json_object_get(met, line);
+    json_set_change(met, line, true);
+    return is_last && strcmp(line, json_field_text(newest, "line")) != 0 &&
+           json_field_number(summary, "time_ns") / NSEC_PER_MSEC > backup_line_of(newest).copy;
+}
+
+int backup_choose_old(const json_t *list, const char *keep, const char *zone, json_t *ids,
+                      struct error *err)
+{
     const json_t *newest = backup_choose(list, NULL, NULL);
-    if (json_field_number(newest, "time_ns") <=
+    json_auto_t *met = json_object();
+    char periods[KEEP_UNITS][PERIOD_SIZE] = {""}, period[PERIOD_SIZE];
+    unsigned counts[KEEP_UNITS] = {0};
+    int r = retention_parse(keep, counts, err);
+    for (size_t i = json_array_size(list); !r && i--;) {
+        const json_t *summary = json_array_get(list, i);
+        const int64_t offset =
+            time_zone_offset(zone, (int64_t)(json_field_number(summary, "time_ns") / NSEC_PER_SEC));
+        const bool is_foreign = retention_is_last_of_other_copy(summary, newest, met);
+        bool is_kept = is_foreign || summary == newest;
+        for (unsigned unit = 0; unit < KEEP_UNITS && !is_foreign; unit++) {
+            retention_name_period(summary, offset, unit, period);
+            if (!counts[unit] || strcmp(period, periods[unit]) == 0)
+                continue;
+            memcpy(periods[unit], period, sizeof(period));
+            counts[unit]--;
+            is_kept = true;
+        }
+        if (!is_kept && json_array_append(ids, json_object_get(summary, "id")) != 0)
+            r = error_set(err, ENOMEM, "out of memory");
+    }
+    return r;
+}
+
+// All backups after one that is dated in the future get that date, so only one would be kept.
+static int retention_check_dates(const json_t *list, struct error *err)
+{
+    const json_t *latest = json_array_get(list, json_array_size(list) - 1);
+    if (json_field_number(latest, "time_ns") <=
         clock_realtime_ns() + CLOCK_SKEW_SECONDS * NSEC_PER_SEC)
         return 0;
     return error_set(err, ERANGE,
                      "the backup %.8s is dated in the future, so the ages of backups are unknown: "
                      "check the hosts' clocks, and remove such backups with `restic forget ID`",
-                     json_field_text(newest, "id"));
+                     json_field_text(latest, "id"));
 }
 
-int backup_forget(const struct backup_target *target, const struct uuid *uuid, const char *keep,
-                  bool prune, struct error *err)
+// Old backups only go if the newest one can take their place, and if the real machine asks.
+static int retention_check_newest(struct backup *backup, json_t *newest, const json_t *rule,
+                                  struct error *err)
 {
-    enum { FIXED = 6 };
-    char text[UUID_TEXT_SIZE], tags[2][64], rules[KEEP_UNITS][32];
-    const char *arguments[FIXED + KEEP_UNITS + 2] = {"restic",           "forget", "--no-cache",
-                                                     "--group-by=paths", tags[0],  tags[1]};
-    unsigned counts[KEEP_UNITS] = {0}, used = FIXED;
-    int r = retention_parse(keep, counts, err);
-    if (r || (r = retention_check_dates(target, uuid_format(uuid, text), err)))
+    const json_t *description = json_object_get(rule, "copy");
+    auto_config struct machine_config copy = {0};
+    const char *file;
+    const json_t *size;
+    int r = backup_select(backup, newest, err);
+    json_object_foreach (backup->files, file, size)
+        r = r ? r : backup_check_file(backup, file, err);
+    if (r == -EBADMSG)
+        return error_set(err, EBADMSG,
+                         "the newest backup (%.8s) is damaged, so the older ones stay: make a new "
+                         "backup first",
+                         json_field_text(newest, "id"));
+    if (r || !description)
         return r;
-    snprintf(tags[0], sizeof(tags[0]), "--tag=ferry-machine=%s", text);
-    snprintf(tags[1], sizeof(tags[1]), "--tag=ferry-cluster=%s", text);
-    for (unsigned i = 0; i < KEEP_UNITS; i++) {
-        snprintf(rules[i], sizeof(rules[i]), "--keep-%s=%u", keep_options[i], counts[i]);
-        arguments[used++] = rules[i];
-    }
-    arguments[used] = prune ? "--prune" : NULL;
-    auto_route struct backup_route route;
-    r = backup_route_open(&route, target, err);
-    return r ? r : retention_run(&route, arguments, err);
+    const struct backup_head head = {newest, json_object_get(backup->record, "description")};
+    r = machine_config_read(&copy, description, ORIGIN_HOST, err);
+    return r ? r : backup_line_continue(&head, &copy, &(struct backup_line){0}, err);
 }
 
-int backup_prune(const struct backup_target *target, struct error *err)
+static int retention_apply_rule(struct backup *backup, const char *uuid, const json_t *rule,
+                                json_t *ids, struct error *err)
+{
+    json_auto_t *list = json_array(), *old = json_array();
+    json_t *summary;
+    size_t i;
+    json_array_foreach (backup->list, i, summary) {
+        if (strcmp(json_field_text(summary, "uuid"), uuid) == 0)
+            json_array_append(list, summary);
+    }
+    int r = retention_check_dates(list, err);
+    if (!r)
+        r = backup_choose_old(list, json_field_text(rule, "keep"), json_field_text(rule, "zone"),
+                              old, err);
+    if (!r && json_array_size(list))
+        r = retention_check_newest(backup, backup_choose(list, NULL, NULL), rule, err);
+    if (r)
+        return error_prefix(err, "%s", json_field_text(json_array_get(list, 0), "machine"));
+    return json_array_extend(ids, old) ? error_set(err, ENOMEM, "out of memory") : 0;
+}
+
+// Adds the IDs to remove. A machine whose rule fails keeps its backups, and *refusal gets the first
+// reason.
+static int retention_plan(const struct backup_target *target, json_t *rules, json_t *ids,
+                          struct error *refusal, struct error *err)
+{
+    const char *uuid = NULL;
+    const json_t *rule;
+    auto_backup struct backup backup;
+    if (json_object_size(rules) == 1)
+        uuid = json_object_iter_key(json_object_iter(rules));
+    int r = backup_open_for_writing(&backup, target, uuid, NULL, err);
+    if (r)
+        return r;
+    json_object_foreach (rules, uuid, rule) {
+        struct error why = {0};
+        if (retention_apply_rule(&backup, uuid, rule, ids, &why) != 0 && !refusal->code)
+            *refusal = why;
+    }
+    return 0;
+}
+
+// ---- removing ----
+
+void backup_rules_add(json_t *rules, const char *uuid, const char *keep, const char *zone,
+                      const struct machine_config *copy)
+{
+    json_t *rule = json_pack("{s:s, s:s}", "keep", keep, "zone", zone);
+    if (copy && json_object_set_new(
+                    rule, "copy", machine_config_part_to_json(copy, CONFIG_LINEAGE | CONFIG_DISKS)))
+        json_decrefp(&rule);
+    json_object_set_new(rules, uuid, rule);
+}
+
+static int retention_forget(const struct backup_target *target, const json_t *ids,
+                            struct error *err)
+{
+    enum { FIXED = 3 };
+    int r = 0;
+    for (size_t first = 0; first < json_array_size(ids) && !r; first += IDS_AT_ONCE) {
+        const char *arguments[FIXED + IDS_AT_ONCE + 1] = {"restic", "forget", "--no-cache"};
+        for (size_t i = 0; i < IDS_AT_ONCE; i++)
+            arguments[FIXED + i] = json_string_value(json_array_get(ids, first + i));
+        r = backup_run_restic(target, arguments, err);
+    }
+    return r;
+}
+
+static bool retention_is_damaged(struct backup *backup, json_t *summary)
+{
+    const int r = backup_select(backup, summary, &(struct error){0});
+    return r ? r == -EBADMSG
+             : json_object_size(backup->complete) != json_object_size(backup->files);
+}
+
+// restic frees no space while a backup lacks blocks, and doesn't say which backups do.
+static int retention_prune(const struct backup_target *target, struct error *err)
+{
+    auto_backup struct backup backup = {0};
+    char damaged[300] = "";
+    json_t *summary;
+    size_t i;
+    int r = backup_run_restic(target, (const char *const[]){"restic", "prune", "--no-cache", NULL},
+                              err);
+    if (r != -EIO || backup_open_for_writing(&backup, target, NULL, NULL, &(struct error){0}) != 0)
+        return r;
+    json_array_foreach (backup.list, i, summary) {
+        if (strlen(damaged) + sizeof(" 12345678") < sizeof(damaged) &&
+            retention_is_damaged(&backup, summary))
+            text_list_add(damaged, sizeof(damaged), " ", "%.8s", json_field_text(summary, "id"));
+    }
+    if (!*damaged)
+        return r;
+    return error_set(
+        err, EBADMSG,
+        "restic frees no space while the repository has damaged backups. If you can do "
+        "without them, run: restic forget %s",
+        damaged);
+}
+
+int backup_remove_old(const struct backup_target *target, json_t *rules, bool always_prunes,
+                      struct error *err)
+{
+    json_auto_t *ids = json_array();
+    struct error refusal = {0};
+    int r = retention_plan(target, rules, ids, &refusal, err);
+    if (!r)
+        r = retention_forget(target, ids, err);
+    if (!r && (json_array_size(ids) || (always_prunes && !refusal.code)))
+        r = retention_prune(target, err);
+    if (r || !refusal.code)
+        return r;
+    *err = refusal;
+    return -refusal.code;
+}
+
+int backup_run_restic(const struct backup_target *target, const char *const *arguments,
+                      struct error *err)
 {
     auto_route struct backup_route route;
     int r = backup_route_open(&route, target, err);
-    return r ? r
-             : retention_run(&route, (const char *const[]){"restic", "prune", "--no-cache", NULL},
-                             err);
+    return r ? r : retention_run(&route, arguments, err);
 }

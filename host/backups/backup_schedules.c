@@ -94,6 +94,25 @@ int backup_schedules_change(const char *runtime_dir, const char *machine, const 
     return r ? r : backup_schedules_save(directory, SCHEDULES_FILE, schedules, err);
 }
 
+int backup_schedules_drop(const char *runtime_dir, const char *machine, struct error *err)
+{
+    json_auto_t *schedules = NULL;
+    const json_t *schedule;
+    size_t i;
+    int count = 0;
+    if (backup_schedules_read(runtime_dir, &schedules, err))
+        return -err->code;
+    json_array_foreach (schedules, i, schedule) {
+        if (strcmp(json_field_text(schedule, "machine"), machine) != 0)
+            continue;
+        if (backup_schedules_change(runtime_dir, machine, json_field_text(schedule, "location"),
+                                    NULL, false, err))
+            return -err->code;
+        count++;
+    }
+    return count;
+}
+
 bool backup_schedule_covers(const json_t *schedules, const json_t *schedule, const char *machine)
 {
     const json_t *own =
@@ -154,5 +173,18 @@ int backup_histories_add(const char *runtime_dir, const struct uuid *machine, co
             json_field_text(summary, "id"));
     else
         backup_history_add_failure(histories, location, now_ms, failure);
+    return backup_schedules_save(directory, backup_histories_name(machine, name), histories, err);
+}
+
+int backup_histories_add_damage(const char *runtime_dir, const struct uuid *machine,
+                                const char *location, const char *reason, struct error *err)
+{
+    char name[HISTORIES_NAME_SIZE];
+    auto_close int directory = backup_schedules_open(runtime_dir, true, err);
+    if (directory < 0)
+        return directory;
+    json_auto_t *histories = json_object();
+    json_object_update_new(histories, backup_histories_read(runtime_dir, machine));
+    backup_history_add_damage(histories, location, reason);
     return backup_schedules_save(directory, backup_histories_name(machine, name), histories, err);
 }

@@ -1,8 +1,9 @@
 // The schedules of a host without a cluster, and what it knows about its machines' backups.
 //
 //   DIR/.backup-schedules/schedules.json   an array of {"machine", "location", "every_ms",
-//                                          "offset_ms", "keep", "slow_guest"}
-//                        /UUID.json        a machine's histories, by location (backup_times.h)
+//                                          "offset_ms", "zone", "keep", "slow_guest"}
+//                        /UUID.json        a machine's histories, by location (backup_times.h). The
+//                                          UUID of zeroes has those of removing old backups
 //
 // DIR and `runtime_dir` are as in host/machines/saved_machine.h. The "machine" "" stands for all
 // machines that have no schedule of their own for the location.
@@ -20,6 +21,8 @@ int backup_schedules_read(const char *runtime_dir, json_t **schedules, struct er
 // the last schedule removes the timer.
 int backup_schedules_change(const char *runtime_dir, const char *machine, const char *location,
                             json_t *schedule, bool has_timer, struct error *err);
+// Removes the schedules of a machine that no longer exists. Returns how many there were, or -errno.
+int backup_schedules_drop(const char *runtime_dir, const char *machine, struct error *err);
 // Whether a member of `schedules` is the one that applies to the machine, for its location.
 bool backup_schedule_covers(const json_t *schedules, const json_t *schedule, const char *machine);
 // Returns a descriptor that holds the right to run the schedules, or -errno with a message.
@@ -32,6 +35,9 @@ json_t *backup_histories_read(const char *runtime_dir, const struct uuid *machin
 // Records the good backup with this summary, or if that is NULL, a failure with this reason.
 int backup_histories_add(const char *runtime_dir, const struct uuid *machine, const char *location,
                          const json_t *summary, const char *failure, struct error *err);
+// Records that a backup in this repository is damaged.
+int backup_histories_add_damage(const char *runtime_dir, const struct uuid *machine,
+                                const char *location, const char *reason, struct error *err);
 
 // ---- backup_timer.c ----
 

@@ -25,6 +25,29 @@ static struct change_stamp backup_source_stamp(const struct source_disk *disk)
     return change_stamp_read(disk->files.fds[BLOCK_IN_IMAGE], disk->files.fds[BLOCK_IN_MAP]);
 }
 
+// Takes a read-only disk from the machine's process, if its file has been deleted or replaced.
+static bool backup_source_borrow_disk(const struct backup_reading *b, struct source_disk *disk)
+{
+    const struct disk_config *config = disk->config;
+    if (config->read_only && !config->base && !disk_config_is_served(config))
+        disk->files.fds[BLOCK_IN_IMAGE] =
+            backup_source_borrow_file(b->client, DISK_ID(config->number), config->path);
+    return disk->files.fds[BLOCK_IN_IMAGE] >= 0;
+}
+
+// Returns why a backup leaves a disk out, or NULL. A lost ISO image must not end all backups.
+static const char *backup_source_why_omitted(const struct backup_reading *b,
+                                             struct source_disk *disk)
+{
+    const struct disk_config *config = disk->config;
+    if (config->no_backup)
+        return "it has backup=off";
+    if (!config->read_only || block_nbd_is_address(config->path) ||
+        backup_source_borrow_disk(b, disk))
+        return NULL;
+    return access(config->path, F_OK) != 0 && errno == ENOENT ? "its file no longer exists" : NULL;
+}
+
 // The file is only opened for its identity and its stamp.
 static int backup_source_open_qcow2(struct source_disk *disk, struct control_client *client,
                                     struct error *err)
@@ -49,10 +72,11 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
     struct block_files copy;
     struct stat st;
     if (block_nbd_is_address(config.path))
-        return error_set(err, ENOTSUP,
-                         "disk%u is on an NBD or Ceph server, and ferry backs up only files and "
-                         "block devices: use the snapshots of that storage",
-                         config.number);
+        return error_set(
+            err, ENOTSUP,
+            "disk%u is on an NBD or Ceph server, and ferry backs up only files and "
+            "block devices: use the snapshots of that storage, and give the disk backup=off",
+            config.number);
     if (block_incomplete_exists(config.path))
         return error_set(err, EAGAIN, "the image of disk%u is still arriving: try again later",
                          config.number);
@@ -65,7 +89,9 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
     config.read_only = true;
     if (config.base && block_overlay_find_kind(config.path, NULL) == BLOCK_OVERLAY_COPY)
         config.base = NULL;
-    int r = machine_files_open_disk(&config, !disk->is_live, &disk->files, err);
+    int r = 0;
+    if (disk->files.fds[BLOCK_IN_IMAGE] < 0)
+        r = machine_files_open_disk(&config, !disk->is_live, &disk->files, err);
     if (r)
         return r;
     if (!disk->is_live) {
@@ -117,7 +143,9 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                          home->machine);
     int r = b->blob ? 0 : error_set(err, ENOMEM, "out of memory");
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
-        r = backup_source_open_disk(&b->disks[i], client, err);
+        source->disks[i].why_omitted = backup_source_why_omitted(b, &b->disks[i]);
+        if (!source->disks[i].why_omitted)
+            r = backup_source_open_disk(&b->disks[i], client, err);
         source->disks[i].size = b->disks[i].reader.size;
     }
     if (!r && client)

@@ -30,7 +30,8 @@ struct backup_source_options {
 };
 
 struct backup_source_disk {
-    uint64_t size; // bytes
+    uint64_t size;           // bytes
+    const char *why_omitted; // NULL, or why the disk isn't open, and must not be planned
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
     // whole disk, and this is the reason, such as "the machine didn't end cleanly".
     const char *why_everything;
@@ -56,6 +57,10 @@ struct backup_source {
 int backup_source_open(struct backup_source *source, const struct snapshot_home *home,
                        const struct machine_config *config, struct control_client *client,
                        struct error *err);
+// Opens the file that a running machine uses as its "kernel", its "initrd" or a read-only disk such
+// as "disk1", if `path` no longer leads to that file. Returns a descriptor, or -1 if the path will
+// do or the process doesn't give the file. `client` may be NULL.
+int backup_source_borrow_file(struct control_client *client, const char *what, const char *path);
 // Includes a disk in the backup, and finds what has changed since an earlier backup's point.
 // `since` may be any text, or NULL for everything.
 int backup_source_plan(struct backup_source *source, unsigned disk, const char *since,

@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/time_zone.h"
 #include "base/units.h"
 
 enum { DOUBLINGS_LIMIT = 6, FIRST_SUNDAY_MS = 3 * BACKUP_DAY_MS };
@@ -12,12 +13,12 @@ enum { DOUBLINGS_LIMIT = 6, FIRST_SUNDAY_MS = 3 * BACKUP_DAY_MS };
 int backup_times_check(const struct backup_times *times, struct error *err)
 {
     if (times->every_ms >= 5 * BACKUP_MINUTE_MS && times->every_ms <= UINT64_C(366) * BACKUP_DAY_MS)
-        return 0;
+        return time_zone_check(times->zone, err);
     return error_set(err, EINVAL, "the time between two backups must be from 5m to 366d");
 }
 
 int backup_times_parse(struct backup_times *times, const char *every, const char *at,
-                       long zone_seconds, struct error *err)
+                       const char *zone, struct error *err)
 {
     static const char *const words[][2] = {{"hour", "1h"}, {"day", "1d"}, {"week", "7d"}};
     struct tm clock = {0};
@@ -33,16 +34,27 @@ int backup_times_parse(struct backup_times *times, const char *every, const char
     if (!rest || *rest)
         return error_set(err, EINVAL, "--at: '%s' is not a time of day, such as 02:30", at);
     times->every_ms = ns / NSEC_PER_MSEC;
+    times->zone = zone;
     times->offset_ms =
-        (uint64_t)(FIRST_SUNDAY_MS +
-                   (clock.tm_hour * 3600L + clock.tm_min * 60L - zone_seconds) * 1000);
+        (uint64_t)(FIRST_SUNDAY_MS + (clock.tm_hour * 3600L + clock.tm_min * 60L) * 1000);
     return backup_times_check(times, err);
+}
+
+static uint64_t backup_times_zone_ms(const struct backup_times *times, uint64_t time_ms)
+{
+    return (uint64_t)(time_zone_offset(times->zone, (int64_t)(time_ms / 1000)) * 1000);
 }
 
 uint64_t backup_times_next(const struct backup_times *times, uint64_t now_ms)
 {
     const uint64_t every = times->every_ms ? times->every_ms : BACKUP_DAY_MS; // a damaged schedule
-    return now_ms + every - (now_ms + every - times->offset_ms % every) % every;
+    const uint64_t zone_ms = backup_times_zone_ms(times, now_ms), local = now_ms + zone_ms;
+    const uint64_t next = local + every - (local + every - times->offset_ms % every) % every;
+    if (every % BACKUP_DAY_MS)
+        return next - zone_ms;
+    // Daylight saving time may begin or end before then, and the clocks may skip that very time.
+    const uint64_t exact = next - backup_times_zone_ms(times, next - zone_ms);
+    return exact > now_ms ? exact : exact + every;
 }
 
 // A time far in the future comes from a clock that was wrong, and must not hold backups up.
@@ -54,7 +66,8 @@ static bool backup_time_is_wrong(uint64_t time_ms, uint64_t now_ms)
 bool backup_is_due(const struct backup_times *times, const struct backup_history *history,
                    uint64_t now_ms)
 {
-    return !history->good_ms || backup_time_is_wrong(history->good_ms, now_ms) ||
+    return !history->good_ms || history->is_damaged ||
+           backup_time_is_wrong(history->good_ms, now_ms) ||
            backup_times_next(times, history->good_ms) <= now_ms;
 }
 
@@ -67,12 +80,21 @@ bool backup_may_retry(const struct backup_history *history, uint64_t now_ms)
     return now_ms >= history->failed_ms + ((uint64_t)BACKUP_MINUTE_MS << doublings);
 }
 
+bool backup_retention_is_due(const struct backup_history *history,
+                             const struct backup_history *retention, uint64_t now_ms)
+{
+    const uint64_t done_ms =
+        backup_time_is_wrong(retention->good_ms, now_ms) ? 0 : retention->good_ms;
+    return history->good_ms > done_ms && history->good_ms <= now_ms;
+}
+
 struct backup_history backup_history_get(const json_t *histories, const char *repository)
 {
     const json_t *one = json_object_get(histories, repository);
     return (struct backup_history){.good_ms = json_field_number(one, "good_ms"),
                                    .failed_ms = json_field_number(one, "failed_ms"),
-                                   .failures = json_field_number(one, "failures")};
+                                   .failures = json_field_number(one, "failures"),
+                                   .is_damaged = json_is_true(json_object_get(one, "damaged"))};
 }
 
 void backup_history_add_success(json_t *histories, const char *repository, uint64_t begun_ms,
@@ -90,6 +112,24 @@ void backup_history_add_failure(json_t *histories, const char *repository, uint6
                             (json_int_t)failures, "failure", json_string(reason));
     json_object_update_missing(one, json_object_get(histories, repository));
     json_object_set_new(histories, repository, one);
+}
+
+void backup_history_add_damage(json_t *histories, const char *repository, const char *reason)
+{
+    json_t *one = json_pack("{s:b, s:o*}", "damaged", true, "failure", json_string(reason));
+    json_object_update_missing(one, json_object_get(histories, repository));
+    json_object_set_new(histories, repository, one);
+}
+
+bool backup_history_has_damage(const json_t *histories)
+{
+    const char *repository;
+    json_t *one;
+    json_object_foreach ((json_t *)(uintptr_t)histories, repository, one) {
+        if (backup_history_get(histories, repository).is_damaged)
+            return true;
+    }
+    return false;
 }
 
 const char *backup_history_find_newest(const json_t *histories)

@@ -1,5 +1,6 @@
 #include "host/backups/repository.h"
 
+#include <ctype.h>
 #include <fcntl.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
@@ -10,6 +11,7 @@
 #include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "base/wait_ready.h"
+#include "host/backups/backup_line.h"
 #include "host/backups/backup_programs.h"
 #include "host/backups/restic/session.h"
 #include "host/backups/stale_locks.h"
@@ -287,6 +289,21 @@ static json_t *repository_check_name(const json_t *object) // NAME or TENANT/NAM
                : NULL;
 }
 
+static json_t *repository_check_line(const json_t *object)
+{
+    const char *text = json_field_text(object, "line");
+    return backup_line_parse(text, &(struct backup_line){0}) ? json_string(text) : NULL;
+}
+
+static json_t *repository_check_host(const json_t *object)
+{
+    const char *text = json_field_text(object, "host");
+    for (const char *c = text; *c; c++)
+        if (!isalnum((unsigned char)*c) && *c != '.' && *c != '-')
+            return NULL;
+    return json_string(text);
+}
+
 static json_t *repository_check_summary(const json_t *entry)
 {
     const uint64_t ns = json_field_number(entry, "time_ns");
@@ -303,6 +320,8 @@ static json_t *repository_check_summary(const json_t *entry)
         {"time", json_string(restic_time_format(ns, time))},
         {"time_ns", json_integer((json_int_t)ns)},
         {"bytes", json_integer((json_int_t)json_field_number(entry, "bytes"))},
+        {"line", repository_check_line(entry)},
+        {"host", repository_check_host(entry)},
         {"tree", repository_check_id(entry, "tree")},
         {0},
     });
@@ -357,8 +376,10 @@ int repository_select(struct repository *repository, const json_t *summary, json
     return 0;
 }
 
-int repository_read(struct repository *repository, const char *file, uint64_t size,
-                    repository_sink *sink, void *opaque, struct error *err)
+// With `damage`, a damaged block is skipped, and the first one is described there.
+static int repository_read_blocks(struct repository *repository, const char *file, uint64_t size,
+                                  repository_sink *sink, void *opaque, struct error *damage,
+                                  struct error *err)
 {
     const uint64_t count = restic_block_count(size), whole = size / RESTIC_BLOCK;
     uint64_t next = 0;
@@ -368,7 +389,15 @@ int repository_read(struct repository *repository, const char *file, uint64_t si
         while (next < count && ~repository->busy)
             repository_send(repository, (struct restic_request){RESTIC_GET, .block = next++}, file,
                             NULL, 0);
-        if ((r = repository_receive(repository, &answer, err)))
+        r = repository_receive(repository, &answer, err);
+        if (r == -EBADMSG && damage && !repository->lost.code) {
+            if (!damage->code)
+                *damage = *err;
+            *err = (struct error){0};
+            r = 0;
+            continue;
+        }
+        if (r)
             break;
         const uint64_t block = repository->requests[answer.slot].block;
         r = sink(opaque, block * RESTIC_BLOCK,
@@ -382,6 +411,33 @@ int repository_read(struct repository *repository, const char *file, uint64_t si
     }
     if (r == -EBADMSG) // the caller may go on without this file
         repository_drain(repository, &(struct error){0});
+    return r;
+}
+
+int repository_read(struct repository *repository, const char *file, uint64_t size,
+                    repository_sink *sink, void *opaque, struct error *err)
+{
+    return repository_read_blocks(repository, file, size, sink, opaque, NULL, err);
+}
+
+int repository_check(struct repository *repository, const char *file, uint64_t size,
+                     repository_sink *sink, void *opaque, struct error *err)
+{
+    struct error damage = {0};
+    int r = repository_read_blocks(repository, file, size, sink, opaque, &damage, err);
+    if (r || !damage.code)
+        return r;
+    *err = damage;
+    return -damage.code;
+}
+
+int repository_salvage(struct repository *repository, unsigned *removed, struct error *err)
+{
+    json_auto_t *answer = NULL;
+    int r = repository_load_index(repository, err);
+    if (!r)
+        r = repository_call(repository, RESTIC_SALVAGE, NULL, &answer, err);
+    *removed = (unsigned)json_field_number(answer, "removed");
     return r;
 }
 
@@ -445,6 +501,19 @@ int repository_write(struct repository *repository, const char *file, uint64_t o
     return 0;
 }
 
+static json_t *repository_make_tags(const json_t *summary)
+{
+    static const char *const optional[] = {"line", "host"};
+    json_t *tags = json_pack("[s+++]", "ferry-", json_field_text(summary, "kind"), "=",
+                             json_field_text(summary, "uuid"));
+    for (size_t i = 0; i < sizeof(optional) / sizeof(optional[0]); i++) {
+        const char *value = json_field_text(summary, optional[i]);
+        if (*value && json_array_append_new(tags, json_sprintf("ferry-%s=%s", optional[i], value)))
+            json_decrefp(&tags);
+    }
+    return tags;
+}
+
 int repository_commit(struct repository *repository, json_t *summary, struct error *err)
 {
     char time[RESTIC_TIME_SIZE];
@@ -457,7 +526,7 @@ int repository_commit(struct repository *repository, json_t *summary, struct err
         {"paths", json_pack("[s+]", "ferry:", uuid)},
         {"hostname", repository_check_name(summary)},
         {"username", json_string("ferry")},
-        {"tags", json_pack("[s+++]", "ferry-", json_field_text(summary, "kind"), "=", uuid)},
+        {"tags", repository_make_tags(summary)},
         {"program_version", json_string("ferry " FERRY_VERSION)},
         {"summary", json_pack("{s:O}", "total_bytes_processed", json_object_get(summary, "bytes"))},
         {0},

@@ -45,6 +45,13 @@ typedef int repository_sink(void *opaque, uint64_t offset, const uint8_t *data, 
                             struct error *err);
 int repository_read(struct repository *repository, const char *file, uint64_t size,
                     repository_sink *sink, void *opaque, struct error *err);
+// The same, but goes on after damage, and reports the first at the end. When the repository is
+// closed, it gets a report of all damage that was found, if it can be written to.
+int repository_check(struct repository *repository, const char *file, uint64_t size,
+                     repository_sink *sink, void *opaque, struct error *err);
+// Removes the files that are reported as damaged, after saving their intact blocks. Call it after
+// repository_list(). Unless *removed is 0, close the repository next.
+int repository_salvage(struct repository *repository, unsigned *removed, struct error *err);
 // Compares one block with that of the old backup. Returns 1 if it differs.
 int repository_compare(struct repository *repository, const char *file, uint64_t offset,
                        const uint8_t *data, size_t length, struct error *err);
@@ -57,6 +64,6 @@ int repository_create(struct repository *repository, const char *file, uint64_t 
 // the failure.
 int repository_write(struct repository *repository, const char *file, uint64_t offset,
                      const uint8_t *data, uint64_t length, struct error *err);
-// Makes the new backup durable. `summary` has "machine", "uuid", "kind", "time_ns" and "bytes", and
-// gets "id", "time" and "added_bytes".
+// Makes the new backup durable. `summary` has "machine", "uuid", "kind", "time_ns", "bytes", "line"
+// and "host", and gets "id", "time" and "added_bytes".
 int repository_commit(struct repository *repository, json_t *summary, struct error *err);

@@ -6,6 +6,7 @@
 #include <sys/param.h>
 #include <sys/socket.h>
 #include <sys/statvfs.h>
+#include <sys/syscall.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
@@ -96,6 +97,44 @@ int source_running_distrust(struct backup_source *source, unsigned index, struct
     return source_running_call(b, "changes.void",
                                json_pack("{s:s}", "path", b->disks[index].config->path), NULL, 0,
                                NULL, err);
+}
+
+// ---- deleted files ----
+
+// The number comes from the machine, which must not get more into a backup than it can read itself.
+// So the descriptor is copied first: /proc/PID/fd would also open what it has only a path to.
+static int source_running_copy_descriptor(pid_t process, int number)
+{
+    auto_close int handle = (int)syscall(SYS_pidfd_open, process, 0);
+    auto_close int copy = handle < 0 ? -1 : (int)syscall(SYS_pidfd_getfd, handle, number, 0);
+    const int flags = copy < 0 ? O_PATH : fcntl(copy, F_GETFL);
+    char path[32];
+    struct stat st;
+    if (flags & O_PATH || (flags & O_ACCMODE) == O_WRONLY || fstat(copy, &st) != 0 ||
+        !S_ISREG(st.st_mode))
+        return -1;
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", copy); // the copy shares the machine's locks
+    return open(path, O_RDONLY | O_CLOEXEC);
+}
+
+int backup_source_borrow_file(struct control_client *client, const char *what, const char *path)
+{
+    json_auto_t *answer = NULL;
+    struct stat held, named;
+    if (!client || control_client_call(client, "changes.files", NULL, NULL, 0, CALL_MS, &answer,
+                                       &(struct error){0}) != 0)
+        return -1;
+    const json_t *number = json_object_get(json_object_get(answer, "descriptors"), what);
+    int fd = -1;
+    if (json_is_integer(number))
+        fd = source_running_copy_descriptor(control_client_peer_pid(client),
+                                            (int)json_integer_value(number));
+    if (fd >= 0 && fstat(fd, &held) == 0 && stat(path, &named) == 0 &&
+        held.st_dev == named.st_dev && held.st_ino == named.st_ino) {
+        close(fd);
+        return -1;
+    }
+    return fd;
 }
 
 // ---- what has changed ----

@@ -57,8 +57,8 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
             "base=IMAGE: the raw image that a new disk is based on; cache=writeback, none "        \
             "(bypasses the host's page cache) or unsafe (flushes do nothing); sector=512 or "      \
             "4096, as the guest sees it; serial=TEXT; reconnect-delay=TIME: how long requests "    \
-            "wait for an NBD "                                                                     \
-            "server before they fail (until it is back); and LIMIT: bps=SIZE, iops=N (both per "   \
+            "wait for an NBD server before they fail (until it is back); backup=off: backups "     \
+            "leave the disk out; and LIMIT: bps=SIZE, iops=N (both per "                           \
             "second), burst=TIME (how much unused allowance may accumulate: 100ms). Can be "       \
             "repeated"),                                                                           \
         MEMBER_CALL_OPTION(                                                                        \

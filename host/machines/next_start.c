@@ -23,6 +23,8 @@ static void next_start_merge_disk(struct disk_config *next, const struct disk_co
         next->slot = later->slot;
     if (now->size != later->size)
         next->size = later->size;
+    if (now->no_backup != later->no_backup)
+        next->no_backup = later->no_backup;
     if (now->cache != later->cache)
         next->cache = later->cache;
     if (now->sector_size != later->sector_size)

@@ -349,7 +349,7 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
         is_known && migration_record_is_here(saved_migration_read(runtime_dir, name));
     r = saved_machine_remove(runtime_dir, name, err);
     if (!r && is_known)
-        removal_proof_record(runtime_dir, &config.uuid, was_here);
+        removal_proof_record(runtime_dir, &config, was_here);
     runtime_machine_release(dir, &machine, true);
     return r;
 }

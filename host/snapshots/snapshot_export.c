@@ -122,8 +122,9 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
 
 // ---- the description ----
 
-void snapshot_export_list_host_settings(const struct machine_config *then,
-                                        char omitted[SNAPSHOT_OMITTED_SIZE])
+// Adds to `omitted` the settings of the host that a description has. No archive has those.
+static void snapshot_export_list_host_settings(const struct machine_config *then,
+                                               char omitted[SNAPSHOT_OMITTED_SIZE])
 {
     bool networks = false, ports = false, limits = false, caches = false;
     for (unsigned i = 0; i < then->net_count; i++) {

@@ -10,7 +10,3 @@ enum { SNAPSHOT_OMITTED_SIZE = 380 };
 // human-readable list of what the archive lacks, or "". Returns 0 or -errno with a message.
 int snapshot_export(const char *runtime_dir, const char *machine, const char *snapshot,
                     const char *file, char omitted[SNAPSHOT_OMITTED_SIZE], struct error *err);
-// Adds to `omitted` the settings of the host that a description has. Those are never taken from an
-// archive or a backup.
-void snapshot_export_list_host_settings(const struct machine_config *then,
-                                        char omitted[SNAPSHOT_OMITTED_SIZE]);

@@ -94,6 +94,7 @@ static int definition_inherit_disk(struct disk_config *disk, const struct disk_c
     disk->identity = before->identity;
     disk->size = before->size;
     disk->no_links = before->no_links;
+    disk->no_backup = before->no_backup;
     disk->sector_size = disk->sector_size ?: before->sector_size;
     disk->limits = before->limits;
     disk->reconnect_delay = before->reconnect_delay;
@@ -465,7 +466,7 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
                 ?: saved_machine_write(call->runtime_dir, &described->config, call->err);
     close(record);
     if (!r) // an earlier removal of this UUID no longer proves that the machine is gone
-        removal_proof_record(call->runtime_dir, &domain->uuid, false);
+        removal_proof_void(call->runtime_dir, &domain->uuid);
     if (r && is_ours)
         saved_machine_remove(call->runtime_dir, domain->machine, &(struct error){0});
     return r;
@@ -649,6 +650,6 @@ int definition_rename(struct libvirt_call *call, const struct domain *domain,
     if (r && saved_machine_exists(call->runtime_dir, domain->machine))
         saved_machine_remove_whole(call->dir, call->runtime_dir, renamed->machine,
                                    &(struct error){0});
-    removal_proof_record(call->runtime_dir, &domain->uuid, false); // the machine isn't gone
+    removal_proof_void(call->runtime_dir, &domain->uuid); // the machine isn't gone
     return r;
 }

@@ -114,15 +114,31 @@ import sys
 sys.path.insert(0, "tests/lib")
 import restic_repository as restic
 description = {"kernel": "k", "append": "test=idle", "memory": 32 << 20, "disks": [{"id": "disk0"}], "nets": [{"kind": "user"}]}
-settings = {"nets": [{"kind": "user", "forward": ["tcp=4443:443"]}], "cpu_time": {"weight": 10000}}
+description["nets"].append({"kind": "user"})
+settings = {"nets": [{"kind": "user", "forward": ["tcp=4443:443"]}, {"kind": "named", "network": "office"}], "cpu_time": {"weight": 10000}}
 record = {"version": 1, "description": description, "extra": {"settings": settings}}
 restic.forge(sys.argv[1], "forged", "6f1c2a10-5d3e-4b6a-9c77-0123456789ab",
              {"machine.json": restic.encode(record), "kernel": open(sys.argv[2], "rb").read(), "disk0.raw": bytes(512)})
 END
-says "a backup's claims are listed" 0 "*user,tcp=4443:443*left out: cpu_time*" \
+says "a backup's claims are listed" 0 "*--accept-settings*user,tcp=4443:443*--cpu-weight 10000*" \
     on 1 vm backup restore forged --from "$work/hostile" --password-file "$work/password" --declare-dead
-check "and not granted" eval 'on 1 vm show forged --format json | jq -e ".description | .nets[0].forward == [] and .cpu_time == null"'
+check "and not granted" eval 'on 1 vm show forged --format json | jq -e ".description | .nets[0].forward == [] and .nets[1].allow == [\"none\"] and .cpu_time == null"'
 quiet on 1 vm delete forged --wait
+check "unless an operator accepts them" quiet on 1 vm backup restore forged --from "$work/hostile" --accept-settings --net none
+check "which applies them" test "$(machine_field forged description.cpu_time.weight)" = 10000
+quiet on 1 vm delete forged --wait
+
+# ---- a successor elsewhere ----
+require "a machine is backed up" eval 'create mail idle --disk near:1M && quiet on 1 backup mail --to "$nas"'
+check "a single host takes its place" quiet alone backup restore mail --from "$nas" --declare-dead
+check "and backs it up" quiet alone backup mail --to "$nas"
+says "the cluster's copy is stale" 1 "*is stale*" on 1 backup mail --to "$nas" --keep 1
+quiet on 1 vm delete mail --wait
+says "and its deletion proves nothing" 0 "*backups elsewhere*as a copy*" on 1 vm backup restore mail --from "$nas"
+quiet on 1 vm delete mail --wait
+check "a declaration does" quiet on 1 vm backup restore mail --from "$nas" --declare-dead
+check "after which the cluster's machine is the real one" quiet on 1 backup mail --to "$nas"
+says "and the other one is stale" 1 "*is stale*" alone backup mail --to "$nas"
 
 # ---- damage ----
 printf damage | dd of="$(find "$nas/data" -type f -size +500k | head -n 1)" bs=1 seek=1000 conv=notrunc status=none

@@ -1,5 +1,6 @@
 #!/bin/sh
 # test[backup]: soak lab -- docs/guide/backup.md
+# test[bad-day]: soak lab -- docs/guide/bad-day.md
 # test[clones]: soak lab -- docs/guide/clones.md
 # test[cluster]: soak lab -- docs/guide/cluster.md
 # test[cpu-time]: soak lab -- docs/guide/cpu-time.md
@@ -19,7 +20,7 @@ set -- "$1" --file "$1"
 for program in cp curl passt dnsmasq; do
     set -- "$@" --file "$(command -v $program)"
 done
-case $1 in */backup*) set -- "$@" --file "$(command -v restic)" ;; esac
+case $1 in */backup* | */bad-day*) set -- "$@" --file "$(command -v restic)" ;; esac
 page=$1
 shift
 exec scripts/lab --cpus 1 --memory 4G "$@" -- tests/linux/guide.sh "$page"

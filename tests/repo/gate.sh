@@ -21,6 +21,7 @@ host/machines/incoming_files.c
 host/machines/peer_request.c
 host/machines/running_machine.c
 host/machines/ssh_server.c
+vmm/config/claimed_settings.c
 vmm/config/machine_offer.c
 vmm/grants.c" files_with '(\.|->)unchecked\b'
 says "only one asks a machine for its description" 0 host/machines/running_machine.c files_with '_call\(.*"inspect"'

@@ -251,6 +251,7 @@ OTHER_FORMATS = {
     "host/provision/new_machine.c": "disks",
     "host/snapshots/receive_files.c": "disks sector_size",
     "host/snapshots/snapshot_send.c": "disks sector_size",
+    "migrate/change_control.c": "kernel initrd",
     "migrate/description.c": "disks",
     "migrate/migrate_control.c": "disks",
     "migrate/source_status.c": "disks",

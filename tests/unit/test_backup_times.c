@@ -1,4 +1,5 @@
 // When scheduled backups are due.
+#include "base/time_zone.h"
 #include "host/backups/backup_times.h"
 #include "tests/unit/run_suite.h"
 
@@ -9,20 +10,20 @@ START_TEST(test_intervals)
 {
     static const struct {
         const char *every, *at;
-        long zone_hours;
+        const char *zone;
         double now, next; // hours since SUNDAY_MS; next 0: refused
     } cases[] = {
-        {"day", NULL, 0, 0, 24},         {"day", "02:30", 0, 2, 2.5},
-        {"day", "02:30", 0, 2.5, 26.5},  {"day", "00:30", 2, 1, 22.5},
-        {"day", "23:00", -8, 1, 7},      {"week", "01:00", 0, 30, 169},
-        {"hour", "00:15", 0, 5.5, 6.25}, {"6h", NULL, 0, 7, 12},
-        {"4m", NULL, 0, 0, 0},           {"0s", NULL, 0, 0, 0},
-        {"400d", NULL, 0, 0, 0},         {"often", NULL, 0, 0, 0},
-        {"day", "24:00", 0, 0, 0},       {"day", "2:30pm", 0, 0, 0},
+        {"day", NULL, "", 0, 24},         {"day", "02:30", "", 2, 2.5},
+        {"day", "02:30", "", 2.5, 26.5},  {"day", "00:30", "+0200", 1, 22.5},
+        {"day", "23:00", "-0800", 1, 7},  {"week", "01:00", "", 30, 169},
+        {"hour", "00:15", "", 5.5, 6.25}, {"6h", NULL, "", 7, 12},
+        {"4m", NULL, "", 0, 0},           {"0s", NULL, "", 0, 0},
+        {"400d", NULL, "", 0, 0},         {"often", NULL, "", 0, 0},
+        {"day", "24:00", "", 0, 0},       {"day", "2:30pm", "", 0, 0},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct backup_times times;
-        int r = backup_times_parse(&times, cases[i].every, cases[i].at, cases[i].zone_hours * 3600,
+        int r = backup_times_parse(&times, cases[i].every, cases[i].at, cases[i].zone,
                                    &(struct error){0});
         ck_assert_msg((r == 0) == (cases[i].next > 0), "case %zu", i);
         ck_assert_msg(r || backup_times_next(&times, HOURS(cases[i].now)) == HOURS(cases[i].next),
@@ -31,9 +32,26 @@ START_TEST(test_intervals)
 }
 END_TEST
 
+START_TEST(test_daylight_saving_time)
+{
+    // Berlin's clocks go from 02:00 to 03:00 on 2027-03-28, and from 03:00 to 02:00 on 2027-10-31.
+    struct backup_times times;
+    uint64_t now = HOURS(12);
+    if (time_zone_offset("Europe/Berlin", SUNDAY_MS / 1000) != 3600)
+        return; // this host has no tzdata
+    ck_assert_int_eq(
+        backup_times_parse(&times, "day", "02:30", "Europe/Berlin", &(struct error){0}), 0);
+    for (unsigned day = 1; day <= 365; day++) {
+        const bool is_summer = day >= 98 && day <= 315;
+        now = backup_times_next(&times, now);
+        ck_assert_msg(now == HOURS(24 * day + 2.5 - (is_summer ? 2 : 1)), "day %u", day);
+    }
+}
+END_TEST
+
 START_TEST(test_each_interval_needs_one_backup)
 {
-    const struct backup_times daily = {BACKUP_DAY_MS, 0};
+    const struct backup_times daily = {BACKUP_DAY_MS, 0, ""};
     const struct backup_history history = {.good_ms = HOURS(47)};
     ck_assert(backup_is_due(&daily, &(struct backup_history){0}, HOURS(1)));
     ck_assert(!backup_is_due(&daily, &history, HOURS(48) - 1));
@@ -67,6 +85,7 @@ int main(void)
     Suite *suite = suite_create("backup times");
     TCase *tcase = tcase_create("backup times");
     tcase_add_test(tcase, test_intervals);
+    tcase_add_test(tcase, test_daylight_saving_time);
     tcase_add_test(tcase, test_each_interval_needs_one_backup);
     tcase_add_test(tcase, test_failures_keep_the_last_good_backup);
     suite_add_tcase(suite, tcase);

@@ -7,7 +7,7 @@
 #include "host/machines/peer_request.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
-#include "vmm/config/claimed_options.h"
+#include "vmm/config/claimed_settings.h"
 #include "vmm/config/cluster_description.h"
 
 #define TRUTH                                                                                      \
@@ -19,6 +19,7 @@
 static const char *const lies[] = {
     "{'name': 'secret'}",
     "{'uuid': '00000000-0000-4000-8000-000000000001'}",
+    "{'lineage': {'restores': 1, 'restored_ms': 1}}",
     "{'kernel': '/secret'}",
     "{'initrd': '/secret'}",
     "{'firmware_vars': '/secret'}",
@@ -36,6 +37,7 @@ static const char *const lies[] = {
     DISK("'size': 1073741824"),
     DISK("'cache': 'unsafe'"),
     DISK("'no_links': true"),
+    DISK("'backup': false"),
     DISK("'local': true"),
     CARD("'kind': 'user', 'forward': ['tcp=443:443']"),
     CARD("'kind': 'user', 'allow': ['host']"),
@@ -77,8 +79,8 @@ static void check_same_host_part(struct machine_config *got, const struct machin
     char members[200];
     got->disks[0].slot = honest->disks[0].slot;
     got->nets[0].slot = honest->nets[0].slot;
-    const config_members differences =
-        machine_config_differences(got, honest) & ~(CONFIG_UUID | CONFIG_NAME | CONFIG_SLOTS);
+    const config_members differences = machine_config_differences(got, honest) &
+                                       ~(CONFIG_UUID | CONFIG_LINEAGE | CONFIG_NAME | CONFIG_SLOTS);
     ck_assert_msg(!differences, "%s changes %s", lie,
                   config_members_format(differences, members, sizeof(members)));
     ck_assert(!got->disks[0].is_local);
@@ -193,14 +195,48 @@ START_TEST(the_source_of_virsh_migrate_gets_nothing_by_a_lie)
 }
 END_TEST
 
+// Returns the claims as options.
+static char *restore_settings(struct machine_config *config, const char *lie, bool is_accepted)
+{
+    json_auto_t *description = truth_with(lie);
+    auto_claims struct claimed_settings claims;
+    ck_assert_int_eq(claimed_settings_read(&claims, description, &err), 0);
+    char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
+    read_trusted(config, "{'nets': []}");
+    ck_assert_int_eq(claimed_settings_add_card(&claims, &(struct guest_card){0}, NULL,
+                                               is_accepted ? CARD_GETS_ALL : CARD_GETS_NOTHING,
+                                               config, &err),
+                     0);
+    ck_assert_int_eq(claimed_settings_apply(&claims, is_accepted ? CONFIG_ALL : 0, config, &err),
+                     0);
+    return options;
+}
+
+START_TEST(a_backup_gets_only_claims_that_are_listed_and_accepted)
+{
+    auto_config struct machine_config honest = {0}, config = {0};
+    free(restore_settings(&honest, "{}", false));
+    auto_free char *options = restore_settings(&config, lies[_i], false);
+    if (config.nets[0].allow && strcmp(config.nets[0].allow, "none") == 0)
+        machine_config_set_text(&config.nets[0].allow, NULL, &err);
+    check_same_host_part(&config, &honest, lies[_i]);
+    free(restore_settings(&config, lies[_i], true));
+    ck_assert_msg(*options || !machine_config_differences(&config, &honest), "%s isn't listed",
+                  lies[_i]);
+    ck_assert(!(machine_config_differences(&config, &honest) & (CONFIG_FILES | CONFIG_TEMPORARY)));
+}
+END_TEST
+
 START_TEST(listed_claims_are_safe_to_paste)
 {
     json_auto_t *description = truth_with(
         "{'restart': 'on-failure:3', 'shares': [{'path': '/a b;$(x)', 'mount': '/srv'}], 'nets': ["
         "{'kind': 'user', 'forward': ['tcp=127.0.0.1/20001:22', 'tcp=8080:80']}, {'kind': "
         "'user'}]}");
-    char options[CLAIMED_OPTIONS_SIZE];
-    ck_assert_str_eq(claimed_options_format(description, options),
+    auto_claims struct claimed_settings claims;
+    ck_assert_int_eq(claimed_settings_read(&claims, description, &err), 0);
+    auto_free char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
+    ck_assert_str_eq(options,
                      "--net net0=user,tcp=8080:80 --share /a?b???x?:/srv --restart on-failure:3");
 }
 END_TEST
@@ -231,6 +267,7 @@ int main(void)
     tcase_add_loop_test(tests, the_parser_refuses_each_lie, 0, LIES);
     tcase_add_loop_test(tests, the_gate_passes_no_lie, 0, LIES);
     tcase_add_loop_test(tests, the_source_of_virsh_migrate_gets_nothing_by_a_lie, 0, LIES);
+    tcase_add_loop_test(tests, a_backup_gets_only_claims_that_are_listed_and_accepted, 0, LIES);
     tcase_add_test(tests, listed_claims_are_safe_to_paste);
     tcase_add_test(tests, a_record_keeps_the_members_that_do_not_change);
     suite_add_tcase(suite, tests);

@@ -40,6 +40,7 @@ enum config_member {
 typedef uint64_t config_members;
 
 #define CONFIG_SLOTS   (UINT64_C(1) << 31) // of built-in devices; too large for an enum
+#define CONFIG_LINEAGE (UINT64_C(1) << 32)
 #define CONFIG_ALL     UINT64_MAX
 #define CONFIG_FILES   (CONFIG_KERNEL | CONFIG_INITRD | CONFIG_FIRMWARE_VARS | CONFIG_DISKS)
 #define CONFIG_DEVICES (CONFIG_DISKS | CONFIG_NETS)

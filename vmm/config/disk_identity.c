@@ -117,4 +117,5 @@ void disk_identity_strip_json(json_t *object)
     json_object_del(object, "uuid");
     json_object_del(object, "history");
     json_object_del(object, "needs_consent");
+    json_object_del(object, "backup");
 }

@@ -22,6 +22,7 @@
 #include "vmm/config/config_origin.h"
 #include "vmm/config/disk_identity.h"
 #include "vmm/config/host_tuning.h"
+#include "vmm/config/machine_lineage.h"
 #include "vmm/firmware.h"
 #include "vmm/sched/cpu_settings.h"
 
@@ -59,6 +60,7 @@ struct disk_config {
     // cluster says so with each start; never saved.
     bool is_local;
     bool read_only;
+    bool no_backup; // backups leave it out
     enum block_cache cache;
     uint32_t sector_size; // sector size for the guest: 512 or 4096; 0 = that of the image
     char serial[DISK_SERIAL_SIZE]; // the guest sees its first 20 characters; "": the disk's ID
@@ -152,6 +154,7 @@ struct machine_config {
     // cluster's machines have their UUID as name. It is no part of the description.
     char network_name[NAME_LIMIT + 1];
     struct uuid uuid;
+    struct machine_lineage lineage;
     char *kernel;
     char *initrd; // NULL for none
     char *append; // "" for none

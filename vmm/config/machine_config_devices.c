@@ -64,6 +64,10 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
         return json_is_boolean(value) ? 0
                                       : error_set(err, EINVAL, "%s: must be true or false", key);
     }
+    if (strcmp(key, "backup") == 0) {
+        disk->no_backup = json_is_false(value);
+        return json_is_boolean(value) ? 0 : error_set(err, EINVAL, "backup: must be true or false");
+    }
     if (strcmp(key, "local") == 0) {
         disk->is_local = json_is_true(value);
         return 0;
@@ -155,6 +159,8 @@ json_t *disk_config_to_json(const struct disk_config *disk)
     r |= json_object_set_new(object, "read_only", json_boolean(disk->read_only));
     if (disk->no_links)
         r |= json_object_set_new(object, "no_links", json_true());
+    if (disk->no_backup)
+        r |= json_object_set_new(object, "backup", json_false());
     r |= json_object_set_new(object, "cache", json_string(config_disk_cache_names[disk->cache]));
     if (disk->sector_size)
         r |= json_object_set_new(object, "sector_size", json_integer(disk->sector_size));

@@ -33,7 +33,7 @@ enum field_kind { FIELD_TEXT, FIELD_TEXT_OR_NULL, FIELD_BOOL, FIELD_CHOICE, FIEL
 
 struct config_field {
     const char *key;
-    enum config_member member;
+    config_members member;
     size_t offset, size; // of all the struct's members that belong to the key
     enum field_kind kind;
     const char *const *choices; // FIELD_CHOICE: names by value; the member has the size of an enum
@@ -116,6 +116,16 @@ static json_t *write_uuid(const struct machine_config *config)
 {
     char text[UUID_TEXT_SIZE];
     return json_string(uuid_format(&config->uuid, text));
+}
+
+static int read_lineage(struct machine_config *config, const json_t *value, struct error *err)
+{
+    return machine_lineage_from_json(&config->lineage, value, err);
+}
+
+static json_t *write_lineage(const struct machine_config *config)
+{
+    return machine_lineage_to_json(&config->lineage);
 }
 
 static int read_cpus(struct machine_config *config, const json_t *value, struct error *err)
@@ -311,6 +321,7 @@ static json_t *write_restart(const struct machine_config *config)
 static const struct config_field config_fields[] = {
     {"name", CONFIG_NAME, ONE(name), OWN(read_name, write_name)},
     {"uuid", CONFIG_UUID, ONE(uuid), OWN(read_uuid, write_uuid)},
+    {"lineage", CONFIG_LINEAGE, ONE(lineage), OWN(read_lineage, write_lineage), .newer = true},
     {"kernel", CONFIG_KERNEL, ONE(kernel), .kind = FIELD_TEXT_OR_NULL},
     {"initrd", CONFIG_INITRD, ONE(initrd), .kind = FIELD_TEXT_OR_NULL},
     {"append", CONFIG_APPEND, ONE(append), .kind = FIELD_TEXT},

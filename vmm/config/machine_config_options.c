@@ -79,6 +79,10 @@ static bool set_disk_option(struct disk_config *disk, const char *option)
         disk->is_qcow2 = !disk->is_raw;
         return true;
     }
+    if (strcmp(option, "backup=on") == 0 || strcmp(option, "backup=off") == 0) {
+        disk->no_backup = strcmp(value, "off") == 0;
+        return true;
+    }
     if (!*value)
         return false;
     if (strncmp(option, "sector", length) == 0 && length == 6)
@@ -130,7 +134,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
                           "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
                           "base=IMAGE, cache=writeback, cache=none, cache=unsafe, sector=512, "
                           "sector=4096, serial=TEXT, format=raw, format=qcow2, backing=FILE, "
-                          "reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
+                          "backup=off, reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
                           "; a comma in a path is written twice)",
                           text, option);
         free(option);

@@ -53,7 +53,7 @@ int machine_offer_read(struct machine_offer *offer, const json_t *description,
                        enum config_origin origin, struct error *err)
 {
     const config_members placed = CONFIG_GUEST_SETTINGS | CONFIG_DEVICES | CONFIG_NAME |
-                                  CONFIG_UUID | CONFIG_KERNEL | CONFIG_INITRD |
+                                  CONFIG_UUID | CONFIG_LINEAGE | CONFIG_KERNEL | CONFIG_INITRD |
                                   CONFIG_FIRMWARE_VARS;
     const bool is_whole = origin == ORIGIN_STREAM || origin == ORIGIN_PROCESS;
     auto_config struct machine_config claimed = {0}, defaults = {0};
@@ -72,6 +72,7 @@ int machine_offer_read(struct machine_offer *offer, const json_t *description,
     if (r)
         return r;
     offer->uuid = claimed.uuid;
+    offer->lineage = claimed.lineage;
     offer->has_shares = claimed.share_count;
     offer->has_host_settings = machine_offer_list_dropped(&claimed, dropped);
     offer->dropped = machine_config_differences(&claimed, &defaults) & ~placed;
@@ -117,6 +118,7 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
         r = machine_config_set_text(&config->initrd,
                                     hardware->has_initrd ? RECEIVED "initrd" : NULL, err);
     config->uuid = offer->uuid;
+    config->lineage = offer->lineage;
     config->vsock.cid = hardware->vsock_cid;
     for (unsigned i = 0; i < hardware->disk_count && !r; i++) {
         const struct guest_disk *seen = &hardware->disks[i];

@@ -32,6 +32,7 @@ struct offered_card {
 struct machine_offer {
     struct guest_hardware hardware;
     struct uuid uuid;
+    struct machine_lineage lineage;
     struct claim name, kernel, initrd, firmware_vars, vsock;
     struct offered_disk disks[MACHINE_DISKS_LIMIT]; // in the order of `hardware`
     struct offered_card cards[MACHINE_NETS_LIMIT];

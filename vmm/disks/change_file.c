@@ -26,6 +26,7 @@ const char *change_loss_text(uint64_t loss)
         [CHANGES_UNLOCKED] = "the disk was unlocked for a while, and may have changed",
         [CHANGES_WRITE_FAILED] = "the host has failed to read or write the disk",
         [CHANGES_WRONG] = "a spot check has found a change that the guest didn't make",
+        [CHANGES_WRITTEN_IN_PAUSE] = "the disk's file was changed while the machine was paused",
     };
     return texts[loss < CHANGE_LOSSES ? loss : CHANGES_UNKNOWN];
 }

@@ -22,6 +22,7 @@ enum change_loss {
     CHANGES_UNLOCKED,
     CHANGES_WRITE_FAILED,
     CHANGES_WRONG,
+    CHANGES_WRITTEN_IN_PAUSE,
     CHANGE_LOSSES,
 };
 // Returns the reason for users. Any number is allowed.

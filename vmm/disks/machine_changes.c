@@ -35,6 +35,47 @@ void machine_changes_void(struct machine *m, unsigned index, enum change_loss lo
     change_map_free(map);
 }
 
+// ---- pauses ----
+
+static void machine_changes_stamp(struct machine *m, unsigned index)
+{
+    struct machine_disk_changes *disk = &m->changes.disks[index];
+    // The server of a qcow2 disk may write its tables at any time.
+    if (!disk->map || !m->changes.is_paused || m->config.disks[index].is_qcow2)
+        return;
+    disk->paused = change_stamp_read(m->lock_fds[index], -1);
+    change_stamp_settle(&disk->paused);
+}
+
+// Voids the map of a disk that another program has written to since the pause began.
+static void machine_changes_check_stamp(struct machine *m, unsigned index)
+{
+    const struct change_stamp *before = &m->changes.disks[index].paused;
+    if (!m->changes.is_paused || !before->file.ctime_ns)
+        return;
+    const struct change_stamp now = change_stamp_read(m->lock_fds[index], -1);
+    if (!change_stamp_matches(before, &now))
+        machine_changes_void(m, index, CHANGES_WRITTEN_IN_PAUSE);
+}
+
+void machine_changes_paused(struct machine *m)
+{
+    m->changes.is_paused = true;
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        machine_changes_stamp(m, i);
+}
+
+void machine_changes_resuming(struct machine *m)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++) {
+        machine_changes_check_stamp(m, i);
+        m->changes.disks[i].paused = (struct change_stamp){0};
+    }
+    m->changes.is_paused = false;
+}
+
+// ---- reading maps ----
+
 const struct change_map *machine_changes_get(struct machine *m, unsigned index, struct error *err)
 {
     struct machine_disk_changes *disk = &m->changes.disks[index];
@@ -44,9 +85,11 @@ const struct change_map *machine_changes_get(struct machine *m, unsigned index, 
         size = (off_t)overlay_disk_size((uint64_t)size);
     if (disk->map && change_map_size(disk->map) != (uint64_t)size)
         machine_changes_void(m, index, CHANGES_RESIZED);
+    machine_changes_check_stamp(m, index);
     if (disk->map)
         return disk->map;
     disk->map = size < 0 ? NULL : change_map_create((uint64_t)size);
+    machine_changes_stamp(m, index);
     if (disk->map)
         machine_changes_apply(m, index);
     else
@@ -75,6 +118,11 @@ void machine_changes_limit(struct machine *m, uint64_t bytes_per_second)
     m->changes.limit = bytes_per_second;
     for (unsigned i = 0; i < m->config.disk_count; i++)
         machine_changes_apply(m, i);
+}
+
+int machine_changes_image_fd(const struct machine *m, unsigned index)
+{
+    return m->lock_fds[index];
 }
 
 int machine_changes_write_overlay(struct machine *m, unsigned index, int fd)
@@ -133,6 +181,8 @@ void machine_changes_save(struct machine *m)
     if (!m->changes.fd || m->state != MACHINE_STOPPED || !m->started_ns || m->changes.is_unlocked ||
         !machine_lease_holds(m))
         return;
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        machine_changes_check_stamp(m, i);
     // A write that is still held has no mark, but may be done in part. After a failed flush, blocks
     // may return to their earlier contents. The server of a qcow2 disk may write when it ends.
     for (unsigned i = 0; i < m->config.disk_count; i++)
@@ -156,6 +206,7 @@ bool machine_changes_has_map(const struct machine *m, unsigned index)
 
 bool machine_changes_send(struct machine *m, unsigned index, uint32_t *next, struct byte_writer *w)
 {
+    machine_changes_check_stamp(m, index);
     const struct change_map *map = m->changes.disks[index].map;
     const uint32_t since = *next;
     // A copy lacks the bytes of a file that lie behind the guest's last sector.

@@ -14,9 +14,10 @@ struct machine_changes {
         enum change_loss loss;
         bool is_arriving;             // a migration hasn't sent all of the map yet
         struct change_stamp unlocked; // the image when the machine unlocked it
+        struct change_stamp paused;   // the image when the machine was paused
     } disks[MACHINE_DISKS_LIMIT];
     int fd; // the file for the machine's end; 0: none
-    bool is_unlocked;
+    bool is_unlocked, is_paused;
     uint64_t limit; // machine_changes_limit()
 };
 
@@ -41,6 +42,8 @@ enum change_loss machine_changes_loss(const struct machine *machine, unsigned in
 void machine_changes_void(struct machine *machine, unsigned index, enum change_loss loss);
 // Limits what change_map_mark() may return for each disk in a second; 0: no limit.
 void machine_changes_limit(struct machine *machine, uint64_t bytes_per_second);
+// Returns the descriptor of the disk's image, which stays the machine's, or -1.
+int machine_changes_image_fd(const struct machine *machine, unsigned index);
 // Does block_overlay_write_unsaved() if the disk is an overlay. Returns 0 or -errno.
 int machine_changes_write_overlay(struct machine *machine, unsigned index, int fd);
 
@@ -61,6 +64,10 @@ bool machine_changes_receive(struct machine *machine, unsigned index, const void
 // Call these before the disks are unlocked, and after they are locked.
 void machine_changes_unlocking(struct machine *machine);
 void machine_changes_locked(struct machine *machine);
+// Call these when the devices have become quiet for a pause, and before they continue. People pause
+// a machine to work on its disk, so a file that changes meanwhile loses its map.
+void machine_changes_paused(struct machine *machine);
+void machine_changes_resuming(struct machine *machine);
 // Frees the map of a disk whose device is gone. The later disks move up by one.
 void machine_changes_remove(struct machine *machine, unsigned index);
 // Frees everything, after the devices.

@@ -93,8 +93,8 @@ static bool blobs_append(struct restic_pack *pack, const struct restic_blob *blo
            json_array_size(pack->blobs) == PACK_BLOBS;
 }
 
-static int blobs_store_new(struct restic_blobs *blobs, struct restic_session *session,
-                           const struct restic_blob *blob, const void *bytes, struct error *err)
+int restic_blobs_store_copy(struct restic_blobs *blobs, struct restic_session *session,
+                            const struct restic_blob *blob, const void *bytes, struct error *err)
 {
     struct restic_pack *filling = &blobs->filling[blob->is_tree];
     byte_writer_reset(&session->stored);
@@ -115,8 +115,8 @@ static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
 {
     char name[RESTIC_ID_TEXT_SIZE];
     return error_set(err, EBADMSG,
-                     "data/%s is damaged, and new backups would depend on it: move that file out "
-                     "of the repository, and run `restic rebuild-index`",
+                     "data/%s is damaged. The next backup replaces it. If the storage forbids "
+                     "that, move that file out of the repository, and run `restic rebuild-index`",
                      restic_id_format(&pack->id, name));
 }
 
@@ -135,7 +135,7 @@ int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *sessio
     if (r == -EEXIST)
         return is_damaged ? blobs_refuse_pack(&blobs->index.packs.entries[pack], err) : 0;
     r = r ? error_set(err, ENOMEM, "out of memory")
-          : blobs_store_new(blobs, session, &blob, bytes, err);
+          : restic_blobs_store_copy(blobs, session, &blob, bytes, err);
     if (r)
         blobs->has_failed = true;
     return r;

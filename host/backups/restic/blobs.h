@@ -27,6 +27,9 @@ struct restic_blobs {
 int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *session, bool is_tree,
                        const void *bytes, size_t length, const struct restic_id *id,
                        struct error *err);
+// Stores a blob although the repository has it. The loaded index goes on to name the first copy.
+int restic_blobs_store_copy(struct restic_blobs *blobs, struct restic_session *session,
+                            const struct restic_blob *blob, const void *bytes, struct error *err);
 // Makes all stored blobs durable. No other thread may store meanwhile.
 int restic_blobs_flush(struct restic_blobs *blobs, struct restic_session *session,
                        struct error *err);

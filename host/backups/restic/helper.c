@@ -10,6 +10,7 @@
 #include "base/sandbox/helper_process.h"
 #include "base/wait_ready.h"
 #include "host/backups/backup_priority.h"
+#include "host/backups/restic/damage.h"
 #include "host/backups/restic/lock.h"
 #include "host/backups/restic/tree.h"
 
@@ -115,7 +116,10 @@ static int restic_list_snapshot(void *opaque, const struct restic_id *id, struct
     const char *uuid = cluster ? cluster : restic_find_tag(snapshot, "ferry-machine=");
     const char *name = json_field_text(snapshot, "hostname"),
                *tree = json_field_text(snapshot, "tree");
-    if (!snapshot || (uuid && strlen(uuid) + strlen(name) + strlen(tree) > 200))
+    const char *line = restic_find_tag(snapshot, "ferry-line=") ?: "";
+    const char *host = restic_find_tag(snapshot, "ferry-host=") ?: "";
+    if (!snapshot ||
+        (uuid && strlen(uuid) + strlen(name) + strlen(tree) + strlen(line) + strlen(host) > 330))
         return -EBADMSG;
     if (!uuid || (*listing->machine && strcmp(listing->machine, name) != 0 &&
                   strcmp(listing->machine, uuid) != 0))
@@ -131,6 +135,8 @@ static int restic_list_snapshot(void *opaque, const struct restic_id *id, struct
         {"kind", json_string(cluster ? "cluster" : "machine")},
         {"time_ns", json_integer((json_int_t)restic_time_parse(json_field_text(snapshot, "time")))},
         {"bytes", json_integer((json_int_t)bytes)},
+        {"line", json_string(line)},
+        {"host", json_string(host)},
         {"tree", json_string(tree)},
         {0},
     });
@@ -163,7 +169,8 @@ static int restic_serve_index(struct restic_job *job, struct error *err)
     return r ? r : restic_job_write(job, json_pack("{s:s}", "damage", index->damage.message), err);
 }
 
-// Whether the repository has each block of the file, with the right length.
+// Whether the repository has each block of the file, with the right length. For a new backup,
+// the blocks in a damaged pack don't count.
 static bool restic_file_is_complete(const struct restic_index *index,
                                     const struct restic_file *file)
 {
@@ -171,6 +178,9 @@ static bool restic_file_is_complete(const struct restic_index *index,
         const struct restic_blob *blob = restic_index_find(index, &file->blocks.ids[i], false);
         if (!blob || (blob->plain_length ? blob->plain_length : blob->length - RESTIC_OVERHEAD) !=
                          restic_block_length(file->size, i))
+            return false;
+        if (index->is_for_writing && blob->pack != RESTIC_NEW_PACK &&
+            index->packs.entries[blob->pack].is_damaged)
             return false;
     }
     return true;
@@ -321,9 +331,18 @@ static int restic_serve_commit(struct restic_job *job, struct error *err)
                                 err);
 }
 
+static int restic_serve_salvage(struct restic_job *job, struct error *err)
+{
+    unsigned removed;
+    int r = restic_damage_salvage(&job->helper->blobs, &job->session, &removed, err);
+    return r ? r : restic_job_write(job, json_pack("{s:i}", "removed", (int)removed), err);
+}
+
 static int restic_serve_close(struct restic_job *job, struct error *err)
 {
     struct restic_helper *helper = job->helper;
+    if (helper->lock.is_held)
+        restic_damage_report(&helper->blobs, &job->session, &(struct error){0});
     // The next attempt can reuse the packs of a backup that has failed.
     if (helper->blobs.unlisted && restic_lock_renew(&helper->lock, &job->session, err) == 0)
         restic_blobs_flush(&helper->blobs, &job->session, err);
@@ -341,7 +360,7 @@ static int (*const restic_operations[])(struct restic_job *job, struct error *er
     [RESTIC_COMPARE] = restic_serve_compare, [RESTIC_CREATE] = restic_serve_create,
     [RESTIC_INHERIT] = restic_serve_create,  [RESTIC_PUT] = restic_serve_put,
     [RESTIC_ZERO] = restic_serve_put,        [RESTIC_COMMIT] = restic_serve_commit,
-    [RESTIC_CLOSE] = restic_serve_close,
+    [RESTIC_SALVAGE] = restic_serve_salvage, [RESTIC_CLOSE] = restic_serve_close,
 };
 
 // All threads take their requests from the socket.

@@ -63,6 +63,7 @@ static void index_remove_last(struct restic_index *index)
 void restic_index_free(struct restic_index *index)
 {
     free(index->packs.entries);
+    free(index->reports.entries);
     free(index->blobs);
     free(index->table);
 }
@@ -90,6 +91,28 @@ static struct restic_blob index_parse_blob(struct byte_reader *in)
     return blob;
 }
 
+static struct restic_entry *index_search_pack(const struct restic_index *index,
+                                              const struct restic_id *id)
+{
+    if (!index->packs.count)
+        return NULL;
+    return bsearch(id, index->packs.entries, index->packs.count, sizeof(struct restic_entry),
+                   restic_id_compare);
+}
+
+static void index_parse_report(struct restic_index *index, struct byte_reader *in)
+{
+    index->has_read_report = true;
+    for (scan_expect(in, '['); scan_next(in, ']');) {
+        const struct restic_id id = scan_id(in);
+        struct restic_entry *pack = index_search_pack(index, &id);
+        if (!pack || pack->is_damaged)
+            continue;
+        pack->is_damaged = true;
+        index->reported_packs++;
+    }
+}
+
 // Reads ahead in a copy of the cursor, because the ID may follow the blobs.
 static const struct restic_entry *index_find_pack(struct restic_index *index, struct byte_reader in)
 {
@@ -97,10 +120,7 @@ static const struct restic_entry *index_find_pack(struct restic_index *index, st
     for (scan_expect(&in, '{'); scan_next(&in, '}') && !scan_key(&in, "id");)
         scan_skip_member(&in);
     const struct restic_id id = scan_id(&in);
-    const struct restic_entry *pack = NULL;
-    if (index->packs.count)
-        pack = bsearch(&id, index->packs.entries, index->packs.count, sizeof(*pack),
-                       restic_id_compare);
+    const struct restic_entry *pack = index_search_pack(index, &id);
     if (!pack)
         error_set(&index->damage, EBADMSG, "data/%s is missing", restic_id_format(&id, name));
     return pack;
@@ -140,7 +160,9 @@ int restic_index_parse(struct restic_index *index, struct byte_reader *in)
 {
     int r = 0;
     for (scan_expect(in, '{'); !r && scan_next(in, '}');) {
-        if (!scan_key(in, "packs"))
+        if (scan_key(in, RESTIC_DAMAGE_KEY))
+            index_parse_report(index, in);
+        else if (!scan_key(in, "packs"))
             scan_skip_member(in);
         else if (!scan_null(in))
             for (scan_expect(in, '['); !r && scan_next(in, ']');)
@@ -149,9 +171,19 @@ int restic_index_parse(struct restic_index *index, struct byte_reader *in)
     return in->failed ? -EBADMSG : r;
 }
 
-static int index_visit_file(void *index, const struct restic_id *id, struct byte_reader *text)
+static int index_visit_file(void *opaque, const struct restic_id *id, struct byte_reader *text)
 {
-    return restic_index_parse(index, text);
+    struct restic_index *index = opaque;
+    struct restic_folder *reports = &index->reports;
+    const size_t count_before = index->count;
+    index->has_read_report = false;
+    int r = restic_index_parse(index, text);
+    if (r || !index->has_read_report || index->count != count_before)
+        return r;
+    if (array_reserve(reports->entries, reports->count, reports->capacity))
+        return -ENOMEM;
+    reports->entries[reports->count++] = (struct restic_entry){.id = *id};
+    return 0;
 }
 
 int restic_index_load(struct restic_index *index, struct restic_session *session, struct error *err)

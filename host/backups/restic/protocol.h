@@ -43,6 +43,7 @@ enum restic_operation {
     RESTIC_PUT,     // in: a block of the new backup
     RESTIC_ZERO,    // makes `count` blocks zero
     RESTIC_COMMIT,  // in: the snapshot without its tree; out: {"id", "added_bytes"}
+    RESTIC_SALVAGE, // removes the packs that are reported as damaged; out: {"removed"}
     RESTIC_CLOSE,
 };
 

@@ -14,6 +14,7 @@ import sys
 import tempfile
 import threading
 import time
+import uuid
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -85,6 +86,8 @@ def back_up_after_damage():
     reset()
     pack.write_bytes(bytes(pack.stat().st_size))
     says("nor on a pack that it has found damaged", 1, "move that file", BACKUP)
+    says("which the next backup replaces", 0, "removed 1 damaged file.*is complete", BACKUP)
+    says("so it is intact", 0, "is intact", VERIFY)
 
 
 def back_up_after_losses():
@@ -123,14 +126,14 @@ def attack_the_helper():
 def forge_descriptions():
     def forge(name, description, sizes=None, more=None, **record):
         record = {"version": 1, "description": {"kernel": "/evil", "disks": [{"id": "disk0"}]} | description} | record
-        return restic.forge(REPOSITORY, name, UUID, {"machine.json": restic.encode(record), "kernel": b"k", "disk0.raw": b"d" * 512} | (more or {}),
+        return restic.forge(REPOSITORY, name, UUID if "/" in name else str(uuid.uuid4()), {"machine.json": restic.encode(record), "kernel": b"k", "disk0.raw": b"d" * 512} | (more or {}),
                             sizes=sizes)
 
     forge("greedy", {"name": "evil", "firmware_vars": "/evil", "restart": "always", "temporary": True, "force": True,
                      "disks": [{"id": "disk0", "path": "/evil", "base": "/evil", "format": "qcow2", "backing": ["/evil"]}],
                      "nets": [{"kind": "tap", "interface": "evil"}, {"kind": "user", "forward": ["tcp=6666:22"]}],
                      "shares": [{"path": "/evil", "tag": "evil"}], "vsock": {"cid": 5, "socket": "/evil"}},
-          more={"description.json": b"evil", "ssh_config": b"evil"}, host_settings="\033[2J")
+          more={"description.json": b"evil", "ssh_config": b"evil"}, omitted=[{"what": "\033[2J", "reason": "\033[2J"}])
     says("a description that claims the host's resources is restored", 0, "is restored", "backup restore greedy")
     saved = "".join(path.read_text() for path in Path("run/.machines/greedy").iterdir())
     check("without any of them", not re.search(r'evil|=6666|qcow2|always|"(temporary|force)": true', saved), saved)

@@ -16,7 +16,7 @@ require "it is backed up" ferry backup web --to "$repository"
 
 says "a restore replaces no machine" 1 "*already a machine named 'web'*" ferry backup restore web
 says "a machine of this host isn't dead" 1 "*still has the original*" ferry backup restore web --name two --declare-dead
-says "a copy starts, and names the settings that it lacks" 0 "*is a copy*restart policy*'two' runs" \
+says "a copy starts, and names the settings that it lacks" 0 "*is a copy*ferry set two --restart on-failure*'two' runs" \
     ferry backup restore web --name two --start
 check "it has nothing of the original's identity" is_copy "$machines/two"
 check "its first disk needs no image" cmp "$work/image.raw" "$machines/two/disk"
@@ -92,5 +92,6 @@ says "so does a backup" 1 "*storage is full*" ferry backup two --to "$work/small
 check "which leaves only the key and the configuration" [ "$(find "$work/small/repository" -type f | wc -l)" = 2 ]
 mount --bind -o ro "$repository" "$repository"
 at_exit 'umount "$repository"'
-check "a read-only repository can be read" ferry backup verify web
+says "a name doesn't stand for another machine" 1 "*of another machine*$(head -n 1 "$work/identity")*" ferry backup verify web
+check "a read-only repository can be read" ferry backup verify "$(head -n 1 "$work/identity")"
 finish

@@ -46,8 +46,16 @@ mv "$nas.away" "$nas"
 pass_days
 check "a later attempt succeeds" tick
 check "each machine keeps what its schedule says" test "$(backups)" = "db db web"
-ferry rm db >/dev/null
-says "a schedule misses its removed machine" 1 "*db: *" tick
-check "until it is removed, too" eval 'ferry backup schedule remove db --to "$nas" && tick'
+pass_days
+python3 -c 'import sys, time; sys.path.insert(0, "tests/lib"); import restic_repository as restic
+print(restic.save_json(sys.argv[1], "locks", {"time": time.strftime("%FT%TZ", time.gmtime()), "hostname": "elsewhere", "pid": 1}))' "$nas" >"$work/lock"
+says "the service fails if old backups can't be removed" 1 "*web: backup*removing old backups*locked*" tick
+says "also the next time" 1 "*removing old backups*locked*" tick
+says "and the list shows that" 0 "*(all)*removing old*" ferry backup schedule ls --wide
+rm "$(cat "$work/lock")"
+pass_days
+check "until a later attempt succeeds" eval 'tick && test "$(backups)" = "db db db db web"'
+says "a schedule ends with its machine" 0 "*schedule*has ended*" ferry rm db
+check "so the service doesn't miss it" tick
 check "the timer goes with the last schedule" eval 'ferry backup schedule rm --all --to "$nas" && has_no_units'
 finish

@@ -21,7 +21,7 @@ VALUES = {"TIME": "1s", "SIZE": "1G", "N": "1", "PERCENT": "1", "FILE": "./empty
 ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2", "device add": "web --net user", "device set": "web disk0 iops=1",
              "type": "web a", "api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
              **{f"backup{words}": "web --to nas" for words in ("", " create", " schedule", " schedule add", " schedule rm")},
-             "declare-dead": "web --yes", "cluster declare-dead": "h --yes"}
+             "backup restore": "web", "declare-dead": "web --yes", "cluster declare-dead": "h --yes"}
 failed = False
 
 

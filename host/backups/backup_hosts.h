@@ -1,0 +1,26 @@
+// Which host has made a backup, so that all machines of a lost host can be restored.
+#pragma once
+
+#include <jansson.h>
+
+#include "host/backups/backup.h"
+
+enum { BACKUP_HOST_SIZE = 64 };
+
+// Writes the "host" for this host's backups: its name, a hyphen and 8 hexadecimal digits, because
+// names are often the same. Returns `out`. `runtime_dir` is as for saved_machine_path().
+const char *backup_host_label(const char *runtime_dir, char out[BACKUP_HOST_SIZE]);
+// Returns a new array with the UUIDs of the machines that are on this host now.
+json_t *backup_host_list_machines(const char *runtime_dir);
+
+// Reads the description of this host's machine with a UUID into `config`, which may be zeroed.
+// Returns 1, 0 if there is no such machine, or -errno with a message.
+int backup_host_find_copy(const char *runtime_dir, const struct uuid *uuid,
+                          struct machine_config *config, struct error *err);
+
+// Finds the machines whose newest backup one host has made, and which that host still had at its
+// last backup. `host` is a label, or the name in it; NULL means the repository's only host. The
+// caller owns *summaries, which has the newest backup of each. Returns 0, or -errno with a message.
+int backup_host_find_machines(const struct backup_target *target, const char *host,
+                              const struct backup_observer *observer, json_t **summaries,
+                              struct error *err);

@@ -1,0 +1,57 @@
+#!/bin/sh
+# test: check kvm
+# A backup that is called complete can be restored, and names all that it lacks.
+. tests/lib/backup.sh
+back_up() { ferry backup "$@" --to "$repository"; }
+rot() { chmod u+w "$1" && printf rotten | dd of="$1" bs=1 seek=300000 conv=notrunc status=none; }
+newest_pack() { find "$repository/data" -type f -size +400k -printf '%T@ %p\n' | sort -n | sed -n '$s/.* //p'; }
+
+# ---- other programs ----
+truncate -s 64M "$work/disk" # four times what the spot checks of one backup read
+require "a machine runs" run web idle --disk "$work/disk"
+require "it is backed up" back_up web
+ferry pause web && ferry resume web
+says "a pause keeps the map of changes" 0 "*: 0 B read*spot checks cover the disks in 4 backups" back_up web
+ferry pause web && scribble "$work/disk" 1 && ferry resume web
+says "a write during a pause doesn't" 0 "*changed while the machine was paused*" back_up web
+ferry pause web && scribble "$work/disk" 1
+says "also if the pause goes on" 0 "*changed while the machine was paused*" back_up web
+scribble "$work/disk" 1 && ferry kill web && await is_state web ended && ferry start web
+says "or if the machine ends in it" 0 "*changed while the machine was paused*" back_up web
+for block in 4 5 6 7; do scribble "$work/disk" $((block * 512 * 3)) && back_up web >/dev/null 2>&1; done
+for _ in 1 2 3; do back_up web >/dev/null 2>&1; done
+check "the spot checks find each other write within their cycle" restic_has "$work/disk"
+ferry kill web && await is_state web ended
+
+# ---- damage ----
+for block in 20 22; do
+    dd if=/dev/urandom of="$work/disk" bs=512K seek=$block count=2 conv=notrunc status=none
+    back_up web >/dev/null 2>&1
+    newest_pack >>"$work/packs"
+done
+while read -r pack; do rot "$pack"; done <"$work/packs"
+says "verify finds damage" 1 "*is damaged*" ferry backup verify web
+says "ferry ps shows it" 0 "*web*damaged*" ferry ps -a
+says "the older backups stay" 1 "*newest backup*is damaged*" ferry backup prune web --keep 1
+says "the next backup stores the lost blocks" 0 "*has lost blocks*is complete*" back_up web
+check "of both damaged files" restic_has "$work/disk"
+check "which heals the older backups, too" restic check --read-data
+check "and ferry ps" json_is 'all(.backup_damaged | not)' ferry ps -a
+
+# ---- files that are missing or left out ----
+cp "$GUEST" "$work/kernel"
+random_disk "$work/cd" && cp "$work/cd" "$work/cd.kept" && random_disk "$work/scratch" && random_disk "$work/system"
+require "a machine has three disks" ferry run "$work/kernel" --name cd --detach --append test=idle --memory 32M \
+    --disk "$work/system,format=raw" --disk "$work/cd,ro,format=raw" --disk "$work/scratch,format=raw,backup=off"
+rm "$work/cd" && mv "$work/kernel" "$work/moved"
+check "backup=off leaves a disk out" json_is '.omitted | index({what: "disk2", reason: "it has backup=off"})' back_up cd
+if [ "$(id -u)" = 0 ] || [ "$(cat /proc/sys/kernel/yama/ptrace_scope 2>/dev/null || echo 0)" = 0 ]; then
+    check "a deleted disk comes from the machine's process" eval 'restic dump latest /disk1/disk1.raw | cmp - "$work/cd.kept"'
+    check "and so does its kernel" eval 'restic dump latest /kernel | cmp - "$GUEST"'
+fi
+ferry kill cd && await is_state cd ended
+says "a stopped machine's backup names the missing files" 0 "*is complete except for kernel, disk1, disk2*" back_up cd
+says "it is intact" 0 "*is intact" ferry backup verify cd
+says "and so does its restore" 0 "*lacks its kernel*lacks its disk1*lacks its disk2*is restored*" ferry backup restore cd --name rest
+check "which has the other disk" cmp "$work/system" "$machines/rest/disk"
+finish

@@ -1,0 +1,63 @@
+#!/bin/sh
+# test: check kvm network
+# A machine that uses each option is backed up. Its host is wiped, and the restored machine has the same description.
+. tests/lib/backup.sh
+skip_all_without_taps
+export FERRY_DATA_DIR="$work/data"
+new() { ferry "$@" --runtime-dir "$work/new"; }
+restore() { new backup restore --from "$repository" "$@"; }
+# The restore chooses the paths and the disks' identities, and counts itself.
+comparable() { jq -e 'del(.kernel, .initrd, .firmware_vars, .lineage, .disks[].path, .disks[].uuid, .disks[].history, .disks[].needs_consent)'; }
+is_same() { grep -q '"uuid"' "$work/$1.json" && new inspect "$1" | comparable | diff "$work/$1.json" -; }
+stopped() { run "$@" && ferry kill "$1" && await is_state "$1" ended; }
+
+mkdir "$work/folder" "$work/disks"
+for disk in one two three scratch initrd; do random_disk "$work/$disk"; done
+truncate -s 9M "$work/two"
+require "there are a network and a tap" eval 'ferry net create office --subnet 10.9.0.0/24 --no-dhcp && ip tuntap add tap7 mode tap multi_queue'
+require "three machines are made" eval 'stopped full idle && stopped firmware idle && stopped gone idle'
+require "one has nearly all options" ferry set full --initrd "$work/initrd" --cpus 2 --memory 64M --cpu x86-64-v2 \
+    --disk "$work/one,format=raw,bps=10M,iops=500,burst=1s,cache=unsafe" --disk "$work/two,format=raw,ro,sector=4096,serial=two" \
+    --net user,allow=internet,allow=host,udp=5353:53,bps=1M --net tap=tap7,queues=2,mac=52:54:00:00:00:07 \
+    --net "socket=$work/peer,listen" --net office,ip=10.9.0.7,open=tcp:22,router,iops=100 --publish 8080:80 \
+    --screen --agent on --vsock "cid=7,socket=$work/vsock" --share "$work/folder:/srv,ro" --restart on-failure:3 \
+    --cpu-weight 200 --cpu-weight 1=50 --cpu-cap 150% --cpu-slice 5ms --cpu-affinity 0 --cpu-backend own --cpu-group own \
+    --io-affinity 0 --numa-node 0 --prealloc --hugepages --on-reboot exit --on-triple-fault reset --on-panic pause --debug-exit --force
+require "another has the rest" ferry set firmware --firmware uefi --firmware-vars "$work/variables" --no-screen --balloon \
+    --disk "$work/three,format=raw" --disk "$work/scratch,format=raw" --boot disk1,disk0
+untried=$(ferry set --help | sed -n '/^For clusters/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
+    case $option in --kernel | --append | --unpublish | --remove | --format | --runtime-dir | --help) continue ;; esac
+    grep -q -e " $option\\b" "$0" || echo "$option"
+done)
+check "this test has each option of a description" test -z "$untried"
+
+says "a backup names what it leaves out" 0 "*share0 is left out*is complete except for share0*" ferry backup gone full --to "$repository"
+ferry rm gone
+require "all are backed up" ferry backup firmware --to "$repository"
+for name in full firmware; do ferry inspect $name | comparable >"$work/$name.json"; done
+find "$work/data" -mindepth 1 -maxdepth 1 ! -name networks -exec rm -r {} + # the new host has that network, too
+
+says "the settings can be seen before a restore" 0 "*disk0.raw*--accept-settings: --net net0=user,*--share $work/folder:/srv,ro*--hugepages*" \
+    new backup inspect full --from "$repository"
+says "all machines of the host are restored, except a removed one" 0 "*'gone'*no longer had*" \
+    restore --all --declare-dead --accept-settings --disk-dir "$work/disks"
+check "the first is as it was" is_same full
+check "so is the second" is_same firmware
+check "the disks are in the chosen directory" cmp "$work/one" "$work/disks"/full-disk0-*
+says "the command can be repeated" 0 "*'full' is on this host already*" restore --all --declare-dead
+new rm --yes full firmware >/dev/null 2>&1
+check "the disks go with their machines" rmdir "$work/disks"
+
+restore full 2>"$work/notes"
+check "without consent, the machine gets nothing of the host" json_is '
+    .shares == null and .vsock == null and .restart == null and .tuning == null and (.force | not) and
+    (.nets | all(.kind == "user" and .forward == []))' new inspect full
+check "and keeps each restriction" jq -e '
+    [.nets[].allow] == [["internet"], ["none"], ["none"], ["none"]] and .nets[0].limits.bytes_per_second == 1048576 and
+    .disks[0].limits.operations_per_second == 500 and .disks[1].read_only and (.cpu_time | keys) == ["backend", "cap", "vcpus"]' "$work/json"
+# shellcheck disable=SC2046 # the options are words
+check "the printed command works" new set $(sed -n 's/.*run: ferry set //p' "$work/notes")
+check "and gives it the rest" is_same full
+restore full --name drill --net user --net user --net user --net office >/dev/null 2>&1
+check "another --net lifts no restriction" json_is '.nets[0].allow == ["internet"] and .nets[3].open == ["tcp:22"]' new inspect drill
+finish
