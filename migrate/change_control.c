@@ -218,14 +218,10 @@ static void change_control_limit(void *opaque, struct control_request *request, 
 }
 
 static const struct control_method methods[] = {
-    {"snapshot.mark", change_control_mark},
-    {"changes.since", change_control_since},
-    {"changes.void", change_control_void},
-    {"changes.keep", change_control_keep},
-    {"changes.limit", change_control_limit},
-    {"changes.read", change_control_read},
-    {"changes.files", change_control_list_files},
-    {NULL, NULL},
+    {"snapshot.mark", change_control_mark},       {"changes.since", change_control_since},
+    {"changes.void", change_control_void},        {"changes.keep", change_control_keep},
+    {"changes.limit", change_control_limit},      {"changes.read", change_control_read},
+    {"changes.files", change_control_list_files}, {NULL, NULL},
 };
 static const char *const features[] = {"changes", NULL};
 

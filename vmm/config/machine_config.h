@@ -62,7 +62,7 @@ struct disk_config {
     bool read_only;
     bool no_backup; // backups leave it out
     enum block_cache cache;
-    uint32_t sector_size; // sector size for the guest: 512 or 4096; 0 = that of the image
+    uint32_t sector_size;          // sector size for the guest: 512 or 4096; 0 = that of the image
     char serial[DISK_SERIAL_SIZE]; // the guest sees its first 20 characters; "": the disk's ID
     struct rate_limits limits;
     struct reconnect_delay reconnect_delay; // of an NBD disk

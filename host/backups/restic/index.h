@@ -3,7 +3,7 @@
 
 #include "host/backups/restic/session.h"
 
-#define RESTIC_NEW_PACK UINT32_MAX
+#define RESTIC_NEW_PACK   UINT32_MAX
 #define RESTIC_DAMAGE_KEY "ferry_damaged"
 
 struct restic_blob {
@@ -21,8 +21,8 @@ struct restic_index {
     size_t count, capacity;
     uint32_t *table; // a hash table of positions in `blobs`, plus 1
     size_t table_size;
-    bool is_for_writing; // leaves out all of a pack that is cut off, as a repair would
-    struct error damage; // about an index file or a pack whose blobs were left out
+    bool is_for_writing;          // leaves out all of a pack that is cut off, as a repair would
+    struct error damage;          // about an index file or a pack whose blobs were left out
     struct restic_folder reports; // the index files that are damage reports (damage.h)
     size_t reported_packs;
     bool has_read_report; // the last file that was parsed is one

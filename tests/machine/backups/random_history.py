@@ -157,9 +157,12 @@ class World:
     def lose_or_repair_host(self, dice):
         if self.lost:
             self.log.append(f"{self.lost} returns")
-            self.lost = None
+            host, self.lost = self.lost, None
+            for copy in self.copies:  # its timer makes up for what it has missed
+                if copy.host == host and dice.chance(0.8):
+                    self.back_up(copy, dice)
             return
-        self.lost = dice.pick(self.hosts)
+        self.lost = dice.pick({machine.real.host for machine in self.machines if machine.real and self.usable(machine)})
         self.log.append(f"{self.lost} is lost")
         for machine in self.machines:
             if machine.real and machine.real.host == self.lost and self.usable(machine):
