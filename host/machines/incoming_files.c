@@ -170,6 +170,21 @@ static int incoming_files_choose_base(const struct choice *c, unsigned index, co
     return 0;
 }
 
+// Whether `path` is a read-only file, such as the seed, that ferry has made for this machine in
+// another data directory. Sharing that file would keep `ferry rm` from removing the old machine.
+static bool incoming_files_is_in_old_directory(const struct choice *c,
+                                               const struct disk_config *disk, const char *path)
+{
+    char own[PATH_MAX], tail[PATH_MAX];
+    const char *name = c->description->config.name, *file = basename(path);
+    const size_t length = (size_t)snprintf(tail, sizeof(tail), "machines/%s/%s", name, file);
+    if (!disk->read_only || (strcmp(file, "seed.iso") != 0 && !inventory_is_disk_name(file)) ||
+        length > strlen(path) || strcmp(path + strlen(path) - length, tail) != 0)
+        return false;
+    return saved_machine_path(c->runtime_dir, name, file, own, NULL) == 0 &&
+           !inventory_is_same_file(own, path);
+}
+
 // Whether a user's file on this host is an older copy of this disk. That file would stay outdated
 // if the machine continued with the file at `shared`, which both hosts reach.
 static bool incoming_files_is_awaited(const struct inventory_disk *copy, const char *shared)
@@ -205,6 +220,7 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
     bool can_copy = incoming->may_bring_disks && offered->size;
     if (!has_base && find_marked(disk, claimed->path, offered->probe, path) &&
         !(can_copy && incoming_files_is_awaited(copy, path)) &&
+        !(can_copy && incoming_files_is_in_old_directory(c, disk, path)) &&
         (!claimed->is_qcow2 || incoming_files_share_backing(disk, path, offered->probe))) {
         incoming->probed_disks |= 1u << index;
         return incoming_files_use_shared(disk, claimed->path, path,

@@ -341,4 +341,14 @@ says "nor if a copy of the record has a later time" 1 "*ferry disk outdate edite
 at a ferry disk outdate edited/disk0 >/dev/null
 require "until the user says so" move b edited
 check "then it has the machine's data" cmp "$work/edited.img" "$b/edited/disk"
+
+# ---- two data directories of one host ----
+truncate -s 1M "$work/blank"
+ferry image import -q "$work/blank" --name blank >/dev/null
+require "a machine from an image" at a ferry run blank --name imaged --kernel "$GUEST" --append test=idle --memory 32M \
+    --disk-size 1M --net none --detach --no-wait
+take b
+require "migrates without an option for disks" at a ferry migrate imaged "$place" --token secret --downtime 5s
+check "it has its own copy of the seed" cmp "$a/imaged/seed.iso" "$b/imaged/disk1-ro"
+check "so the old machine can be removed" at a ferry rm --yes imaged
 finish
