@@ -13,6 +13,7 @@
 #include "cli/commands.h"
 #include "cli/console.h"
 #include "cli/guest/background.h"
+#include "cli/guest/login_check.h"
 #include "cli/guest/run_command.h"
 #include "cli/guest/stop_signals.h"
 #include "cli/options/description_options.h"
@@ -471,6 +472,8 @@ static int run_log_in(const struct run_options *o)
         r = start_phases_show(&dir, name, run_first_phase(o),
                               ssh_server_is_reachable(&o->config) ? ssh_server_find : NULL,
                               &o->config, &err);
+        if (!r)
+            r = login_check_in_guest(&dir, &o->config, o->new_machine.directory, &err);
         signal(SIGINT, SIG_DFL);
         if (!r && o->config.firmware && !*o->new_machine.image.machine)
             boot_reader_start(&o->new_machine.image, clock_monotonic_ns() - begin);

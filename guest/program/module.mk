@@ -17,5 +17,6 @@ $(GUEST_PROGRAM): $(GUEST_PROGRAM_OBJS)
 $(B)/obj/host/images/seed_program.o: $(GUEST_PROGRAM) guest/program/start.sh
 $(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(dir $(GUEST_PROGRAM))
 $(B)/obj/host/guest/guest_identity.o: guest/program/identity.sh
+$(B)/obj/host/guest/guest_login.o: guest/program/check_login.sh
 
 -include $(GUEST_PROGRAM_OBJS:.o=.d)

@@ -14,7 +14,12 @@
 #include "base/text/base64.h"
 #include "base/text/hex.h"
 #include "devices/net/net_mac.h"
+#include "host/images/file_symbol.h"
 #include "host/images/iso9660.h"
+
+FILE_SYMBOL("seed_login_script", "guest/program/prepare_login.sh");
+FILE_SYMBOL("seed_shares_script", "guest/program/mount_shares.sh");
+extern const char seed_login_script[], seed_shares_script[];
 
 enum { USER_LIMIT = 32 };
 
@@ -100,31 +105,19 @@ static json_t *make_network(const struct seed *seed)
     return json_pack("{s:i, s:o}", "version", 2, "ethernets", cards);
 }
 
-// The distribution's default user is renamed, and keeps its groups, shell and rights.
+// The distribution's default user is renamed, and keeps its groups, shell and rights. Without
+// a primary group, useradd would fail if the image has a group with the user's name.
 static json_t *make_configuration(const struct seed *seed)
 {
-    json_t *configuration =
-        json_pack("{s:{s:s}, s:b, s:s}", "user", "name", seed->user, "disable_root",
-                  strcmp(seed->user, "root") != 0, "manage_etc_hosts", "localhost");
+    json_t *configuration = json_pack(
+        "{s:{s:s, s:s}, s:b, s:s}", "user", "name", seed->user, "primary_group", seed->user,
+        "disable_root", strcmp(seed->user, "root") != 0, "manage_etc_hosts", "localhost");
     if (seed->host_key)
         json_object_set_new(configuration, "ssh_keys",
                             json_pack("{s:s, s:s}", "ed25519_private", seed->host_key,
                                       "ed25519_public", seed->public_host_key));
     return configuration;
 }
-
-// Whoever has the console also has the disk, so the console needs no password. Runs at each boot,
-// before the consoles start.
-static const char console_script[] =
-    "#!/bin/sh\n"
-    "command -v systemctl >/dev/null || exit 0\n"
-    "mkdir -p /run/systemd/system/serial-getty@.service.d\n"
-    "cat >/run/systemd/system/serial-getty@.service.d/login.conf <<'END'\n"
-    "[Service]\n"
-    "ExecStart=\n"
-    "ExecStart=-/sbin/agetty --autologin %s --keep-baud 115200,57600,38400,9600 %%I $TERM\n"
-    "END\n"
-    "systemctl daemon-reload\n";
 
 // Appends `text` as one word of a shell's command, with `before` in front of it.
 static void seed_add_word(FILE *script, const char *before, const char *text)
@@ -138,8 +131,7 @@ static void seed_add_word(FILE *script, const char *before, const char *text)
     fputc('\'', script);
 }
 
-// cloud-init's own `mounts` mistakes the tag for the name of a missing disk. So a script mounts the
-// folders at each boot. Returns NULL if memory is exhausted.
+// Returns NULL if memory is exhausted.
 static char *make_mount_script(const struct seed *seed)
 {
     char *text = NULL;
@@ -147,15 +139,13 @@ static char *make_mount_script(const struct seed *seed)
     FILE *script = open_memstream(&text, &length);
     if (!script)
         return NULL;
-    fputs("#!/bin/sh\n", script);
+    fprintf(script, "%seach_share() {\n", seed_shares_script);
     for (unsigned i = 0; i < seed->share_count; i++) {
-        const struct seed_share *share = &seed->shares[i];
-        seed_add_word(script, "mkdir -p ", share->path);
-        seed_add_word(script, "\nmountpoint -q ", share->path);
-        seed_add_word(script, " || mount -t virtiofs ", share->tag);
-        seed_add_word(script, " ", share->path);
+        seed_add_word(script, "    $1 ", seed->shares[i].tag);
+        seed_add_word(script, " ", seed->shares[i].path);
         fputc('\n', script);
     }
+    fputs("}\nmount_shares\n", script);
     if (fclose(script) == 0)
         return text;
     free(text);
@@ -182,12 +172,11 @@ static json_t *seed_make_machine_id_part(const struct seed *seed)
 
 static json_t *make_vendor_data(const struct seed *seed)
 {
-    char script[sizeof(console_script) + USER_LIMIT];
     json_auto_t *configuration = make_configuration(seed);
     char *text = json_dumps(configuration, JSON_COMPACT);
-    snprintf(script, sizeof(script), console_script, seed->user);
-    json_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s}]", "type", "text/cloud-config", "content",
-                              text, "type", "text/cloud-boothook", "content", script);
+    json_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s+++}]", "type", "text/cloud-config", "content",
+                              text, "type", "text/cloud-boothook", "content", seed_login_script,
+                              "prepare_login ", seed->user, "\n");
     free(text);
     if (seed->is_of_clone && json_array_append_new(parts, seed_make_machine_id_part(seed)) != 0) {
         json_decref(parts);

@@ -13,6 +13,7 @@
 #include "base/process/run_program.h"
 #include "base/tls/ssh_key.h"
 #include "host/images/seed.h"
+#include "host/images/user_data.h"
 #include "host/images/work_files.h"
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
@@ -31,9 +32,11 @@ bool login_is_wanted(const struct login_options *options)
 
 const char *login_find_user(const struct login_options *options)
 {
-    const struct passwd *caller = options->user ? NULL : getpwuid(geteuid());
     if (options->user)
         return options->user;
+    if (*options->user_of_data)
+        return options->user_of_data;
+    const struct passwd *caller = getpwuid(geteuid());
     return caller && seed_user_is_valid(caller->pw_name) ? caller->pw_name : "ferry";
 }
 
@@ -56,16 +59,35 @@ int login_option_add_key(void *keys, const char *text, struct error *err)
     return login_keys_add(keys, text, err);
 }
 
-int login_check(const struct login_options *options, struct error *err)
+// The file's user replaces the one in ferry's vendor data, so ferry must log in under that name.
+static int login_check_user_data(struct login_options *options, struct error *err)
 {
-    char *text = NULL;
+    auto_free char *text = NULL;
+    char name[LOGIN_USER_SIZE];
     size_t length;
+    int r = login_read_user_data(options->user_data, &text, &length, err);
+    if (r || !user_data_find_user(text, name, sizeof(name)))
+        return r;
+    if (!seed_user_is_valid(name))
+        return error_set(err, EINVAL,
+                         "the user data names the user '%s', but ferry can log in only with names "
+                         "like [a-z_][a-z0-9_-]{0,31}: add that user under `users:` instead",
+                         name);
+    if (options->user && strcmp(options->user, name) != 0)
+        return error_set(err, EINVAL,
+                         "the user data names the user '%s', so there would be no user '%s': leave "
+                         "out --user, or add further users under `users:`",
+                         name, options->user);
+    memcpy(options->user_of_data, name, sizeof(name));
+    return 0;
+}
+
+int login_check(struct login_options *options, struct error *err)
+{
     if (options->user && !seed_user_is_valid(options->user))
         return error_set(err, EINVAL, "'%s' is not a user's name ([a-z_][a-z0-9_-]{0,31})",
                          options->user);
-    int r = options->user_data ? login_read_user_data(options->user_data, &text, &length, err) : 0;
-    free(text);
-    return r;
+    return options->user_data ? login_check_user_data(options, err) : 0;
 }
 
 // ---- the port ----
@@ -167,6 +189,14 @@ static int login_read_file(const char *directory, const char *name, char **text,
     return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
 }
 
+int login_read_public_key(const char *directory, const char *file, char **line, struct error *err)
+{
+    int r = login_read_file(directory, file, line, err);
+    if (!r)
+        (*line)[strcspn(*line, "\n")] = 0;
+    return r;
+}
+
 // ssh-keygen doesn't sync its files. Without the keys, no user could log in after a power failure.
 static int login_sync_keys(const char *directory, struct error *err)
 {
@@ -198,10 +228,9 @@ static int make_keys(struct login_files *files, struct login_keys *keys, struct 
     if (!r)
         r = login_read_file(directory, "ssh_host_key", &files->host_key, err);
     if (!r)
-        r = login_read_file(directory, "ssh_host_key.pub", &files->public_host_key, err);
+        r = login_read_public_key(directory, "ssh_host_key.pub", &files->public_host_key, err);
     if (r)
         return r;
-    files->public_host_key[strcspn(files->public_host_key, "\n")] = 0;
     if (file_path(directory, "ssh_host_key", path, err) == 0)
         unlink(path); // only the guest needs it
     return login_sync_keys(directory, err);

@@ -22,8 +22,10 @@
 enum { LOGIN_USER_SIZE = 40 };
 
 struct login_options {
-    const char *user;       // who logs in; NULL: the user who runs ferry
-    const char *user_data;  // a file for cloud-init; may be NULL
+    const char *user;      // who logs in; NULL: the user who runs ferry
+    const char *user_data; // a file for cloud-init; may be NULL
+    // The user whom that file names, or "". login_check() sets it.
+    char user_of_data[LOGIN_USER_SIZE];
     struct login_keys keys; // authorized in addition to the keys of the user who runs ferry
     bool is_of_clone;       // as in struct seed
     // Optional: login_create() returns {user, key, host_key, public_host_key} here, for a guest
@@ -45,8 +47,8 @@ int login_option_add_key(void *keys, const char *text, struct error *err);
 
 // Whether an option says who may log in, or how.
 bool login_is_wanted(const struct login_options *options);
-// Returns the name of the user who will log in: by default that of the user who runs ferry, if that
-// name is valid in a guest.
+// Returns the name of the user who will log in: by default the one in the file for cloud-init, or
+// else that of the user who runs ferry, if that name is valid in a guest.
 const char *login_find_user(const struct login_options *options);
 // Reads and checks a file for cloud-init. The caller frees *text. Returns 0 or -errno with a
 // message.
@@ -64,7 +66,7 @@ void login_load_secret(struct machine_config *config, const char *directory);
 
 // Checks the user's name and the file for cloud-init, before anything is created. Returns 0 or
 // -errno with a message.
-int login_check(const struct login_options *options, struct error *err);
+int login_check(struct login_options *options, struct error *err);
 
 // Prepares a new machine, which has its name and UUID: creates the files in its data directory,
 // adds the seed to its disks, and forwards a port of 127.0.0.1 to its SSH server, if it has a
@@ -79,6 +81,9 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
+// Reads "ssh_key.pub" or "ssh_host_key.pub" there. The caller frees the line, which has no line
+// feed. Returns 0 or -errno with a message.
+int login_read_public_key(const char *directory, const char *file, char **line, struct error *err);
 // Call this before the machine starts again. If another program uses the forwarded port now,
 // chooses another one. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);

@@ -8,6 +8,7 @@
 
 #include "base/text/base64.h"
 #include "host/images/seed.h"
+#include "host/images/user_data.h"
 #include "tests/unit/run_suite.h"
 
 static char directory[] = "/tmp/ferry-seed-XXXXXX";
@@ -97,6 +98,9 @@ START_TEST(who_may_log_in)
                                  &public_host_key, "disable_root", &disable_root),
                      0);
     ck_assert_str_eq(user, "anna");
+    ck_assert_str_eq(
+        json_string_value(json_object_get(json_object_get(configuration, "user"), "primary_group")),
+        "anna");
     ck_assert_str_eq(host_key, seed.host_key);
     ck_assert_str_eq(public_host_key, seed.public_host_key);
     ck_assert(disable_root);
@@ -231,6 +235,34 @@ START_TEST(kinds_of_user_data)
 }
 END_TEST
 
+START_TEST(users_in_user_data)
+{
+    static const struct {
+        const char *text, *user; // "": the file names none
+    } cases[] = {
+        {"#cloud-config\nhostname: a\nuser: deploy\npassword: b\n", "deploy"},
+        {"#cloud-config\r\n\"user\" : 'deploy' # mine\r\n", "deploy"},
+        {"#cloud-config\nuser: {shell: /bin/sh,\n  name: deploy}", "deploy"},
+        {"#cloud-config\nuser: # mine\n\n  a:\n    name: no\n  name: deploy", "deploy"},
+        {"#cloud-config\n{\"user\": {\"name\": \"deploy\"}}", "deploy"},
+        {"## template: jinja\n#cloud-config\nuser: deploy\n", "deploy"},
+        {"## template: jinja\n#cloud-config\nuser: {{ v1.name }}\n", ""},
+        {"#cloud-config\nuser:\n  shell: /bin/sh\nname: no\n", ""},
+        {"#cloud-config\nusers:\n- name: no\nfiles:\n  user: no\n", ""},
+        {"#cloud-config\nuser: null\n", ""},
+        {"#cloud-config\nuser: {", ""},
+        {"#cloud-config\nuser:", ""},
+        {"#cloud-config", ""},
+        {"#!/bin/sh\nuser: no\n", ""},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        char name[40];
+        const bool found = user_data_find_user(cases[i].text, name, sizeof(name));
+        ck_assert_msg(strcmp(found ? name : "", cases[i].user) == 0, "%s", cases[i].text);
+    }
+}
+END_TEST
+
 START_TEST(user_names)
 {
     static const char *const good[] = {"anna", "_x", "a-b_9", "a2345678901234567890123456789012"},
@@ -298,6 +330,7 @@ int main(void)
     tcase_add_test(tests, shares);
     tcase_add_test(tests, user_data);
     tcase_add_test(tests, kinds_of_user_data);
+    tcase_add_test(tests, users_in_user_data);
     tcase_add_test(tests, user_names);
     tcase_add_test(tests, credentials);
     tcase_add_test(tests, failures);
