@@ -195,9 +195,12 @@ static void image_print_found(const json_t *found)
     const char *name;
     json_t *entry, *alias;
     size_t i;
-    printf("%-16s %-28s %s\n", "NAME", "TITLE", "ALSO");
+    static const char format[] = "%-16s %-28s %-10s %-10s ";
+    printf(format, "NAME", "TITLE", "NEEDS", "TRIED");
+    puts("ALSO");
     json_object_foreach ((json_t *)(uintptr_t)found, name, entry) {
-        printf("%-16s %-28s ", name, output_text_of(entry, "title"));
+        printf(format, name, output_text_of(entry, "title"), output_text_of(entry, "cpu"),
+               output_text_of(entry, "tried"));
         json_array_foreach (json_object_get(entry, "aliases"), i, alias)
             printf("%s%s", i ? ", " : "", json_string_value(alias));
         putchar('\n');
@@ -228,6 +231,11 @@ static const struct subcommand image_search = {
     .name = "image search",
     .arguments = "[TEXT]",
     .summary = "lists the images that can be downloaded",
+    .details =
+        "NEEDS is the oldest kind of processor that the system boots on. TRIED says whether "
+        "ferry's authors\n"
+        "have booted the image: \"a rebuild\" is an image that they made from the same packages.\n"
+        "`ferry image check --boot` tries images on this host.",
     .options = search_options,
     .act = cli_image_search,
 };
@@ -305,8 +313,8 @@ static const struct subcommand image_prune = {
 // ---- the group ----
 
 static const struct subcommand *const subcommands[] = {
-    &image_ls, &image_inspect, &image_search, &image_pull,  &image_import,
-    &image_rm, &image_prune,   &image_spread, &image_peers, NULL,
+    &image_ls,    &image_inspect, &image_search, &image_pull,  &image_import, &image_rm,
+    &image_prune, &image_trial,   &image_spread, &image_peers, NULL,
 };
 
 const struct subcommand command_image = {

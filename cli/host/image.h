@@ -29,4 +29,4 @@ int image_run(const struct subcommand *command, void *values, struct error *err)
 // Prints an image that a command has added or removed: its name or digest, or an object.
 void image_print(const struct image *image, const char *state, int format);
 
-extern const struct subcommand image_pull, image_import;
+extern const struct subcommand image_pull, image_import, image_trial;

@@ -80,6 +80,7 @@ static int preparation_start_worker(struct preparation *preparation,
     cluster_description_identify(description, entry->uuid);
     json_object_set_new(cluster_copy_of(description), "runtime_dir",
                         json_string(machines->dir.path));
+    json_object_set_new(description->image, "runtime_dir", json_string(machines->dir.path));
     if (path_policy_resolve_description(machines->facts, entry->machine.path_policy, description,
                                         err))
         return -err->code;

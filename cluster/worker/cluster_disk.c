@@ -22,6 +22,7 @@
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
 #include "host/images/sparse.h"
+#include "host/machines/image_check.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
 
@@ -234,6 +235,16 @@ static int cluster_disk_obtain(void *opaque, const struct image_pull_options *op
                       : image_store_pull_version(&p->store, &p->version, options, image, err);
 }
 
+// A host that can't run the guest says so before the download. The start reports all other errors.
+static int cluster_disk_check_host(const struct preparation *p, struct error *err)
+{
+    struct error why = {0};
+    const char *runtime_dir = json_string_value(json_object_get(p->image, "runtime_dir"));
+    const bool is_refused = image_check_early(runtime_dir, &p->config, &why) == -ENOTSUP ||
+                            image_check_cpu(p->version.name, &p->config, &why) == -ENOTSUP;
+    return is_refused ? error_set(err, ENOTSUP, "%s", why.message) : 0;
+}
+
 static int pull_and_make(struct preparation *p, struct error *err)
 {
     const struct image_pull_options options = {.progress = show_progress, .opaque = p};
@@ -251,7 +262,9 @@ static int pull_and_make(struct preparation *p, struct error *err)
         disk_filler_tidy(start.path);
         return 0;
     }
-    int r = image_store_open(&p->store, NULL, err);
+    int r = p->only_fills ? 0 : cluster_disk_check_host(p, err);
+    if (!r)
+        r = image_store_open(&p->store, NULL, err);
     if (r)
         return r;
     r = early_start_run(&start, &image, err);

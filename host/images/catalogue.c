@@ -37,9 +37,10 @@ static int catalogue_check_keys(const json_t *object, const char *const *known, 
 static int add_image(struct catalogue *catalogue, const char *name, json_t *entry,
                      const char *origin, struct error *err)
 {
-    static const char *const known[] = {"title",     "aliases", "url",      "checksum",
-                                        "checksums", "keys",    "key_help", "signature",
-                                        "firmware",  "user",    "http",     NULL};
+    static const char *const known[] = {"title",           "aliases", "url",      "checksum",
+                                        "checksums",       "keys",    "key_help", "signature",
+                                        "firmware",        "user",    "http",     "cpu",
+                                        "image_signature", "tried",   NULL};
     if (!image_name_is_valid(name) || !json_is_object(entry))
         return error_set(err, EINVAL,
                          "%s: '%s' is not an image (examples of names: debian:12, mine)", origin,
@@ -235,7 +236,7 @@ static int catalogue_read_keys(const json_t *entry, struct published_image *imag
         if (!image->keys[i])
             return -EINVAL;
     }
-    return image->is_signed && !image->keys[0] ? -EINVAL : 0;
+    return (image->is_signed || *image->image_signature) && !image->keys[0] ? -EINVAL : 0;
 }
 
 static int catalogue_read_addresses(const struct catalogue *catalogue, const json_t *entry,
@@ -244,6 +245,7 @@ static int catalogue_read_addresses(const struct catalogue *catalogue, const jso
     const char *url = json_field_text(entry, "url"),
                *checksums = json_field_text(entry, "checksums");
     const char *signature = json_field_text(entry, "signature");
+    const char *image_signature = json_field_text(entry, "image_signature");
     bool is_inline = strcmp(signature, "inline") == 0;
     if (!strstr(url, "://"))
         return -EINVAL;
@@ -253,7 +255,19 @@ static int catalogue_read_addresses(const struct catalogue *catalogue, const jso
         r = make_address(catalogue, url, checksums, image->checksums);
     if (!r && *signature && !is_inline)
         r = make_address(catalogue, url, signature, image->signature);
+    if (!r && *image_signature)
+        r = make_address(catalogue, url, image_signature, image->image_signature);
     return r;
+}
+
+static bool catalogue_read_cpu(const json_t *entry, struct published_image *image)
+{
+    static const char *const levels[] = {[2] = "x86-64-v2", "x86-64-v3", "x86-64-v4"};
+    const char *cpu = json_field_text(entry, "cpu");
+    for (unsigned i = 2; i < sizeof(levels) / sizeof(levels[0]); i++)
+        if (strcmp(cpu, levels[i]) == 0)
+            image->cpu_level = i;
+    return !*cpu || image->cpu_level;
 }
 
 int catalogue_find(const struct catalogue *catalogue, const char *reference,
@@ -286,6 +300,9 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
         return error_set(
             err, EINVAL,
             "image '%s' in the catalogue: 'keys' must name the keys that sign its checksums", name);
+    if (!catalogue_read_cpu(entry, image))
+        return error_set(err, EINVAL,
+                         "image '%s' in the catalogue: 'cpu' must be x86-64-v2, -v3 or -v4", name);
     if (*fixed && checksum_parse(fixed, &checksum) != 0)
         return error_set(err, EINVAL,
                          "image '%s' in the catalogue: 'checksum' must be sha256:... or sha512:...",

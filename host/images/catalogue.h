@@ -36,10 +36,12 @@ struct published_image {
     char checksums[ADDRESS_SIZE]; // the file with the checksum, or ""
     char signature[ADDRESS_SIZE]; // the file with its signature, or ""
     bool is_signed;               // the checksums have a detached or inline signature
-    const char *keys[KEYS_LIMIT]; // names of ferry's keys, or absolute paths
-    const char *key_help;         // where to get the key; may be NULL
-    bool http;                    // URLs may begin with http://
-    enum firmware firmware;       // the preferred one, or FIRMWARE_NONE
+    char image_signature[ADDRESS_SIZE]; // the file with a signature of the image itself, or ""
+    unsigned cpu_level;                 // the system needs x86-64-vN; 0: any processor
+    const char *keys[KEYS_LIMIT];       // names of ferry's keys, or absolute paths
+    const char *key_help;               // where to get the key; may be NULL
+    bool http;                          // URLs may begin with http://
+    enum firmware firmware;             // the preferred one, or FIRMWARE_NONE
 };
 
 // Finds an entry by its name or by one of its aliases. Returns 0, -ENOENT, or -EINVAL if the entry

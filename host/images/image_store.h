@@ -137,6 +137,11 @@ int image_store_pull(const struct image_store *store, const char *reference,
                      const struct image_pull_options *options, struct image *image,
                      struct error *err);
 
+// Tries all that a pull needs from the publisher, but downloads only the beginning of the image.
+// Returns 0 or -errno with a message.
+int image_store_check_published(const struct image_store *store, const char *reference,
+                                struct error *err);
+
 // What another host needs to get exactly the same image.
 struct image_version {
     char name[IMAGE_NAME_SIZE];   // "debian:12"; only for messages

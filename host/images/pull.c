@@ -4,15 +4,17 @@
 // 1. Read the published checksum and verify its signature.
 // 2. If the store has an image with this checksum, only the name changes.
 // 3. Continue the file "source", if "wanted" says that it belongs to this checksum.
-// 4. Verify, convert and store it (store_add.c).
+// 4. Verify it, also by its own signature if it has one. Convert and store it (store_add.c).
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "host/images/catalogue.h"
 #include "host/images/convert.h"
 #include "host/images/digest.h"
@@ -122,19 +124,38 @@ static int pull_open_source(struct pull *pull, struct error *err)
     return fd < 0 ? error_set_errno(err, errno, "creating a file in '%s'", pull->store->path) : fd;
 }
 
+// Some publishers sign the image instead of its checksum. This gets such a signature, and checks
+// that its key is known. *signature stays NULL for other images. The caller frees it.
+static int pull_read_image_signature(struct pull *pull, char **signature, size_t *length,
+                                     struct error *err)
+{
+    const struct published_image *published = pull->published;
+    if (!*published->image_signature)
+        return 0;
+    int r = pull_read_text(pull, published->image_signature, signature, length, err);
+    return r ? r : signature_verify_image(&pull->work, published, -1, *signature, *length, err);
+}
+
 static int download_and_verify(struct pull *pull, int fd, char *digest, struct error *err)
 {
     const char *url = pull->published->url;
     struct download download = {.url = url, .http = pull->http, .limit = pull->limit};
     struct checksum checksum;
     checksum_parse(pull->checksum, &checksum);
+    auto_free char *signature = NULL;
+    size_t length = 0;
+    int r = pull_read_image_signature(pull, &signature, &length, err);
+    if (r)
+        return r;
     image_report_begin(&pull->report, IMAGE_STEP_DOWNLOAD, url);
-    int r = download_file(&download, fd, &pull->report, err);
+    r = download_file(&download, fd, &pull->report, err);
     if (r)
         return r;
     image_report_begin(&pull->report, IMAGE_STEP_VERIFY, pull->published->name);
     r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, digest,
                     &pull->report, err);
+    if (!r && signature)
+        r = signature_verify_image(&pull->work, pull->published, fd, signature, length, err);
     return r ? error_prefix(err, "verifying '%s'", url) : 0;
 }
 
@@ -251,6 +272,16 @@ static struct pull new_pull(const struct image_store *store, const struct publis
                          .http = image->http || (options && options->allow_http)};
 }
 
+// Nearly all processors in use have x86-64-v2, so only higher levels are worth a note.
+static void pull_note_cpu(const struct pull *pull)
+{
+    if (pull->published->cpu_level > 2)
+        image_report_note(&pull->report,
+                          "%s boots only with a processor and a CPU model that have x86-64-v%u "
+                          "(see `ferry cpu-model`)",
+                          pull->published->name, pull->published->cpu_level);
+}
+
 int image_store_pull(const struct image_store *store, const char *reference,
                      const struct image_pull_options *options, struct image *image,
                      struct error *err)
@@ -267,7 +298,65 @@ int image_store_pull(const struct image_store *store, const char *reference,
         return r;
     }
     struct pull pull = new_pull(store, &published, options);
+    pull_note_cpu(&pull);
     r = pull_published(&pull, image, err);
+    catalogue_free(&catalogue);
+    return r;
+}
+
+// ---- a trial ----
+
+// A file that ends within the limit is verified, because it is probably a server's error page.
+static int pull_try_download(struct pull *pull, struct error *err)
+{
+    enum { BEGINNING_SIZE = 256 << 10 };
+    const char *url = pull->published->url;
+    const struct download download = {.url = url, .http = pull->http, .limit = BEGINNING_SIZE};
+    struct checksum checksum;
+    struct image image;
+    auto_close int fd = memfd_create("download", MFD_CLOEXEC);
+    if (fd < 0)
+        return error_set_errno(err, errno, "downloading '%s'", url);
+    int r = download_file(&download, fd, &pull->report, err);
+    if (r)
+        return r == -EFBIG ? 0 : r;
+    checksum_parse(pull->checksum, &checksum);
+    r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, image.digest,
+                    &pull->report, err);
+    return r ? error_prefix(err, "verifying '%s'", url) : 0;
+}
+
+static int pull_try(const struct image_store *store, const struct published_image *published,
+                    struct error *err)
+{
+    struct pull pull = new_pull(store, published, NULL);
+    auto_free char *signature = NULL;
+    char key[IMAGE_WORK_KEY_SIZE];
+    size_t length;
+    snprintf(key, sizeof(key), "check-%s", published->name);
+    int r = image_work_open(store, key, &pull.work, report_waiting, &pull, err);
+    if (r)
+        return r;
+    r = find_checksum(&pull, err);
+    if (!r)
+        r = pull_read_image_signature(&pull, &signature, &length, err);
+    if (!r)
+        r = pull_try_download(&pull, err);
+    image_work_close(store, &pull.work, true);
+    return r;
+}
+
+int image_store_check_published(const struct image_store *store, const char *reference,
+                                struct error *err)
+{
+    struct catalogue catalogue;
+    struct published_image published;
+    int r = catalogue_load(&catalogue, err);
+    if (r)
+        return r;
+    r = catalogue_find(&catalogue, reference, &published, err);
+    if (!r)
+        r = pull_try(store, &published, err);
     catalogue_free(&catalogue);
     return r;
 }
@@ -286,6 +375,7 @@ static int find_present(const struct image_store *store, const struct published_
     version->firmware = published->firmware;
     snprintf(version->user, sizeof(version->user), "%s", published->user);
     snprintf(version->name, sizeof(version->name), "%s", published->name);
+    pull_note_cpu(&pull);
     // A download of the image may be under way, and it uses "pull-NAME".
     snprintf(key, sizeof(key), "check-%s", published->name);
     image_report_begin(&pull.report, IMAGE_STEP_LOOK_UP, published->name);
@@ -378,6 +468,20 @@ static int pull_version(const struct image_store *store, const struct image_vers
                : r;
 }
 
+// A version has only the checksum, which isn't signed if the publisher signs the image itself. So
+// the host that downloads the image takes the signature and the keys from its own catalogue.
+static void pull_add_image_signature(const struct catalogue *catalogue,
+                                     struct published_image *published)
+{
+    struct published_image entry;
+    if (catalogue_find(catalogue, published->name, &entry, NULL) != 0 ||
+        strcmp(file_name(entry.url), file_name(published->url)) != 0)
+        return;
+    memcpy(published->image_signature, entry.image_signature, sizeof(entry.image_signature));
+    memcpy(published->keys, entry.keys, sizeof(entry.keys));
+    published->key_help = entry.key_help;
+}
+
 int image_store_pull_version(const struct image_store *store, const struct image_version *version,
                              const struct image_pull_options *options, struct image *image,
                              struct error *err)
@@ -398,10 +502,13 @@ int image_store_pull_version(const struct image_store *store, const struct image
     if (catalogue_find_mirror(&catalogue, version->url, published.url) != 0)
         r = error_set(err, ENAMETOOLONG, "the address of the image '%s' is too long",
                       version->name);
-    catalogue_free(&catalogue);
+    pull_add_image_signature(&catalogue, &published);
     memcpy(published.checksum, version->checksum, sizeof(published.checksum));
     if (*version->url)
         snprintf(published.distribution, sizeof(published.distribution), "%.*s",
                  (int)strcspn(version->name, ":"), version->name);
-    return r ? r : pull_version(store, version, &published, options, image, err);
+    if (!r)
+        r = pull_version(store, version, &published, options, image, err);
+    catalogue_free(&catalogue);
+    return r;
 }

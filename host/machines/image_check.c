@@ -14,8 +14,10 @@
 #include "devices/block/block_incomplete.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/overlay_mark.h"
+#include "host/images/catalogue.h"
 #include "host/images/image_format.h"
 #include "vmm/boot/boot_image.h"
+#include "vmm/cpu/cpu_host.h"
 #include "vmm/cpu/kvm_device.h"
 #include "vmm/doctor/doctor.h"
 #include "vmm/qcow2/qcow2_chain.h"
@@ -94,6 +96,49 @@ int image_check_early(const char *runtime_dir, const struct machine_config *conf
         whole.firmware = FIRMWARE_UEFI;
     r = image_check(&dir, &whole, kvm, kernel, err);
     runtime_dir_close(&dir);
+    return r;
+}
+
+// Returns 0 for images that the catalogue doesn't have.
+static unsigned image_check_find_level(const char *name)
+{
+    struct catalogue catalogue;
+    struct published_image image;
+    if (catalogue_load(&catalogue, NULL) != 0)
+        return 0;
+    const unsigned level = catalogue_find(&catalogue, name, &image, NULL) ? 0 : image.cpu_level;
+    catalogue_free(&catalogue);
+    return level;
+}
+
+int image_check_cpu(const char *name, const struct machine_config *config, struct error *err)
+{
+    const unsigned level = image_check_find_level(name);
+    const struct cpu_model needed = {.level = (uint8_t)level};
+    struct cpu_model model;
+    struct cpu_host host;
+    if (!level || config->force)
+        return 0;
+    int r = cpu_model_parse(config->cpu_model, &model, err);
+    if (!r)
+        r = cpu_host_examine(&host, err);
+    for (const struct cpu_feature *feature = cpu_features; !r && *feature->name; feature++) {
+        if (!cpu_model_requires(&needed, feature))
+            continue;
+        const bool is_in_model = model.level == CPU_MODEL_HOST_LEVEL
+                                     ? !cpu_feature_is_in(feature, &model.removed)
+                                     : cpu_model_requires(&model, feature);
+        if (!cpu_feature_is_in(feature, &host.features))
+            r = error_set(err, ENOTSUP,
+                          "%s needs x86-64-v%u, but this host lacks the CPU feature %s: use an "
+                          "older release of that system, or another host",
+                          name, level, feature->name);
+        else if (!is_in_model)
+            r = error_set(err, ENOTSUP,
+                          "%s needs x86-64-v%u, but the machine's CPU model lacks the feature %s: "
+                          "use --cpu x86-64-v%u",
+                          name, level, feature->name, level);
+    }
     return r;
 }
 

@@ -14,6 +14,10 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
 // firmware.
 int image_check_early(const char *runtime_dir, const struct machine_config *config,
                       struct error *err);
+// Refuses an image if this host or the description's CPU model lacks a feature that the catalogue
+// demands for `name`, unless `force` is set. The guest would only crash early in its boot. Returns
+// 0 or -errno with a message.
+int image_check_cpu(const char *name, const struct machine_config *config, struct error *err);
 
 // Refuses files that lack their disk's format, such as an archive: the guest would see the file's
 // own contents, and could destroy them. Sets each disk's sector size to match its partition table,

@@ -142,11 +142,23 @@ static bool new_machine_has_format(const char *path, enum image_format format)
     return fd >= 0 && image_format_of(fd) == format;
 }
 
+// Whether a file is only a disk, which then boots by firmware or --kernel. Archives, also
+// compressed ones, and descriptions may bring a kernel that runs where firmware doesn't.
+static bool new_machine_is_only_disk(const char *path)
+{
+    auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
+    const enum image_format format = fd < 0 ? IMAGE_FORMAT_ARCHIVE : image_format_of(fd);
+    return format != IMAGE_FORMAT_ARCHIVE && format != IMAGE_FORMAT_XML &&
+           !image_format_is_compressed(format);
+}
+
 // Finds the image in the store, or downloads or imports it.
 static int new_machine_get_image(struct new_machine *machine, struct machine_config *config,
                                  const char *what, bool is_file, struct error *err)
 {
-    int r = image_store_open(&machine->store, NULL, err);
+    int r = is_file ? 0 : image_check_cpu(what, config, err);
+    if (!r)
+        r = image_store_open(&machine->store, NULL, err);
     if (r)
         return r;
     if (!is_file) {
@@ -157,8 +169,7 @@ static int new_machine_get_image(struct new_machine *machine, struct machine_con
     r = is_file ? 0 : check_catalogue(what, err);
     if (!r)
         r = check_before_download(machine, config, is_file, err);
-    // Other files need no download, and may bring a kernel that this host can run.
-    if (!r && (!is_file || new_machine_has_format(what, IMAGE_FORMAT_TORRENT)))
+    if (!r && (!is_file || new_machine_is_only_disk(what)))
         r = image_check_early(machine->runtime_dir, config, err);
     if (r)
         return r;

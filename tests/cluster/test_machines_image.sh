@@ -19,15 +19,19 @@ truncate -s 16M "$work/raw"
 LD_PRELOAD=$stand_in "$ferry" run "$guest" --memory 64M --disk "$work/raw" --append "test=blk mode=write" \
     --runtime-dir "$work/run" >"$work/output" 2>&1 || sed 's/^/# /' "$work/output"
 qemu-img convert -q -f raw -O qcow2 "$work/raw" "$web/test.qcow2"
-LISTEN=10.77.0.254 ip netns exec "$net-hub" python3 "$root/tests/machine/cli/image_server.py" "$web" &
-server=$!
+start_server() {
+    rm -f "$web/.port"
+    LISTEN=10.77.0.254 ip netns exec "$net-hub" python3 "$root/tests/machine/cli/image_server.py" "$web" &
+    server=$!
+    await test -s "$web/.port"
+    url=http://10.77.0.254:$(cat "$web/.port")
+    echo "{\"images\": {\"test:1\": {\"url\": \"$url/test.qcow2\", \"checksums\": \"SUMS\", \"http\": true}}}" \
+        >"$work/config/ferry/images.d/test.json"
+}
+start_server
 at_exit 'kill "$server"'
-await test -s "$web/.port"
-url=http://10.77.0.254:$(cat "$web/.port")
 publish() { (cd "$web" && sha512sum test.qcow2 >SUMS); }
 publish
-echo "{\"images\": {\"test:1\": {\"url\": \"$url/test.qcow2\", \"checksums\": \"SUMS\", \"http\": true}}}" \
-    >"$work/config/ferry/images.d/test.json"
 key="ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGferryferryferryferryferryferryferryferryfe tester"
 echo "$key" >"$work/home/.ssh/id_ed25519.pub"
 
@@ -211,6 +215,14 @@ check "which stays" test -s "$own/disk"
 # ---- what can't work ----
 check "shared folders are refused" refuses "on one host only" on "$ask" vm create m --image test:1 --share /tmp
 check "options for images need an image" refuses "say --image" on "$ask" vm create m --kernel "$guest" --user anna
+
+# ferry remembers what it has found out about a host's KVM.
+for i in 1 2 3; do echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/run$i/.fact-ring0"; done
+start_server
+require "a machine with firmware is created" hub env XDG_CONFIG_HOME="$work/config" FERRY_IMAGE_DIR="$work/images" \
+    "$ferry" vm create slow --image test:1 --memory 64M --net none --runtime-dir "$work/run$ask"
+check "a host whose KVM can't run the image says so" await why slow "emulates ring 0" "$ask"
+check "before it makes the disk" not test -e "$(directory slow)/disk"
 
 check "no machine ran twice" check_traces
 finish

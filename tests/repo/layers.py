@@ -144,6 +144,7 @@ FORKS = {
     "base/sandbox/sandbox_namespaces.c": (1, "tries namespaces, and ends"),
     "cli/clone.c": (1, "the command itself, for one clone"),
     "cli/guest/background.c": (1, "the command continues in the background"),
+    "cli/host/image_trial.c": (1, "the command itself, for one step of `ferry image check`"),
     "cli/host/serve_disks.c": (1, "the server itself, for one connection: it needs the only key that its parent has"),
     "cli/report/machine_report.c": (1, "the command continues beside its machine, to write the report"),
     "cli/screen.c": (1, "the command itself, for one viewer, whose bytes it only passes on"),

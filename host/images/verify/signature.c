@@ -43,18 +43,19 @@ static int add_key(int ring, const char *name, struct error *err)
     return r;
 }
 
-static int refuse_without_key(const struct published_image *image, struct error *err)
+static int refuse_without_key(const struct published_image *image, const char *what,
+                              struct error *err)
 {
     char missing[300] = "";
     for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++)
         text_list_add(missing, sizeof(missing), " or ", "'%s'", image->keys[i]);
     return error_set(
-        err, ENOKEY,
-        "the key that signs the checksums of '%s' is not installed: there is no %s%s%s",
+        err, ENOKEY, "the key that signs the %s of '%s' is not installed: there is no %s%s%s", what,
         image->name, missing, image->key_help ? "; " : "", image->key_help ? image->key_help : "");
 }
 
-static int write_keys(int box, const struct published_image *image, struct error *err)
+static int write_keys(int box, const struct published_image *image, const char *what,
+                      struct error *err)
 {
     bool any = false;
     int ring = openat(box, "keys", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
@@ -67,10 +68,18 @@ static int write_keys(int box, const struct published_image *image, struct error
     }
     if (ring >= 0)
         close(ring);
-    return !r && !any ? refuse_without_key(image, err) : r;
+    return !r && !any ? refuse_without_key(image, what, err) : r;
 }
 
 // ---- the signature ----
+
+// What a signature is for.
+struct signed_data {
+    const char *what; // in messages: "checksums" or "contents"
+    const char *file; // for a detached signature: a file in the box, or "-"; otherwise NULL
+    int input;        // the data of "-", or -1
+    bool is_missing;  // the data isn't here yet, so the signature can't match
+};
 
 struct status {
     char text[STATUS_SIZE];
@@ -89,45 +98,48 @@ static int signature_read_status(const void *bytes, size_t length, void *opaque)
 
 // Reads gpgv's status lines (doc/DETAILS of GnuPG). Its exit status is no use if there are several
 // signatures and only some of their keys are known.
-static int signature_judge(const struct published_image *image, const struct status *status,
-                           struct error *err)
+static int signature_judge(const struct published_image *image, const struct signed_data *data,
+                           const struct status *status, struct error *err)
 {
     static const char good[] = "[GNUPG:] GOODSIG ", unknown[] = "[GNUPG:] NO_PUBKEY ";
     const char *key = strstr(status->text, unknown);
+    const char *what = data->what;
     if (strstr(status->text, "[GNUPG:] BADSIG "))
-        return error_set(err, EBADMSG,
-                         "the signature of the checksums of '%s' is wrong: the checksums were "
-                         "changed after they were signed",
-                         image->name);
+        return data->is_missing ? 0
+                                : error_set(err, EBADMSG,
+                                            "the signature of the %s of '%s' is wrong: the %s were "
+                                            "changed after they were signed",
+                                            what, image->name, what);
     if (strstr(status->text, good))
         return 0;
     if (strstr(status->text, "[GNUPG:] EXPKEYSIG ") || strstr(status->text, "[GNUPG:] REVKEYSIG "))
         return error_set(err, EBADMSG,
-                         "the checksums of '%s' are signed with a key that has expired or was "
+                         "the %s of '%s' are signed with a key that has expired or was "
                          "revoked: name the new key in the catalogue",
-                         image->name);
+                         what, image->name);
     if (key)
         return error_set(err, ENOKEY,
-                         "the checksums of '%s' are signed with the key %.16s, which is not among "
+                         "the %s of '%s' are signed with the key %.16s, which is not among "
                          "the keys that the catalogue names (%s)%s%s",
-                         image->name, key + strlen(unknown), image->keys[0],
+                         what, image->name, key + strlen(unknown), image->keys[0],
                          image->key_help ? "; " : "", image->key_help ? image->key_help : "");
-    return error_set(err, EBADMSG, "the checksums of '%s' have no valid signature", image->name);
+    return error_set(err, EBADMSG, "the %s of '%s' have no valid signature", what, image->name);
 }
 
-static int run_gpgv(int box, const struct published_image *image, bool detached, struct error *err)
+static int run_gpgv(int box, const struct published_image *image, const struct signed_data *data,
+                    struct error *err)
 {
-    const char *const apart[] = {GPGV,     "--status-fd", "1",    "--keyring",
-                                 "./keys", "signature",   "text", NULL};
+    const char *const apart[] = {GPGV,     "--status-fd", "1",        "--keyring",
+                                 "./keys", "signature",   data->file, NULL};
     const char *const within[] = {GPGV,       "--status-fd", "1",    "--keyring", "./keys",
                                   "--output", "signed",      "text", NULL};
     struct status status = {0};
-    struct confined_program program = {.arguments = detached ? apart : within,
+    struct confined_program program = {.arguments = data->file ? apart : within,
                                        .directory = box,
-                                       .input = -1,
+                                       .input = data->input,
                                        .memory = UINT64_C(1) << 30,
                                        .file_size = 1 << 26,
-                                       .cpu_seconds = 60,
+                                       .cpu_seconds = data->input < 0 ? 60 : 3600,
                                        .output = signature_read_status,
                                        .opaque = &status};
     int r = confined_program_run(&program, err);
@@ -138,23 +150,25 @@ static int run_gpgv(int box, const struct published_image *image, bool detached,
         return r == -EMSGSIZE
                    ? error_set(err, EBADMSG, "the signature of '%s' is malformed", image->name)
                    : r;
-    return signature_judge(image, &status, err);
+    return signature_judge(image, data, &status, err);
 }
 
 int signature_verify(const struct image_work *work, const struct published_image *image,
                      char **text, size_t *length, const char *signature, size_t signature_length,
                      struct error *err)
 {
+    const struct signed_data data = {
+        .what = "checksums", .file = signature ? "text" : NULL, .input = -1};
     int box = work_box_open(work, err);
     if (box < 0)
         return box;
-    int r = write_keys(box, image, err);
+    int r = write_keys(box, image, data.what, err);
     if (!r)
         r = work_file_create(box, "text", *text, *length, err);
     if (!r && signature)
         r = work_file_create(box, "signature", signature, signature_length, err);
     if (!r)
-        r = run_gpgv(box, image, signature != NULL, err);
+        r = run_gpgv(box, image, &data, err);
     if (!r && !signature) {
         free(*text);
         *text = NULL;
@@ -162,6 +176,28 @@ int signature_verify(const struct image_work *work, const struct published_image
         if (r)
             error_set_errno(err, -r, "reading the signed checksums of '%s'", image->name);
     }
+    work_box_close(work, box);
+    return r;
+}
+
+int signature_verify_image(const struct image_work *work, const struct published_image *image,
+                           int fd, const char *signature, size_t signature_length,
+                           struct error *err)
+{
+    const struct signed_data data = {
+        .what = "contents", .file = fd < 0 ? "text" : "-", .input = fd, .is_missing = fd < 0};
+    if (fd >= 0 && lseek(fd, 0, SEEK_SET) != 0)
+        return error_set_errno(err, errno, "reading the download of '%s'", image->name);
+    int box = work_box_open(work, err);
+    if (box < 0)
+        return box;
+    int r = write_keys(box, image, data.what, err);
+    if (!r)
+        r = work_file_create(box, "text", "", 0, err);
+    if (!r)
+        r = work_file_create(box, "signature", signature, signature_length, err);
+    if (!r)
+        r = run_gpgv(box, image, &data, err);
     work_box_close(work, box);
     return r;
 }

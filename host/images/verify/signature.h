@@ -14,3 +14,8 @@
 int signature_verify(const struct image_work *work, const struct published_image *image,
                      char **text, size_t *length, const char *signature, size_t signature_length,
                      struct error *err);
+// The same for a detached signature of the downloaded image `fd`. Before the download, `fd` is -1:
+// then this only checks that the signature claims one of the image's keys.
+int signature_verify_image(const struct image_work *work, const struct published_image *image,
+                           int fd, const char *signature, size_t signature_length,
+                           struct error *err);

@@ -42,6 +42,23 @@ says "a key that isn't one" 1 "*is not among the keys that the catalogue names (
 says "a key that ferry hasn't" 1 "*ferry has no key named 'nobody'*" pulls SUMS SUMS.sig nobody
 says "ferry's own keys can be read" 1 "*are signed with the key *, which is not among the keys*(fedora-45)*" \
     pulls SUMS SUMS.sig fedora-45
+
+# Arch signs its image, and not the checksum.
+for who in maker stranger; do
+    gpg --batch --quiet --local-user $who@test --output "$web/one.$who" --detach-sign "$web/one.qcow2"
+done
+with_signature() { # SIGNATURE COMMAND
+    entry whole "\"url\": \"$url/one.qcow2\", \"checksums\": \"SUMS\", \"image_signature\": \"$1\", \"keys\": [\"$work/maker.asc\"],"
+    ferry image "$2" whole && ferry image prune >/dev/null 2>&1
+}
+check "a signed image" with_signature one.maker pull
+says "an image that isn't the signed one" 1 "*the signature of the contents of 'whole' is wrong*" with_signature SUMS.sig pull
+says "a stranger's image" 1 "*are signed with the key *, which is not among the keys*" with_signature one.stranger pull
+says "ferry image check accepts the maker's key" 0 "*whole *signed image *ok" with_signature one.maker check
+says "but no other" 1 "*which is not among the keys*" with_signature one.stranger check
+says "and no file that isn't a signature" 1 "*have no valid signature" with_signature SUMS check
+describe changed inline "$work/maker.gpg"
+says "it verifies signed checksums" 1 "*the signature of the checksums of 'signed' is wrong*" ferry image check signed
 check "none of these left an image" [ "$(images)" = 0 ]
 
 # The converter works on the download in a folder of its own, and was killed there.
