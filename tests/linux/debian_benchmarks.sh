@@ -13,10 +13,12 @@ cd /example || exit
 ln -s "$root/build/examples/$1" "$1"
 { PATH=$work/fake-ssh:$build:/usr/bin:$PATH sh -e commands 2>&1; echo $? >status; } | while read -r line; do echo "# $line"; done
 says "the example succeeds" 0 0 cat status
-check "each combination has two values of each metric" jq -e 'all(.rows[]; .summary.count == 2 and .summary.min > 0)' "$1/results.json"
+runs=$(sed -n 's/.*--runs \([0-9]*\).*/\1/p' commands)
+check "each combination has $runs values of each metric" jq -e "all(.rows[]; .summary.count == $runs and .summary.min > 0)" "$1/results.json"
 check "the page has plots" grep -q data:image/svg "$1/report.html"
 case $1 in
 fio) expected='[.[].machine.cpus] == [1, 2] and all(.[].runs[].totals; .disk_reads > 0 and .kvm_exits > 0)' ;;
+matrix) expected='length == 4' ;;
 kernels) expected='length == 2 and .[0].machine.kernel != .[1].machine.kernel' ;;
 migration) expected='all(.[0].runs[]; .totals.migrations == 1 and (.series.latency_ms | length) > 10)' ;;
 esac

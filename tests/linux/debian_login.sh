@@ -46,7 +46,7 @@ echo "a shared file" >"$work/shared/file"
 check "another machine starts, and users can log in" ferry run "$1" --name direct --detach --user anna --memory 768M \
     --share "$work/shared:/srv/shared"
 check "without firmware" ferry ssh direct '[ ! -e /sys/firmware/efi ]'
-says "with the boot loader's command line" 0 "*BOOT_IMAGE=/boot/vmlinuz-* root=UUID=*" ferry ssh direct cat /proc/cmdline
+says "with the boot loader's command line" 0 "*BOOT_IMAGE=/boot/vmlinuz-* root=PARTUUID=*" ferry ssh direct cat /proc/cmdline
 says "a shared folder" 0 "*a shared file" ferry ssh direct cat /srv/shared/file
 says "the guest agent" 0 "direct" ferry exec direct -- hostname
 ferry kill direct >/dev/null
