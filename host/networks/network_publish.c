@@ -143,7 +143,8 @@ static void publish_write_port(FILE *out, const json_t *port)
         if (one.address)
             fprintf(out, "ip daddr %s ", one.ports.address);
         fprintf(out,
-                "%s dport >= %u %s dport <= %u ip daddr set %s fib daddr type broadcast "
+                "%s dport >= %u %s dport <= %u fib daddr type local "
+                "ip daddr set %s fib daddr type broadcast "
                 "ip daddr set ct original ip daddr ",
                 one.is_tcp ? "tcp" : "udp", one.ports.first, one.is_tcp ? "tcp" : "udp",
                 one.ports.last, marker);

@@ -419,10 +419,9 @@ static void rules_write_nat(FILE *out, const struct network *network)
     fprintf(out, "oifname \"%s\" ct status dnat masquerade\n}\n", bridge);
     fputs("chain published {\n}\n", out);
     rules_begin_hook(out, "to_ports", "nat", "prerouting", "dstnat");
-    fputs("ip daddr != " LOOPBACK " fib daddr type local jump published\n}\n", out);
+    fputs("ip daddr != " LOOPBACK " jump published\n}\n", out);
     rules_begin_hook(out, "from_host_to_ports", "nat", "output", "-100");
-    fprintf(out, "%sfib daddr type local jump published\n}\n",
-            network->own_bridge ? "" : "ip daddr != " LOOPBACK " ");
+    fprintf(out, "%sjump published\n}\n", network->own_bridge ? "" : "ip daddr != " LOOPBACK " ");
     if (!network->own_bridge)
         return;
     // For published ports, the kernel accepts these addresses at the bridge.

@@ -87,7 +87,7 @@ port=- box=-
 case $firewall in
 docker) port=yes ;;
 ufw) require "ufw starts" ufw_start "$3" ;;
-firewalld) require "firewalld starts" firewalld_start ;;
+firewalld) require "firewalld starts" firewalld_start br1 ;;
 esac
 if [ "$firewall" != docker ]; then
     there ip link add docker0 up type bridge && there ip address add 172.17.0.1/16 dev docker0

@@ -28,6 +28,7 @@ firewall_unpack() { # VARIANT-OF-IPTABLES PACKAGE...
     shift
     mkdir -p "$tree/usr/lib" "$tree/usr/sbin" "$tree/etc" "$work/etc" "$work/etc-work"
     for package in iptables libip4tc2 libip6tc2 libxtables12 libnetfilter-conntrack3 libnfnetlink0 "$@"; do
+        ! dpkg-query --show --showformat '${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || continue
         files=$("$root/scripts/debian-package" "$package") && cp -a "$files/." "$tree" || return
     done
     [ ! -d "$tree/lib" ] || cp -a "$tree/lib/." "$tree/usr/lib"
@@ -43,17 +44,18 @@ firewall_unpack() { # VARIANT-OF-IPTABLES PACKAGE...
 ufw_start() { # VARIANT-OF-IPTABLES
     firewall_unpack "$1" ufw && there sh -c 'cp /usr/share/ufw/iptables/*.rules /usr/share/ufw/ufw.conf /etc/ufw' &&
         there sed -i '/^IPT_SYSCTL=/d; /^IPT_MODULES=/d' /etc/default/ufw && # not all of those belong to a namespace
-        there ufw allow from 10.77.0.2 && there ufw --force enable
+        there ufw allow from 10.77.0.2 && there ufw --force enable && there ufw reload # which adds some rules of its own
 }
 
-firewalld_start() {
+firewalld_start() { # THE-USER'S-BRIDGE, whose zone is the user's choice
     firewall_unpack nft firewalld python3-firewall python3-nftables python3-dbus python3-gi gir1.2-glib-2.0 \
         libgirepository-1.0-1 || return
     echo '<busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_socket</listen><policy context="default">
         <allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>' >"$work/bus.conf"
     there mkdir /run/dbus && there dbus-daemon --fork --config-file="$work/bus.conf" &&
         there sed -i 's/^CleanupModulesOnExit=.*/CleanupModulesOnExit=no/' /etc/firewalld/firewalld.conf &&
-        there firewall-offline-cmd --add-port=7000-7200/tcp --add-port=7001/udp --add-port=4789/udp || return
+        there firewall-offline-cmd --add-port=7000-7200/tcp --add-port=7001/udp --add-port=4789/udp &&
+        there firewall-offline-cmd --zone=internal --add-interface="$1" || return
     there firewalld --nofork --nopid >"$work/firewalld.log" 2>&1 &
     await there firewall-cmd --state
 }
