@@ -160,6 +160,9 @@ if [ "$firewall" = docker ]; then
     has_only_docker() { ! host_state | grep 'ferry\|br-\|/forwarding:[^1]' && host_state | grep -q 'policy drop'; }
     check "only Docker's changes stay" await has_only_docker
 else
+    names_bridge() { host_state | grep 'br-'; }
+    check "no rule names a bridge of ferry" await not names_bridge
+    [ "$firewall" != firewalld ] || quiet there firewall-cmd --reload # it keeps the chains of an unused zone until then
     check "the host is as it was" await is_as_before
 fi
 finish

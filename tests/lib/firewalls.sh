@@ -57,5 +57,5 @@ firewalld_start() { # THE-USER'S-BRIDGE, whose zone is the user's choice
         there firewall-offline-cmd --add-port=7000-7200/tcp --add-port=7001/udp --add-port=4789/udp &&
         there firewall-offline-cmd --zone=internal --add-interface="$1" || return
     there firewalld --nofork --nopid >"$work/firewalld.log" 2>&1 &
-    await there firewall-cmd --state
+    await there firewall-cmd --state && there firewall-cmd --reload
 }
