@@ -65,6 +65,9 @@ if command -v passt >/dev/null; then
         refuses "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
     }
     check "a tenant doesn't learn what hosts lack for its machine" too_large
+    check "its change of a built-in device may store the cards' slots" \
+        quiet hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --balloon
+    check "which keeps them where they are" test "$(machine_field apart/reach 'next.nets[0].slot')" != null
     quiet on 1 vm delete apart/reach --wait
     quiet on 1 cluster client-revoke tess
     quiet on 1 cluster tenant remove apart
