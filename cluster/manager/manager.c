@@ -178,6 +178,20 @@ static bool leaves_fence_to_others(struct manager *manager, const struct record_
     return false;
 }
 
+static bool manager_host_shuts_down(const struct host_entry *host)
+{
+    return host && host->host.stop_incarnation &&
+           host->host.stop_incarnation == host->status.incarnation;
+}
+
+// A host that shuts down releases machines that need a manager just after its own one has ended.
+static bool manager_should_relieve(const struct record_view *view, const char *host)
+{
+    const struct host_entry *self = record_view_host(view, host);
+    return self && !manager_host_shuts_down(self) &&
+           manager_host_shuts_down(record_view_host(view, view->manager.host));
+}
+
 bool manager_lead(struct manager *manager, const struct record_view *view, const char *host,
                   const char *instance, uint64_t now, struct change *change)
 {
@@ -189,7 +203,8 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
         manager->manager_seen_at = now;
     }
     uint64_t silent = now - manager->manager_seen_at;
-    if (view->manager.mod && silent < (own ? pace : MANAGER_SILENCE * pace))
+    if (view->manager.mod && silent < (own ? pace : MANAGER_SILENCE * pace) &&
+        !manager_should_relieve(view, host))
         return false;
     if (leaves_fence_to_others(manager, view, host, now))
         return false;

@@ -99,7 +99,7 @@ void manager_confirm(struct manager *manager, const char *host, uint64_t now);
 // Returns true if *change should be committed, to become the manager or to stay the manager. This
 // only keeps the number of managers near one. The cluster is safe with two managers, and without
 // any. In failsafe mode, a host leaves the role to other hosts if only they may fence a silent
-// host.
+// host. It takes the role at once from a host that shuts down.
 bool manager_lead(struct manager *manager, const struct record_view *view, const char *host,
                   const char *instance, uint64_t now, struct change *change);
 

@@ -374,6 +374,19 @@ START_TEST(test_machines_return_to_their_hosts)
 }
 END_TEST
 
+START_TEST(test_a_manager_whose_host_shuts_down_is_relieved_at_once)
+{
+    struct change change;
+    union record_value stopping = {.host = host_of(2)->host};
+    stopping.host.stop_incarnation = 1;
+    ck_assert(!manager_lead(&cluster.manager, &cluster.view, "a", "new", cluster.now, &change));
+    put(RECORD_HOST, "c", stopping);
+    put(RECORD_HOST, "b", stopping);
+    ck_assert(!manager_lead(&cluster.manager, &cluster.view, "b", "new", cluster.now, &change));
+    ck_assert(manager_lead(&cluster.manager, &cluster.view, "a", "new", cluster.now, &change));
+}
+END_TEST
+
 // ferryd's lease thread would otherwise cancel the revocation at once.
 START_TEST(test_a_stalled_host_stays_revoked)
 {
@@ -403,6 +416,7 @@ int main(void)
     tcase_add_test(tc, test_a_guest_that_crashes_stays_on_its_host);
     tcase_add_loop_test(tc, test_machines_wait_for_the_hosts_of_a_stopped_cluster, 0, 2);
     tcase_add_loop_test(tc, test_machines_return_to_their_hosts, 0, 2);
+    tcase_add_test(tc, test_a_manager_whose_host_shuts_down_is_relieved_at_once);
     tcase_add_loop_test(tc, test_a_stalled_host_stays_revoked, 0, 2);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
