@@ -57,7 +57,11 @@ int relocation_apply(const struct relocation *moved, char **path, struct error *
         return 0;
     snprintf(changed, sizeof(changed), "%.*s%s", (int)(strrchr(now, '/') - now), now,
              *path + above);
-    return access(changed, F_OK) == 0 ? machine_config_set_text(path, changed, err) : 0;
+    // The image's directory decides, so that a file that is missing now can still come back.
+    auto_free char *directory = strndup(changed, (size_t)(strrchr(changed, '/') - changed));
+    if (!directory)
+        return error_set(err, ENOMEM, "out of memory");
+    return access(directory, F_OK) == 0 ? machine_config_set_text(path, changed, err) : 0;
 }
 
 // `keep_labels` is for a snapshot's description. There the paths of the copied files only serve to

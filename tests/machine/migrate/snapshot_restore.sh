@@ -175,10 +175,14 @@ cp "$GUEST" "$machines/origin/kernel" # where a migration puts the kernel
 sed -i "s|\"kernel\": *\"[^\"]*\"|\"kernel\": \"$machines/origin/kernel\"|" "$machines/origin/description.json"
 ferry snapshot origin fifth >/dev/null
 ferry set origin --remove disk0 >/dev/null
+mkdir -p "$work/home/images/one" && noise "$work/home/images/one/tools" 4096
+ferry set origin --disk "$work/home/images/one/tools,ro" >/dev/null
 mv "$work/home" "$work/moved"
 FERRY_DATA_DIR=$work/moved
 check "a base that only a snapshot names is found" ferry snapshot verify origin
 check "so is a snapshot's kernel" ferry snapshot export origin fifth "$work/fifth.ova"
+rm "$work/moved/images/one/tools"
+says "a file of the image store that is missing gets its new path, too" 0 "*/moved/images/one/tools*" ferry inspect origin
 
 # ---- snapshots of the previous release ----
 old=$(scripts/previous-release 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
