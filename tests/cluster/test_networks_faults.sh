@@ -6,7 +6,9 @@ security=
 
 require "three hosts form a cluster" hosts_start 3
 require "with a network" on 1 net create shop --cluster --nat --no-encryption
-require "a server" net_guest web shop,open=udp:7,udp=5007:7 "ip=dhcp mode=echo"
+port=,udp=5007:7
+grep -q 4294967295 /proc/self/uid_map || port= # only root may change a packet's address
+require "a server" net_guest web "shop,open=udp:7$port" "ip=dhcp mode=echo"
 check "gets an address" await prints web "net ready"
 address=$(address_of web)
 require "a client talks to it all the time" net_guest client shop "ip=dhcp mode=rtt peer=web interval_us=50000 seconds=9999 lost=9999"
@@ -25,7 +27,7 @@ says "a migration warns of connections through NAT" 0 "*NAT of 'shop' break*" on
 has_rules() { [ "$(sends ports client web)" = tcp-answer ]; } # fails until the old process has ended
 check "the rules have come along" await has_rules
 publishes() { [ "$(echo hello | hub socat -t 1 - "udp:10.77.0.$1:5007")" = hello ]; }
-check "and so has the published port" await publishes 3
+[ -z "$port" ] || check "and so has the published port" await publishes 3
 
 inside 3 nft flush ruleset
 check "rules that a firewall has removed come back" await inside 3 nft list table bridge ferry-shop
@@ -47,7 +49,7 @@ power_off 3
 check "after a power failure, the server starts on another host" await machine_runs_off web h3 1
 check "with the same address" await prints web "net ready.* ip=$address "
 check "and the client reaches it again" talks
-check "its port answers on that host" await publishes "$(host_of web)"
+[ -z "$port" ] || check "its port answers on that host" await publishes "$(host_of web)"
 for i in 1 2; do
     check "host $i still gives addresses and names" pings "near$i" shop "$i" web
     check "and the way out" pings "far$i" shop "$i" 10.77.0.254
