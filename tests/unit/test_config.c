@@ -462,7 +462,7 @@ static const char *const bad_nets[] = {
     "",
     "Users",
     "a-long-name",
-    "lan,tcp=80",
+    "lan,allow=internet",
     "bridge=br0",
     "user=x",
     "user,tcp=",
