@@ -510,6 +510,9 @@ bool network_firewall_compare(const struct network *network, json_t *differences
 {
     auto_firewalls struct firewalls all = firewalls_read();
     char closed[40] = "";
+    // firewalld drops all new connections while it reloads. That needs no repair, and no refusal.
+    if (json_list_find(all.chains, "table", "firewalld_policy_drop"))
+        return false;
     for (size_t i = 0; i < IPTABLES_USERS; i++)
         if (firewalls_lack_opening(&all, network, &iptables_users[i]))
             text_list_add(closed, sizeof(closed), " and ", "%s", iptables_users[i].name);
