@@ -98,7 +98,7 @@ STARTS_PROGRAMS = {
 # Other people's programs start by base/sandbox/confined_program.h or confined_spawn.h. These files start them otherwise, and
 # say why.
 SSH = "ssh needs the user's configuration, keys and ProxyCommand, and is made for hostile servers"
-NETWORK = "changes the host's network as root, and reads only what ferry and the kernel write"
+NETWORK = "changes the host's network as root, and reads only what ferry, the kernel and the host's firewall write"
 UNCONFINED = {
     "cli/access/ssh_target.c": SSH,
     "cli/bench.c": "runs the user's own commands",
@@ -110,10 +110,11 @@ UNCONFINED = {
     "host/backups/sftp_login.c": SSH,
     "host/machines/login.c": "ssh-keygen makes a key, and reads no input",
     "host/machines/logout.c": "busctl only asks the service manager",
+    "host/networks/host_filter.c": NETWORK,
     "host/networks/network_dns.c": "dnsmasq binds low ports, and then gives up root itself",
+    "host/networks/network_firewall.c": NETWORK,
     "host/networks/network_links.c": NETWORK,
     "host/networks/network_links.h": NETWORK,
-    "host/networks/network_rules.c": NETWORK,
     "host/networks/wireguard.c": NETWORK,
     "host/pools/pools.c": "LVM's and Ceph's tools manage the administrator's storage as root",
     "host/snapshots/disk_export.c": "qemu-img is told that its input is raw, so it parses nothing of the guest's",
