@@ -530,7 +530,8 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
                             "the domain has saved memory, which would be lost with it: start the "
                             "domain, or use --managed-save");
-    if (json_array_size(machine->snapshots) && !(allowed & REMOVE_SNAPSHOTS) &&
+    // A running domain only becomes transient, and this check is repeated at its end.
+    if (json_array_size(machine->snapshots) && !(allowed & REMOVE_SNAPSHOTS) && !domain->running &&
         !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
         return libvirt_fail(
             call, LIBVIRT_WRONG_STATE,

@@ -5,8 +5,8 @@
 ip link set lo up
 libvirt_serve
 cd "$work" || exit
-truncate -s 1M a b
-require "a domain" virsh define "$(domain_xml web "input exit=s5" "$(disk_xml a vda)<graphics type='vnc' port='5905' passwd='s3cret'/>")"
+qemu-img create -q -f qcow2 a.qcow2 1M && truncate -s 1M b
+require "a domain" virsh define "$(domain_xml web "input exit=s5" "$(disk_xml a.qcow2 vda)<graphics type='vnc' port='5905' passwd='s3cret'/>")"
 require "starts" virsh start web
 await has_printed web 'input ready'
 
@@ -50,7 +50,10 @@ check "continues the guest" has_continued
 virsh destroy web >/dev/null
 says "only once" 1 "*has run since*" virsh restore web.saved
 virsh 'start web; managedsave web' >/dev/null
-echo changed >>a
-says "a disk that has changed" 1 "*/a' has changed*" virsh start web
+qemu-io -c "write 0 512" a.qcow2 >/dev/null
+says "a disk that has changed" 1 "*/a.qcow2' has changed*" virsh start web
 says "needs a boot" 0 "*running*Managed save: *no*" virsh 'start web --force-boot; dominfo web'
+virsh snapshot-create-as web kept >/dev/null
+check "a running domain with a snapshot is undefined" virsh undefine web
+says "but stays after its end" 0 "*kept*" virsh 'destroy web; snapshot-list web'
 finish
