@@ -1,7 +1,9 @@
 // The library that is preloaded into qemu-nbd and qemu-img. These programs take files only by name,
 // and their user may open none. So opening "/ferry/fd/N" duplicates the descriptor N. The sandbox
 // doesn't depend on this library.
+#include <errno.h>
 #include <linux/fcntl.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -16,4 +18,20 @@ int open64(const char *path, int flags, unsigned mode)
     if (strncmp(path, prefix, strlen(prefix)) != 0)
         return (int)syscall(SYS_openat, AT_FDCWD, path, flags, mode);
     return (int)syscall(SYS_fcntl, atoi(path + strlen(prefix)), F_DUPFD_CLOEXEC, 0);
+}
+
+// The server's listener has one connection, and is shut down. qemu-nbd doesn't end after a client
+// that has left before the handshake. It would try to accept another one for ever, and keep the
+// disk's locks, if its helper has been killed, too.
+int accept4(int listener, void *address, void *length, int flags);
+
+int accept4(int listener, void *address, void *length, int flags)
+{
+    const int fd = (int)syscall(SYS_accept4, listener, address, length, flags);
+    if (fd >= 0 || errno != EINVAL)
+        return fd;
+    if (raise(SIGTERM) != 0)
+        _exit(EXIT_FAILURE);
+    errno = EINVAL;
+    return -1;
 }

@@ -86,6 +86,19 @@ kill -KILL "$(holder ferry-qcow2 web.qcow2)"
 check "the guest survives the server's supervisor, too" keeps_working
 ferry kill web >/dev/null
 check "the server still ends with the machine" await not holder qemu-nbd web.qcow2
+# This is what a server finds if its helper and its machine are killed while it starts.
+check "a server ends if its only client has left before the handshake" python3 - "$build/gen/qcow2_descriptors.so" <<'END'
+import os, socket, sys
+listener, client = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
+listener.bind("")
+listener.listen(0)
+client.connect(listener.getsockname())
+listener.shutdown(socket.SHUT_RD)
+client.close()
+os.set_inheritable(os.dup2(listener.fileno(), 3), True)
+os.execvp("timeout", ["timeout", "-s", "KILL", "60", "env", f"LD_PRELOAD={sys.argv[1]}", "sh", "-c",
+                      "LISTEN_PID=$$ LISTEN_FDS=1 exec qemu-nbd --read-only -f raw base.before"])
+END
 
 # ---- QEMU comes first ----
 qemu-nbd --fork --pid-file qemu.pid --socket "$work/socket" -f qcow2 middle.qcow2
