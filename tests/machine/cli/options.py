@@ -19,7 +19,7 @@ VALUES = {"TIME": "1s", "SIZE": "1G", "N": "1", "PERCENT": "1", "FILE": "./empty
           "DISK": "web/disk0", "DISK[,DISK]...": "disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
 # Arguments of the commands whose usage line doesn't say enough.
 ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2", "device add": "web --net user", "device set": "web disk0 iops=1",
-             "type": "web a", "api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
+             "type": "web a", "commit": "web image", "api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
              **{f"backup{words}": "web --to nas" for words in ("", " create", " schedule", " schedule add", " schedule rm")},
              "backup restore": "web", "declare-dead": "web --yes", "cluster declare-dead": "h --yes"}
 failed = False
@@ -96,8 +96,8 @@ def check_tables(commands):
 
 
 def check_examples(commands):
-    """The parser reads the options before --help, and stops there."""
-    lines = [shlex.split(re.split(r" -- | >", line)[0])[1:] for c in commands for line in c.examples]
+    """The parser reads the options before --help, and stops there. A command for the guest is left out."""
+    lines = [shlex.split(re.split(r" -- | >|(?<= debian) (?=\w)", line)[0])[1:] for c in commands for line in c.examples]
     by_name = {" ".join(c.words): c for c in commands}
     results = [(words, ferry(*(w for w in words if words[0] not in ("ssh", "exec") or w == words[0] or w[0] == "-"), "--help"))
                for words in lines]
