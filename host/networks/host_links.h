@@ -24,7 +24,7 @@ struct host_route {
     bool is_lan; // the kernel has made the route for an address of the link
 };
 
-enum { HOST_ROUTES_LIMIT = 4096 };
+enum { HOST_ROUTES_LIMIT = 32768 };
 
 struct host_links {
     struct host_link *links;

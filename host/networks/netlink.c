@@ -58,6 +58,23 @@ int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void
     return r;
 }
 
+int netlink_command(const struct netlink_query *query, uint16_t type, struct netlink_bytes nested)
+{
+    uint8_t request[REQUEST_SIZE] = {0};
+    const size_t start = NLMSG_SPACE(query->head_size), size = start + NLA_HDRLEN + nested.size;
+    const struct nlmsghdr header = {
+        .nlmsg_len = (uint32_t)size, .nlmsg_type = query->type, .nlmsg_flags = NLM_F_REQUEST};
+    const struct nlattr attribute = {(uint16_t)(NLA_HDRLEN + nested.size), type | NLA_F_NESTED};
+    if (!nested.size || size > sizeof(request))
+        return -EINVAL;
+    memcpy(request, &header, sizeof(header));
+    memcpy(request + NLMSG_HDRLEN, query->head, query->head_size);
+    memcpy(request + start, &attribute, sizeof(attribute));
+    memcpy(request + start + NLA_HDRLEN, nested.data, nested.size);
+    auto_close int fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, query->protocol);
+    return fd < 0 || send(fd, request, size, 0) < 0 ? -errno : 0;
+}
+
 struct netlink_bytes netlink_find(struct netlink_bytes attributes, uint16_t type)
 {
     struct nlattr one;

@@ -1,5 +1,6 @@
 // Reads lists from the kernel by netlink: interfaces, routes, and the chains and rules of nftables.
-// That is fast enough for each start of a machine. Changes are left to the programs ip and nft.
+// That is fast enough for each start of a machine. Changes are left to the programs ip and nft,
+// if those can make them.
 #pragma once
 
 #include <stdbool.h>
@@ -27,6 +28,9 @@ struct netlink_query {
 typedef bool netlink_visitor(const void *head, struct netlink_bytes attributes, void *opaque);
 // Returns 0 or -errno.
 int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void *opaque);
+// Sends a command with one nested attribute instead of the query's attributes. The kernel has
+// carried it out when this returns. Returns 0 or -errno, which says nothing about the result.
+int netlink_command(const struct netlink_query *query, uint16_t type, struct netlink_bytes nested);
 
 struct netlink_bytes netlink_find(struct netlink_bytes attributes, uint16_t type);
 // These two return "" and 0 if the attribute is missing. The number keeps its byte order.

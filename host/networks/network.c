@@ -457,6 +457,8 @@ int network_attach(const char *name, const char *tap, const struct network_card 
         r = network_links_attach(&network, tap, card->forwards, err);
     if (!r && card->forwards)
         r = network_forwarding_apply(err);
+    if (!r && network_may_route(&network))
+        network_publish_forget_stale(json_list_find(ports, "interface", tap));
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 

@@ -106,9 +106,21 @@ static bool firewalls_are_open(const struct firewalls *all, const struct network
                                 comment, NULL);
 }
 
+// Docker's chain comes first, so an opening there would bypass the administrator's rules of ufw. If
+// the two share a table, the opening for ufw serves both.
+static bool firewalls_ufw_serves_docker(const struct firewalls *all)
+{
+    const char *docker = iptables_users[DOCKER].own_chain, *ufw = iptables_users[UFW].own_chain;
+    if (firewalls_have_chain(all, ufw))
+        return !legacy_filter_has(&all->legacy, docker);
+    return legacy_filter_has(&all->legacy, ufw) && !firewalls_have_chain(all, docker);
+}
+
 static bool firewalls_lack_opening(const struct firewalls *all, const struct network *network,
                                    const struct iptables_user *user)
 {
+    if (user == &iptables_users[DOCKER] && firewalls_ufw_serves_docker(all))
+        return false;
     return all->may_change && firewalls_have(all, user) && !firewalls_are_open(all, network, user);
 }
 
@@ -357,6 +369,10 @@ int network_firewall_open(const struct network *network, struct error *err)
             firewall_change_rules(&all, &change, err))
             failed = user->name;
     }
+    struct firewall_change bypass = {.network = network, .user = &iptables_users[DOCKER]};
+    if (!failed && firewalls_ufw_serves_docker(&all) &&
+        firewalls_are_open(&all, network, bypass.user) && firewall_change_rules(&all, &bypass, err))
+        failed = bypass.user->name;
     if (firewalld_lacks_opening(&all, network) && firewalld_open(network, err))
         failed = "firewalld";
     return failed ? error_prefix(err,

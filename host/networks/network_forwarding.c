@@ -107,9 +107,11 @@ static struct forwarding_plan forwarding_make_plan(const struct host_links *host
     for (size_t i = 0; i < host->link_count; i++)
         if (strcmp(host->links[i].kind, "tun") != 0 || !host->links[i].master) // not for each tap
             forwarding_add_link(&plan, &host->links[i], is_router);
+    uint32_t sum = forwarding_sum_names(0, plan.opened);
+    sum = forwarding_sum_names(sum, plan.cards);
+    sum = forwarding_sum_names(sum, plan.filtered);
     if (json_array_size(plan.opened) && json_array_size(plan.cards))
-        snprintf(plan.comment, sizeof(plan.comment), "cards %08x",
-                 forwarding_sum_names(forwarding_sum_names(0, plan.opened), plan.cards));
+        snprintf(plan.comment, sizeof(plan.comment), "cards %08x", sum);
     return plan;
 }
 
@@ -168,7 +170,12 @@ static int forwarding_write_guard(FILE *out, const void *opaque, struct error *e
     }
     forwarding_write_names(out, "iifname", plan->opened);
     forwarding_write_names(out, "oifname", plan->cards);
-    fprintf(out, "counter drop comment \"%s\"\n}\n}\n", plan->comment);
+    fprintf(out, "counter drop comment \"%s\"\n", plan->comment);
+    // An interface that appears later, such as a VPN's, gets only answers.
+    fputs("ct state established,related accept\n", out);
+    forwarding_write_names(out, "iifname", plan->opened);
+    forwarding_write_names(out, "oifname !=", plan->filtered);
+    fputs("counter drop\n}\n}\n", out);
     return 0;
 }
 

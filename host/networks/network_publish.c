@@ -2,9 +2,15 @@
 
 #include <netinet/in.h>
 #include <string.h>
+// These need the types of <netinet/in.h>.
+#include <linux/netfilter/nfnetlink.h>
+#include <linux/netfilter/nfnetlink_conntrack.h>
+#include <linux/rtnetlink.h>
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "host/networks/host_links.h"
+#include "host/networks/netlink.h"
 #include "host/networks/network_internal.h"
 #include "host/networks/network_ports.h"
 #include "vmm/helpers/port_forward.h"
@@ -160,4 +166,91 @@ void network_publish_write_rules(FILE *out, const struct network *network, const
     for (size_t i = 0; i < json_array_size(ports); i++)
         publish_write_port(out, json_array_get(ports, i));
     fputs("}\n}\n", out);
+}
+
+// ---- connections that the kernel remembers ----
+
+struct publish_end {
+    uint32_t address;
+    unsigned port;
+};
+
+struct publish_sweep {
+    const struct host_links *host;
+    const char *forwards;
+    uint32_t address; // of the card
+};
+
+static const struct nfgenmsg publish_ipv4 = {.nfgen_family = AF_INET};
+
+static struct netlink_query publish_make_query(uint16_t message)
+{
+    return (struct netlink_query){.protocol = NETLINK_NETFILTER,
+                                  .type = NFNL_SUBSYS_CTNETLINK << 8 | message,
+                                  .head = &publish_ipv4,
+                                  .head_size = sizeof(publish_ipv4)};
+}
+
+static struct publish_end publish_read_end(struct netlink_bytes tuple, uint16_t address_type,
+                                           uint16_t port_type)
+{
+    const struct netlink_bytes port = netlink_find(netlink_find(tuple, CTA_TUPLE_PROTO), port_type);
+    return (struct publish_end){
+        .address = ntohl(netlink_find_u32(netlink_find(tuple, CTA_TUPLE_IP), address_type)),
+        .port = port.size == 2 ? (unsigned)port.data[0] << 8 | port.data[1] : 0};
+}
+
+static bool publish_is_local(const struct host_links *host, uint32_t address)
+{
+    for (size_t i = 0; i < host->route_count; i++)
+        if (host->routes[i].table == RT_TABLE_LOCAL &&
+            subnet_overlaps(&host->routes[i].subnet, &(struct subnet){address, 32}))
+            return true;
+    return false;
+}
+
+// Returns the guest's port to which the rules lead a new connection, or 0.
+static unsigned publish_find_target(const struct publish_sweep *sweep, bool is_tcp,
+                                    struct publish_end asked)
+{
+    struct published one;
+    for (const char *rest = sweep->forwards; publish_next(&rest, &one);)
+        if (one.is_tcp == is_tcp && asked.port >= one.ports.first && asked.port <= one.ports.last &&
+            (one.address ? one.address == asked.address
+                         : publish_is_local(sweep->host, asked.address)))
+            return asked.port - one.ports.first + one.ports.guest_first;
+    return 0;
+}
+
+static bool publish_sweep_connection(const void *head, struct netlink_bytes entry, void *opaque)
+{
+    const struct publish_sweep *sweep = opaque;
+    const struct netlink_bytes original = netlink_find(entry, CTA_TUPLE_ORIG);
+    const struct netlink_bytes protocol =
+        netlink_find(netlink_find(original, CTA_TUPLE_PROTO), CTA_PROTO_NUM);
+    if (protocol.size != 1 || (*protocol.data != IPPROTO_TCP && *protocol.data != IPPROTO_UDP))
+        return true;
+    const bool is_tcp = *protocol.data == IPPROTO_TCP;
+    const struct publish_end asked = publish_read_end(original, CTA_IP_V4_DST, CTA_PROTO_DST_PORT);
+    const struct publish_end reached =
+        publish_read_end(netlink_find(entry, CTA_TUPLE_REPLY), CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT);
+    const unsigned target = publish_find_target(sweep, is_tcp, asked);
+    const bool reaches_card = reached.address == sweep->address && asked.address != sweep->address;
+    // A TCP client notices a dead connection, and makes a new one.
+    const bool is_stale = reaches_card ? reached.port != target : target && !is_tcp;
+    if (is_stale) {
+        const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_DELETE);
+        netlink_command(&query, CTA_TUPLE_ORIG, original);
+    }
+    return true;
+}
+
+void network_publish_forget_stale(const json_t *port)
+{
+    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
+    auto_host_links struct host_links host = {0};
+    struct publish_sweep sweep = {&host, json_field_text(port, "forward"),
+                                  subnet_parse_address(json_field_text(port, "ip"))};
+    if (sweep.address && (!*sweep.forwards || host_links_read(&host, NULL) == 0))
+        netlink_dump(&query, publish_sweep_connection, &sweep);
 }

@@ -20,3 +20,8 @@ const char *network_publish_marker(const char *tap, char out[SUBNET_ADDRESS_SIZE
 // Writes the nft commands that replace the chain "published" of the network's table `ip`. `ports`
 // is from network_ports_list().
 void network_publish_write_rules(FILE *out, const struct network *network, const json_t *ports);
+// The kernel translates a connection as it did for the first packet, as long as packets keep
+// coming. This makes it forget those that would miss a new card's published ports, and those that
+// would reach the card through the ports of an earlier machine. `port` is from
+// network_ports_list().
+void network_publish_forget_stale(const json_t *port);

@@ -63,20 +63,20 @@ static void rules_write_counters(FILE *out)
                                           {"closed_tcp", " . inet_service"},
                                           {"closed_udp", " . inet_service"}};
     for (size_t i = 0; i < sizeof(sets) / sizeof(sets[0]); i++)
-        fprintf(out,
-                "set %s {\ntype iface_index%s\nflags dynamic, timeout\ntimeout 1m\nsize 1024\n}\n",
+        fprintf(out, "set %s {\ntype ifname%s\nflags dynamic, timeout\ntimeout 1m\nsize 1024\n}\n",
                 sets[i][0], sets[i][1]);
-    fputs("chain foreign_address {\n"
-          "update @foreign_addresses { iif . ip saddr counter }\n"
-          "update @foreign_addresses { iif . arp saddr ip counter }\ndrop\n}\n"
-          "chain foreign_mac {\nupdate @foreign_macs { iif . ether saddr counter }\ndrop\n}\n"
-          "chain dhcp_answer {\nupdate @dhcp_answers { iif counter }\ndrop\n}\n"
-          "chain tagged_frame {\nupdate @tagged_frames { iif counter }\ndrop\n}\n"
-          "chain closed_port {\n"
-          "update @closed_tcp { oif . tcp dport counter }\n"
-          "meta pkttype != { broadcast, multicast } update @closed_udp { oif . udp dport counter "
-          "}\ndrop\n}\n",
-          out);
+    fputs(
+        "chain foreign_address {\n"
+        "update @foreign_addresses { iifname . ip saddr counter }\n"
+        "update @foreign_addresses { iifname . arp saddr ip counter }\ndrop\n}\n"
+        "chain foreign_mac {\nupdate @foreign_macs { iifname . ether saddr counter }\ndrop\n}\n"
+        "chain dhcp_answer {\nupdate @dhcp_answers { iifname counter }\ndrop\n}\n"
+        "chain tagged_frame {\nupdate @tagged_frames { iifname counter }\ndrop\n}\n"
+        "chain closed_port {\n"
+        "update @closed_tcp { oifname . tcp dport counter }\n"
+        "meta pkttype != { broadcast, multicast } update @closed_udp { oifname . udp dport counter "
+        "}\ndrop\n}\n",
+        out);
 }
 
 static void rules_check_mac(FILE *out, const char *mac)
@@ -154,12 +154,14 @@ static void rules_limit_ports(FILE *out, const struct card_rules *rules)
 
 // ---- the table `bridge` ----
 
-// Rules refer to a tap by its interface index, because tap names are reused for later machines.
+// Rules refer to a tap by its name. With an index, a saved `nft list ruleset` wouldn't load at the
+// next boot, and the host would have no firewall. A later tap of the same name joins the bridge
+// only after these rules have been replaced.
 static void rules_write_port(FILE *out, const struct network *network, const json_t *ports,
                              const json_t *port)
 {
-    const unsigned tap = if_nametoindex(json_field_text(port, "interface"));
-    const char *name = network->name;
+    const char *name = network->name, *interface = json_field_text(port, "interface");
+    const unsigned tap = if_nametoindex(interface);
     struct card_rules rules;
     if (!tap)
         return;
@@ -177,9 +179,11 @@ static void rules_write_port(FILE *out, const struct network *network, const jso
     if (rules.limits_ports)
         rules_limit_ports(out, &rules);
     fputs("}\n}\n", out);
-    fprintf(out, "add element bridge ferry-%s taps { %u }\n", name, tap);
-    fprintf(out, "add element bridge ferry-%s senders { %u : jump from%u }\n", name, tap, tap);
-    fprintf(out, "add element bridge ferry-%s receivers { %u : jump to%u }\n", name, tap, tap);
+    fprintf(out, "add element bridge ferry-%s taps { \"%s\" }\n", name, interface);
+    fprintf(out, "add element bridge ferry-%s senders { \"%s\" : jump from%u }\n", name, interface,
+            tap);
+    fprintf(out, "add element bridge ferry-%s receivers { \"%s\" : jump to%u }\n", name, interface,
+            tap);
 }
 
 // All hosts have the same gateway address, so each host may talk only to its own machines.
@@ -198,9 +202,9 @@ static void rules_separate_hosts(FILE *out, const struct network *network)
     rules_begin_hook(out, "to_link", "filter", "forward", "filter");
     fprintf(out, "oifname != \"%s\" accept\n" VLAN_TAGS " drop\n" FOR_SWITCHES " drop\n}\n", link);
     rules_begin_hook(out, "to_host", "filter", "input", "filter");
-    fprintf(out, "iifname \"%s\" drop\niif @taps %sdrop\n}\n", link, unserved);
+    fprintf(out, "iifname \"%s\" drop\niifname @taps %sdrop\n}\n", link, unserved);
     rules_begin_hook(out, "from_host", "filter", "output", "filter");
-    fprintf(out, "oifname \"%s\" drop\noif @taps %sdrop\n}\n", link, unserved);
+    fprintf(out, "oifname \"%s\" drop\noifname @taps %sdrop\n}\n", link, unserved);
 }
 
 // With br_netfilter, the host would track connections between guests. A guest could then invent a
@@ -212,7 +216,8 @@ static void rules_skip_tracking(FILE *out, const struct network *network)
     rules_begin_hook(out, "untracked", "filter", "prerouting", "filter");
     if (network->cluster.id) // otherwise this host may be the gateway of other hosts' guests
         fprintf(out, "iifname \"%s\" notrack\n", link);
-    fprintf(out, "iif @taps %snotrack\n}\n", network->subnet.prefix ? "meta pkttype != host " : "");
+    fprintf(out, "iifname @taps %snotrack\n}\n",
+            network->subnet.prefix ? "meta pkttype != host " : "");
 }
 
 static void rules_write_bridge(FILE *out, const struct network *network, const json_t *ports)
@@ -222,21 +227,21 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
     size_t i;
     rules_delete_table(out, "bridge", network);
     fprintf(out,
-            "table bridge ferry-%s {\nset taps { type iface_index; }\n"
-            "map senders { type iface_index : verdict; }\n"
-            "map receivers { type iface_index : verdict; }\n",
+            "table bridge ferry-%s {\nset taps { type ifname; }\n"
+            "map senders { type ifname : verdict; }\n"
+            "map receivers { type ifname : verdict; }\n",
             network->name);
     rules_write_counters(out);
     rules_begin_hook(out, "from_guests", "filter", "prerouting", "filter");
-    fputs("iif vmap @senders\n}\n", out);
+    fputs("iifname vmap @senders\n}\n", out);
     rules_begin_hook(out, "to_guests", "filter", "postrouting", "filter");
-    fputs("oif vmap @receivers\n}\n", out);
+    fputs("oifname vmap @receivers\n}\n", out);
     // A guest that may choose its source address must not pose as another host's tunnel.
     rules_begin_hook(out, "to_tunnels", "filter", "input", "filter");
-    fprintf(out, "iif @taps udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
+    fprintf(out, "iifname @taps udp dport %d udp sport < 1024 drop\n", NETWORK_VXLAN_PORT);
     // The host would answer for each of its addresses.
     if (network->cluster.is_isolated)
-        fprintf(out, "iif @taps arp operation request arp daddr ip != %s drop\n",
+        fprintf(out, "iifname @taps arp operation request arp daddr ip != %s drop\n",
                 subnet_format_address(network->subnet.address + 1, router));
     fputs("}\n", out);
     if (network->cluster.id)

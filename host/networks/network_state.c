@@ -105,6 +105,43 @@ static int network_check_routes(const struct network *network, const struct host
                      network_describe_route(host, route, other, sizeof(other)));
 }
 
+// Whether the host would send to the guests through the bridge. The kernel shows its choice by the
+// source address of a socket. No packet is sent.
+static bool network_is_routed(const struct network *network, const struct host_link *bridge)
+{
+    const uint32_t router = network->subnet.address + 1;
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(router + 1)};
+    socklen_t size = sizeof(address);
+    auto_close int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    // With this setting, the bridge's route counts only while a machine runs.
+    const bool is_dormant =
+        !bridge->has_carrier &&
+        (host_read_sysctl("ipv4/conf/all/ignore_routes_with_linkdown") ||
+         host_read_sysctl("ipv4/conf/%s/ignore_routes_with_linkdown", bridge->name));
+    if (fd < 0 || is_dormant)
+        return true;
+    return connect(fd, (struct sockaddr *)&address, size) == 0 &&
+           getsockname(fd, (struct sockaddr *)&address, &size) == 0 &&
+           ntohl(address.sin_addr.s_addr) == router;
+}
+
+// Some VPNs put a default route into a table that the kernel asks before the main one.
+static void network_compare_policy(const struct network *network, const struct host_links *host,
+                                   json_t *differences)
+{
+    char subnet[SUBNET_TEXT_SIZE], action[SUBNET_TEXT_SIZE + 32];
+    if (!differences || !network->own_bridge || !network->subnet.prefix ||
+        network_check_routes(network, host, &(struct error){0}) ||
+        network_is_routed(network, network_links_find_bridge(network, host)))
+        return;
+    subnet_format(&network->subnet, subnet);
+    snprintf(action, sizeof(action), "ip rule add to %s lookup main", subnet);
+    network_report(differences, NETWORK_FAULT, action,
+                   "the host doesn't route %s to %s, so no answer reaches the guests. A VPN may "
+                   "have added a routing rule",
+                   subnet, network->bridge);
+}
+
 static void network_compare_routes(const struct network *network, const struct host_links *host,
                                    json_t *differences)
 {
@@ -199,6 +236,8 @@ static unsigned network_compare_with(const struct network *network, const char *
     network_compare_routes(network, host, differences);
     if (network_links_compare(network, host, differences))
         parts |= NETWORK_LINKS;
+    else
+        network_compare_policy(network, host, differences);
     if (network_compare_taps(network, directory, host, differences))
         parts |= NETWORK_TAPS;
     if (network_firewall_compare(network, differences))

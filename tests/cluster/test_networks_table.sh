@@ -99,6 +99,18 @@ require "a network with NAT" create nat --nat --subnet 10.1.0.0/24
 if [ "$firewall" = docker ]; then
     require "and a machine with a published port" start nat nat,udp=5001:7
     require "which starts" await is_ready nat
+    if [ "$mode" = host ]; then
+        known=$places
+        require "a VPN comes up later" computer vpn vpn0 10.200.0.9 10.200.0.1
+        there ip address add 10.200.0.1/24 dev vpn0
+        check "the LAN doesn't reach it" python3 tests/lib/reach_table.py "$work" $places <<END
+     vpn
+host yes
+lan  -
+END
+        there ip link delete vpn0
+        places=$known
+    fi
     quiet remove nat
     check "the network is removed" await there ferry net rm nat
     check "and the empty host is as it was" await is_as_before
@@ -131,6 +143,7 @@ for machine in $machines; do
     require "$machine has its address" await is_ready "$machine"
 done
 check "the table holds" table
+[ "$firewall" != docker ] || check "saved rules load at the next boot" there sh -c 'nft list ruleset | unshare --net nft -f -'
 
 case $firewall in
 docker)

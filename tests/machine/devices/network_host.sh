@@ -28,7 +28,17 @@ quiet ferry net rm one
 ip route flush table 52
 ip route add 172.16.0.0/12 via 100.64.0.1
 says "a part of a larger route needs only a warning" 0 "warning:*overlaps*172.16.0.0/12*" ferry net create one --subnet 172.16.9.0/24
+ip route add default via 100.64.0.1 table 52
+ip rule add priority 5270 lookup 52
+says "a VPN that takes the answers fails the check" 1 "*doesn't route 172.16.9.0/24 to br-one*ip rule add to 172.16.9.0/24 lookup main*" ferry net check one
+ip rule add to 172.16.9.0/24 lookup main
+check "until that rule is there" ferry net check one
+ip rule delete priority 5270
+ip route flush table 52
 quiet ferry net rm one
+seq 0 4999 | awk '{ printf "route add 5.%d.%d.0/24 via 100.64.0.1\n", $1 / 250, $1 % 250 }' | ip -batch -
+says "a long list of routes doesn't hide the LAN" 1 "*is in use*eth0*" ferry net create one --subnet 192.168.6.0/24
+ip route flush root 5.0.0.0/8
 
 # ---- the user's bridge ----
 mac_of() { ip -json link show "$1" | jq -r '.[0].address'; }
@@ -70,6 +80,11 @@ check "takes that back" not has_openings
 says "then ferry only says what is needed" 0 "*warning:*drops*'ip filter FORWARD'*" ferry net up lan
 quiet ferry net firewall auto
 check "until it may again" has_openings
+nft 'table ip filter { chain ufw-before-forward { }; chain INPUT { }; chain OUTPUT { }; }'
+require "ufw starts, too" ferry net up lan
+opens() { nft list chain ip filter "$1" | grep br-lan; }
+check "its opening serves both" opens FORWARD
+check "and none in Docker's chain bypasses its rules" not opens DOCKER-USER
 nft delete table ip filter
 
 # ---- dropped packets ----
@@ -80,16 +95,26 @@ quiet ferry kill stray
 # ---- published ports ----
 if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's address
     echoes() { [ "$(echo hello | socat -t 1 - "$1")" = hello ]; }
-    require "a machine publishes ports" run web "net mode=echo ip=dhcp" --net lan -p 8007:7/udp -p 127.0.0.1:9000-9001:6-7/udp
+    steady=udp:192.168.4.10:8007,sourceport=3000 # a client that keeps its socket
+    quiet echoes $steady
+    require "a machine publishes ports" run web "net mode=echo ip=dhcp" --net lan,ip=10.5.0.6 -p 8007:7/udp -p 127.0.0.1:9000-9001:6-7/udp
     check "at the host's address" await echoes udp:192.168.4.10:8007
+    check "also for a client that has asked too early" await echoes $steady
     check "and at localhost" await echoes udp:127.0.0.1:9001
     check "which other addresses don't have" not echoes udp:192.168.4.10:9001
     says "a port has one machine" 1 "*port 8007 *'web' publishes*" run thief idle --net lan -p 8007:7/udp
     says "also with --net user" 1 "*port 8007 *'web' publishes*" run thief idle --net user -p 8007:7/udp
+    nft list ruleset >"$work/saved"
+    check "saved rules load at the next boot" unshare --net nft -f "$work/saved"
     kill -KILL "$(ferry ps --format json | jq '.[] | select(.name == "web") | .pid')"
     socat udp-recvfrom:8007,fork exec:cat &
     at_exit "kill $!"
     check "after the machine's sudden end, the port is the host's again" await echoes udp:192.168.4.10:8007
+    require "another machine gets its address" run heir "net mode=echo ip=dhcp" --net lan,ip=10.5.0.6
+    require "and answers there" await echoes udp:10.5.0.6:7
+    quiet ferry pause heir
+    check "but doesn't get its clients" await echoes $steady
+    quiet ferry kill heir
 fi
 
 check "the network is removed" await ferry net rm lan
