@@ -295,6 +295,24 @@ int machine_disk_read(struct machine *m, unsigned index, uint8_t *buffer, size_t
     pthread_mutex_unlock(&m->lock);
     return 0;
 }
+uint64_t machine_disk_find_data(struct machine *m, unsigned index, uint64_t *offset, uint64_t end)
+{
+    return *offset < end ? end - *offset : 0;
+}
+// The disk is a raw one, so it has no server.
+int machine_disk_open_server(struct machine *m, unsigned index, bool open, struct error *err)
+{
+    return 0;
+}
+int machine_disk_write(struct machine *m, unsigned index, const uint8_t *buffer, uint64_t length,
+                       uint64_t offset)
+{
+    return -ENOTSUP;
+}
+int machine_disk_flush_writes(struct machine *m, unsigned index)
+{
+    return -ENOTSUP;
+}
 unsigned machine_disk_sample(struct machine *m, unsigned index,
                              struct disk_range ranges[DISK_SAMPLE_RANGES])
 {
