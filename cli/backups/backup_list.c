@@ -163,9 +163,14 @@ static int backups_prune_add_rule(const struct backup_options *o, const json_t *
         return -err->code;
     uuid_parse(uuid, &parsed);
     int r = backup_host_find_copy(o->common.runtime_dir, &parsed, &copy, err);
-    if (r >= 0)
-        backup_rules_add(rules, uuid, o->keep, time_zone_local(zone), r ? &copy : NULL);
-    return r < 0 ? r : 0;
+    if (r < 0)
+        return r;
+    struct machine_config of_cluster = {0}; // its records don't know the states of the disks
+    const struct machine_config *own_copy = r ? &copy : NULL;
+    if (!own_copy && backups_cluster_find_lineage(&o->common, uuid, &of_cluster.lineage))
+        own_copy = &of_cluster;
+    backup_rules_add(rules, uuid, o->keep, time_zone_local(zone), own_copy);
+    return 0;
 }
 
 static int backups_prune(const struct subcommand *command, void *values, struct error *err)

@@ -131,7 +131,7 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     struct backup_display display;
     int status = STATUS_OK;
     backup_display_begin(&display, IMAGE_STEP_RESTORE);
-    int r = backup_host_find_machines(target, o->host, &display.observer, &summaries, err);
+    int r = backup_host_find_machines(target, o->host, o->at, &display.observer, &summaries, err);
     backup_display_end(&display);
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))

@@ -12,6 +12,7 @@
 #include "cli/command.h"
 #include "cli/text/output.h"
 #include "cluster/worker/cluster_backups.h"
+#include "vmm/config/cluster_description.h"
 
 enum { SILENCE_SECONDS = 120 }; // how long a command waits for a ferryd that doesn't answer
 enum { QUESTION_MS = 10000 };   // the same if the command can do without the answer
@@ -269,6 +270,22 @@ const char *backups_cluster_find_uuid(const struct common_options *common, const
         uuid_parse(json_field_text(machine, "uuid"), &uuid) != 0)
         return NULL;
     return uuid_format(&uuid, text);
+}
+
+bool backups_cluster_find_lineage(const struct common_options *common, const char *uuid,
+                                  struct machine_lineage *lineage)
+{
+    json_auto_t *machine = NULL;
+    struct error ignored = {0};
+    if (cluster_access_is_none(common) ||
+        daemon_call_for(common, QUESTION_MS, "vm.show", json_pack("{s:s}", "name", uuid), &machine,
+                        &ignored) != 0)
+        return false;
+    auto_description struct cluster_description description = {0};
+    if (cluster_description_read(&description, json_object_get(machine, "description"), &ignored))
+        return false;
+    *lineage = description.config.lineage;
+    return true;
 }
 
 void backups_cluster_record_damage(const struct common_options *common, const char *uuid,

@@ -31,6 +31,9 @@ extern const struct subcommand backup_repository_command, backup_schedule_comman
 // Writes the UUID of the cluster's machine. Returns NULL if there is none, or else `text`.
 const char *backups_cluster_find_uuid(const struct common_options *common, const char *name,
                                       char text[UUID_TEXT_SIZE]);
+// Reads the lineage of the cluster's machine. Returns false if there is no such machine.
+bool backups_cluster_find_lineage(const struct common_options *common, const char *uuid,
+                                  struct machine_lineage *lineage);
 // Tells this host's cluster, if there is one, that a backup of the machine is damaged.
 void backups_cluster_record_damage(const struct common_options *common, const char *uuid,
                                    const char *location, const char *reason);

@@ -31,26 +31,34 @@ const char *backup_host_label(const char *runtime_dir, char out[BACKUP_HOST_SIZE
 
 struct host_listing {
     const char *runtime_dir;
-    json_t *uuids;
+    json_t *machines;
 };
+
+void backup_host_note_machine(json_t *machines, const char *name,
+                              const struct machine_config *config)
+{
+    char uuid[UUID_TEXT_SIZE];
+    json_object_set_new(machines, uuid_format(&config->uuid, uuid),
+                        json_pack("{s:s, s:o}", "name", name, "lineage",
+                                  machine_lineage_to_json(&config->lineage)));
+}
 
 static int backup_host_add_machine(const char *name, void *opaque)
 {
     const struct host_listing *listing = opaque;
     auto_config struct machine_config config = {0};
-    char uuid[UUID_TEXT_SIZE];
     if (machine_config_init(&config) == 0 &&
         saved_machine_read(listing->runtime_dir, name, &config, &(struct error){0}) == 0 &&
         saved_migration_read(listing->runtime_dir, name) != SAVED_MIGRATED)
-        json_array_append_new(listing->uuids, json_string(uuid_format(&config.uuid, uuid)));
+        backup_host_note_machine(listing->machines, name, &config);
     return 0;
 }
 
 json_t *backup_host_list_machines(const char *runtime_dir)
 {
-    struct host_listing listing = {runtime_dir, json_array()};
+    struct host_listing listing = {runtime_dir, json_object()};
     saved_machine_list(runtime_dir, backup_host_add_machine, &listing, &(struct error){0});
-    return listing.uuids;
+    return listing.machines;
 }
 
 struct host_search {
@@ -103,26 +111,93 @@ static json_t *backup_host_find_heads(const json_t *list)
     return heads;
 }
 
-// Returns the last backup of the only host that matches, or NULL with a message.
-static json_t *backup_host_choose(json_t *heads, const char *wanted, struct error *err)
+// Returns a new object with each host's last backup up to `at`, by its label. `list` has the oldest
+// backup first.
+static json_t *backup_host_find_lasts(const json_t *list, const char *at)
 {
-    json_auto_t *lasts = json_object();
-    char all[400] = "";
-    const char *key;
-    json_t *summary, *chosen = NULL;
-    unsigned count = 0;
-    json_object_foreach (heads, key, summary) {
-        const char *label = json_field_text(summary, "host");
-        if (*label && json_field_number(summary, "time_ns") >=
-                          json_field_number(json_object_get(lasts, label), "time_ns"))
-            json_object_set(lasts, label, summary);
+    json_t *lasts = json_object(), *summary;
+    size_t i;
+    json_array_foreach (list, i, summary) {
+        json_auto_t *one = json_pack("[O]", summary);
+        if (*json_field_text(summary, "host") && backup_choose(one, at, NULL))
+            json_object_set(lasts, json_field_text(summary, "host"), summary);
     }
-    json_object_foreach (lasts, key, summary) {
+    return lasts;
+}
+
+// What a repository knows about its hosts.
+struct host_survey {
+    struct backup backup; // has the list of all backups
+    json_t *heads;        // the newest backup of each machine, by its UUID
+    json_t *lasts;        // the last backup of each host, by its label
+    json_t *machines;     // the "host_machines" in those, by the label; hostile
+    json_t *owners;       // the last backup of the host that has a machine, by its UUID
+};
+
+static void backup_host_end_survey(struct host_survey *survey)
+{
+    backup_close(&survey->backup);
+    json_decref(survey->heads);
+    json_decref(survey->lasts);
+    json_decref(survey->machines);
+    json_decref(survey->owners);
+}
+
+// Returns the machines that a host had at one backup, or NULL if that can't be read. The result is
+// valid until the next call.
+static json_t *backup_host_read_machines(struct host_survey *survey, json_t *summary)
+{
+    if (!summary || backup_select(&survey->backup, summary, &(struct error){0}) != 0)
+        return NULL;
+    json_t *machines = json_object_get(survey->backup.record, "host_machines");
+    return json_is_object(machines) ? machines : NULL;
+}
+
+// A machine may have migrated since its newest backup. It belongs to the host that has reported it
+// last, unless that host only has a stale copy.
+static void backup_host_find_owners(struct host_survey *survey)
+{
+    const char *label, *uuid;
+    json_t *last, *machine;
+    json_object_update(survey->owners, survey->heads);
+    json_object_foreach (survey->lasts, label, last) {
+        json_t *machines = backup_host_read_machines(survey, last);
+        if (machines)
+            json_object_set(survey->machines, label, machines);
+        json_object_foreach (machines, uuid, machine) {
+            struct machine_lineage lineage = {0};
+            machine_lineage_from_json(&lineage, json_object_get(machine, "lineage"),
+                                      &(struct error){0});
+            if (!backup_shows_successor(json_object_get(survey->heads, uuid), &lineage) &&
+                json_field_number(last, "time_ns") >
+                    json_field_number(json_object_get(survey->owners, uuid), "time_ns"))
+                json_object_set(survey->owners, uuid, last);
+        }
+    }
+}
+
+// Returns the label of the only host that matches, or NULL with a message. Without a name, a host
+// only counts if it still has a machine with backups.
+static const char *backup_host_choose(const struct host_survey *survey, const char *wanted,
+                                      struct error *err)
+{
+    json_auto_t *examples = json_object();
+    char all[400] = "";
+    const char *key, *chosen = NULL;
+    json_t *summary;
+    unsigned count = 0;
+    json_object_foreach (survey->heads, key, summary)
+        json_object_set(examples, json_field_text(json_object_get(survey->owners, key), "host"),
+                        summary);
+    json_object_foreach (survey->lasts, key, summary) {
+        const json_t *example = json_object_get(examples, key);
+        if (!example)
+            continue;
         text_list_add(all, sizeof(all), ", ", "%s (with '%s')", key,
-                      json_field_text(summary, "machine"));
+                      json_field_text(example, "machine"));
         if (!backup_host_matches(key, wanted))
             continue;
-        chosen = summary;
+        chosen = key;
         count++;
     }
     if (count == 1)
@@ -135,32 +210,68 @@ static json_t *backup_host_choose(json_t *heads, const char *wanted, struct erro
     return NULL;
 }
 
-int backup_host_find_machines(const struct backup_target *target, const char *host,
+// Appends the newest backup of each machine of the host, and says why it leaves out others.
+static void backup_host_collect(struct host_survey *survey, const char *label, const char *at,
+                                json_t *summaries)
+{
+    const struct backup_observer *observer = &survey->backup.observer;
+    json_auto_t *lasts_then = backup_host_find_lasts(survey->backup.list, at);
+    json_t *now = json_object_get(survey->machines, label), *entry;
+    const json_t *then = backup_host_read_machines(survey, json_object_get(lasts_then, label));
+    const char *uuid;
+    json_object_foreach (survey->heads, uuid, entry) {
+        const char *name = json_field_text(entry, "machine");
+        const char *owner = json_field_text(json_object_get(survey->owners, uuid), "host");
+        const bool is_listed = json_object_get(now, uuid) || json_object_get(then, uuid);
+        if (strcmp(owner, label) != 0) {
+            if (is_listed || strcmp(json_field_text(entry, "host"), label) == 0)
+                backup_observer_note(observer, "'%s' (%s) is left out, because it has moved to %s",
+                                     name, uuid, *owner ? owner : "a cluster");
+        } else if (now && !is_listed) { // without the host's list, all machines count
+            backup_observer_note(
+                observer, "'%s' (%s) is left out, because the host no longer had that machine",
+                name, uuid);
+        } else if (!backup_choose(survey->backup.list, at, uuid)) {
+            backup_observer_note(observer,
+                                 "'%s' (%s) is left out, because it has no backup up to %s", name,
+                                 uuid, at);
+        } else {
+            json_array_append(summaries, entry);
+        }
+    }
+    json_object_foreach (now, uuid, entry) {
+        const char *name = json_field_text(entry, "name");
+        if (!json_object_get(survey->heads, uuid) && name_is_valid(name))
+            backup_observer_note(
+                observer, "the host also had '%s', which has no backup in this repository", name);
+    }
+}
+
+int backup_host_find_machines(const struct backup_target *target, const char *host, const char *at,
                               const struct backup_observer *observer, json_t **summaries,
                               struct error *err)
 {
-    auto_backup struct backup last = {.observer = *observer};
+    __attribute__((cleanup(backup_host_end_survey))) struct host_survey survey = {
+        .backup.observer = *observer, .machines = json_object(), .owners = json_object()};
     struct error why = {0};
-    int r = repository_open(&last.repository, target, REPOSITORY_READ, observer, err);
-    if (!r)
-        r = repository_list(last.repository, NULL, &last.list, err);
-    json_auto_t *heads = backup_host_find_heads(last.list);
-    json_t *summary = r ? NULL : backup_host_choose(heads, host, err);
-    if (!summary)
+    int r = repository_open(&survey.backup.repository, target, REPOSITORY_READ, observer, err);
+    if (r)
+        return r;
+    r = repository_list(survey.backup.repository, NULL, &survey.backup.list, &why);
+    if (r)
+        return error_set(err, -r, "%s%s", why.message,
+                         r == -EBADMSG ? ", and may be a machine's newest backup. To do without "
+                                         "it, move that file out of the repository"
+                                       : "");
+    survey.heads = backup_host_find_heads(survey.backup.list);
+    survey.lasts = backup_host_find_lasts(survey.backup.list, NULL);
+    backup_host_find_owners(&survey);
+    const char *label = backup_host_choose(&survey, host, err);
+    if (!label)
         return -err->code;
-    const char *label = json_field_text(summary, "host"), *uuid;
-    backup_select(&last, summary, &why); // without its list, all machines count
-    const json_t *present = json_object_get(last.record, "host_machines");
     *summaries = json_array();
-    json_object_foreach (heads, uuid, summary) {
-        if (strcmp(json_field_text(summary, "host"), label) != 0)
-            continue;
-        if (!present || json_list_has(present, uuid))
-            json_array_append(*summaries, summary);
-        else
-            backup_observer_note(
-                observer, "'%s' (%s) is left out, because the host no longer had that machine",
-                json_field_text(summary, "machine"), uuid);
-    }
-    return 0;
+    backup_host_collect(&survey, label, at, *summaries);
+    return json_array_size(*summaries)
+               ? 0
+               : error_set(err, ENOENT, "%s has no machine to restore", label);
 }

@@ -282,7 +282,7 @@ static int making_store_record(struct making *m, struct error *err)
 {
     const struct machine_config *config = m->request->config;
     const struct snapshot_home *home = m->request->home;
-    char directory[PATH_MAX], uuid[UUID_TEXT_SIZE];
+    char directory[PATH_MAX];
     making_omit_folders(m);
     json_auto_t *record =
         json_pack("{s:i, s:I, s:o, s:O, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION, "number",
@@ -290,8 +290,7 @@ static int making_store_record(struct making *m, struct error *err)
                   m->omitted, "points", "extra", m->request->extra);
     if (!home->config) {
         json_t *machines = backup_host_list_machines(home->runtime_dir);
-        if (!json_list_has(machines, uuid_format(&config->uuid, uuid))) // it isn't saved
-            json_array_append_new(machines, json_string(uuid));
+        backup_host_note_machine(machines, m->request->name, config); // it may not be saved
         json_object_set_new(record, "host_machines", machines);
     }
     for (unsigned i = 0; i < config->disk_count; i++) {

@@ -242,10 +242,10 @@ int backup_open_choice(struct backup *backup, const struct backup_target *target
     r = backup_list_choice(backup, choice, &damage, err);
     json_t *summary = r ? NULL : backup_choose(backup->list, choice->at, NULL);
     if (damage.code && !(summary && backup_is_id(choice->at)))
-        return error_set(
-            err, damage.code, "%s%s", damage.message,
-            summary ? ", and may be the backup that you want. Choose another one by its ID (--at)"
-                    : "");
+        return error_set(err, damage.code, "%s%s", damage.message,
+                         summary ? ", and may be the backup that you want. Choose another one by "
+                                   "its ID (--at), or move that file out of the repository"
+                                 : "");
     if (!r && !summary)
         r = backup_refuse_choice(choice, err);
     if (r == -ENOENT)
@@ -319,7 +319,7 @@ int backup_check_file(const struct backup *backup, const char *file, struct erro
     if (!json_object_get(backup->complete, file))
         return error_set(err, EBADMSG,
                          "the backup %.8s is damaged, because blocks of %s are missing: make a new "
-                         "backup, or choose another backup (--at)",
+                         "backup, try `restic rebuild-index`, or choose another backup (--at)",
                          id, file);
     return 0;
 }

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/text/text_list.h"
@@ -71,31 +72,60 @@ static void retention_name_period(const json_t *summary, int64_t offset, unsigne
 #pragma GCC diagnostic pop
 }
 
-// Whether a backup is the last one of another copy, and has data that the real machine has never
-// seen. Only a person may remove that. `met` is the set of lines of which a newer backup has come.
-static bool retention_is_last_of_other_copy(const json_t *summary, const json_t *newest,
-                                            json_t *met)
+struct retention_line {
+    struct backup_line line;
+    const json_t *last; // its last backup
+};
+
+static int retention_compare_lines(const void *first, const void *second)
 {
-    const char *line = json_field_text(summary, "line");
-    const bool is_last = !json_object_get(met, line);
-    json_set_change(met, line, true);
-    return is_last && strcmp(line, json_field_text(newest, "line")) != 0 &&
-           json_field_number(summary, "time_ns") / NSEC_PER_MSEC > backup_line_of(newest).copy;
+    const struct retention_line *a = first, *b = second;
+    return machine_lineage_compare(&a->line.rank, &b->line.rank);
+}
+
+// Fills the set `ids` with the last backups of other copies that have data which the real machine
+// has never seen. Only a person may remove those. The last backup of the line that has replaced
+// such a copy stays, too, as the evidence for the next time.
+static int retention_find_other_copies(const json_t *list, json_t *ids, struct error *err)
+{
+    auto_free struct retention_line *lines = calloc(json_array_size(list) + 1, sizeof(*lines));
+    json_auto_t *met = json_object();
+    bool has_memory = lines != NULL;
+    size_t count = 0;
+    for (size_t i = json_array_size(list); has_memory && i--;) {
+        const json_t *summary = json_array_get(list, i);
+        if (!json_object_get(met, json_field_text(summary, "line")))
+            lines[count++] = (struct retention_line){backup_line_of(summary), summary};
+        has_memory = json_set_change(met, json_field_text(summary, "line"), true);
+    }
+    if (has_memory)
+        qsort(lines, count, sizeof(*lines), retention_compare_lines);
+    for (size_t i = 0; has_memory && i + 1 < count; i++) {
+        const uint64_t time_ms = json_field_number(lines[i].last, "time_ns") / NSEC_PER_MSEC;
+        const bool is_unseen_by_next = time_ms > lines[i + 1].line.copy;
+        if (is_unseen_by_next || time_ms > lines[count - 1].line.copy)
+            has_memory = json_set_change(ids, json_field_text(lines[i].last, "id"), true);
+        if (has_memory && is_unseen_by_next && i + 2 < count)
+            has_memory = json_set_change(ids, json_field_text(lines[i + 1].last, "id"), true);
+    }
+    return has_memory ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
 int backup_choose_old(const json_t *list, const char *keep, const char *zone, json_t *ids,
                       struct error *err)
 {
     const json_t *newest = backup_choose(list, NULL, NULL);
-    json_auto_t *met = json_object();
+    json_auto_t *of_others = json_object();
     char periods[KEEP_UNITS][PERIOD_SIZE] = {""}, period[PERIOD_SIZE];
     unsigned counts[KEEP_UNITS] = {0};
     int r = retention_parse(keep, counts, err);
+    if (!r)
+        r = retention_find_other_copies(list, of_others, err);
     for (size_t i = json_array_size(list); !r && i--;) {
         const json_t *summary = json_array_get(list, i);
         const int64_t offset =
             time_zone_offset(zone, (int64_t)(json_field_number(summary, "time_ns") / NSEC_PER_SEC));
-        const bool is_foreign = retention_is_last_of_other_copy(summary, newest, met);
+        const bool is_foreign = json_object_get(of_others, json_field_text(summary, "id")) != NULL;
         bool is_kept = is_foreign || summary == newest;
         for (unsigned unit = 0; unit < KEEP_UNITS && !is_foreign; unit++) {
             retention_name_period(summary, offset, unit, period);
@@ -222,15 +252,21 @@ static bool retention_is_damaged(struct backup *backup, json_t *summary)
              : json_object_size(backup->complete) != json_object_size(backup->files);
 }
 
-// restic frees no space while a backup lacks blocks, and doesn't say which backups do.
+// restic frees no space while a backup lacks blocks, and doesn't say which backups do. The blocks
+// may only be missing from the index, so no backup is called damaged before that is rebuilt.
 static int retention_prune(const struct backup_target *target, struct error *err)
 {
+    static const char *const prune[] = {"restic", "prune", "--no-cache", NULL};
+    static const char *const rebuild[] = {"restic", "rebuild-index", "--no-cache", NULL};
     auto_backup struct backup backup = {0};
     char damaged[300] = "";
     json_t *summary;
     size_t i;
-    int r = backup_run_restic(target, (const char *const[]){"restic", "prune", "--no-cache", NULL},
-                              err);
+    int r = backup_run_restic(target, prune, err);
+    if (r != -EIO || backup_run_restic(target, rebuild, &(struct error){0}) != 0)
+        return r;
+    *err = (struct error){0};
+    r = backup_run_restic(target, prune, err);
     if (r != -EIO || backup_open_for_writing(&backup, target, NULL, NULL, &(struct error){0}) != 0)
         return r;
     json_array_foreach (backup.list, i, summary) {

@@ -99,5 +99,12 @@ says "for an operator" 0 "*$(basename "$(dirname "$newer")")*" on 1 api disk.lis
 check "which is no obstacle to a migration" quiet on 1 vm migrate db --wait
 invariant "and outlasts it" cmp "$work/newer" "$newer"
 
+# ---- it is replaced outside the cluster ----
+alone() { FERRY_DATA_DIR=$work/alone-data "$ferry" backup "$@" --runtime-dir "$work/alone" --password-file "$work/password"; }
+check "the restored machine is backed up" quiet on 1 backup db --to "$nas"
+check "and is no stale copy" quiet on 1 backup prune db --keep 9
+check "a single host takes the machine over" eval 'quiet alone restore db --from "$nas" --declare-dead && quiet alone db --to "$nas"'
+says "the cluster's copy then removes no backups" 1 "*is stale*" on 1 backup prune db --keep 1
+
 invariant "no machine ran twice" check_traces
 finish

@@ -154,6 +154,8 @@ START_TEST(the_last_backup_of_another_copy_stays)
     check_removed(list, "1", "", "10");
     add(list, "db", ONE, 5, backup_line_take_over(newest, &original.rank, HOURS(5)));
     check_removed(list, "1", "", "10");
+    add(list, "db", ONE, 7, (struct backup_line){{3, HOURS(6)}, HOURS(6)});
+    check_removed(list, "1", "", "10"); // also when the real machine has been restored
 }
 END_TEST
 

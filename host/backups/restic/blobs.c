@@ -181,7 +181,9 @@ int restic_blobs_load(struct restic_blobs *blobs, struct restic_session *session
     const struct restic_blob blob = found ? *found : (struct restic_blob){.pack = RESTIC_NEW_PACK};
     pthread_mutex_unlock(&blobs->lock);
     if (blob.pack == RESTIC_NEW_PACK)
-        return error_set(err, EBADMSG, "the blob %.8s is missing", restic_id_format(id, name));
+        return error_set(err, EBADMSG,
+                         "the blob %.8s is missing: `restic rebuild-index` may find it again",
+                         restic_id_format(id, name));
     // Compression can make a blob a little longer.
     if (blob.plain_length > limit ||
         blob.length - RESTIC_OVERHEAD > (blob.plain_length ? limit + limit / 64 + 128 : limit))

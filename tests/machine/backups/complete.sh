@@ -38,6 +38,11 @@ check "of both damaged files" restic_has "$work/disk"
 check "which heals the older backups, too" restic check --read-data
 check "and ferry ps" json_is 'all(.backup_damaged | not)' ferry ps -a
 
+for file in "$repository"/index/*; do chmod u+w "$file" && printf rotten | dd of="$file" bs=1 seek=50 conv=notrunc status=none; done
+says "without the index, the error names the repair" 1 "*is missing*restic rebuild-index*" ferry backup verify web
+check "prune repairs it, and calls no backup damaged" ferry backup prune
+check "since none is" restic_has "$work/disk"
+
 # ---- files that are missing or left out ----
 cp "$GUEST" "$work/kernel"
 random_disk "$work/cd" && cp "$work/cd" "$work/cd.kept" && random_disk "$work/scratch" && random_disk "$work/system"

@@ -60,4 +60,28 @@ check "the printed command works" new set $(sed -n 's/.*run: ferry set //p' "$wo
 check "and gives it the rest" is_same full
 restore full --name drill --net user --net user --net user --net office >/dev/null 2>&1
 check "another --net lifts no restriction" json_is '.nets[0].allow == ["internet"] and .nets[3].open == ["tcp:22"]' new inspect drill
+
+# ---- which machines a lost host had ----
+unset FERRY_DATA_DIR
+repository=$work/two-hosts
+tests/lib/restic_repository.py "$repository" "$RESTIC_PASSWORD"
+other() { ferry "$@" --runtime-dir "$work/other"; }
+host_of() { ferry backup ls "$1" --from "$repository" --format json | jq -r '.[0].host'; }
+has_restored() { json_is "map(.name) | sort == $1" new ps -a && rm -r "$work/new"; }
+rm -rf "$work/new"
+for name in moves goes stays unsaved; do stopped $name idle >/dev/null; done
+require "a host backs up three of its machines" ferry backup moves goes stays --to "$repository" --format json
+before=$(ferry backup ls stays --from "$repository" --format json | jq -r '.[0].time_ns / 1e9 | floor + 1')
+await sh -c "[ \$(date +%s) -gt $before ]"
+stopped late idle >/dev/null && stopped own idle >/dev/null
+mkdir -m 700 "$work/other" "$work/other/.machines" && mv "$machines/moves" "$machines/own" "$work/other/.machines"
+require "another host gets one, and backs up only its own" other backup own --to "$repository"
+says "a machine that has moved isn't restored with its former host" 0 "*'moves'*has moved*also had 'unsaved'*" \
+    restore --all --host "$(host_of stays)"
+check "but the others are" has_restored '["goes", "stays"]'
+restore --all --host "$(host_of own)" >/dev/null 2>&1
+check "it is restored with its new host" has_restored '["moves", "own"]'
+ferry rm goes >/dev/null && ferry backup late --to "$repository" >/dev/null
+says "--at leaves out a later machine" 0 "*'late'*no backup up to*" restore --all --host "$(host_of stays)" --at "$(date -d "@$before" +%FT%T)"
+check "and brings back one that was removed since" has_restored '["goes", "stays"]'
 finish
