@@ -67,7 +67,8 @@ static const struct option_spec bench_options[] = {
                   "run the command N times before the template is made (0)", .letter = 'w',
                   .max = 1000),
     BENCH_OPTION("prepare", "SCRIPT",
-                 "run this shell script in the guest before each run, without measuring it",
+                 "run this shell script in the guest before each run, without measuring it. "
+                 "Several commands can have one each",
                  .letter = 'p'),
     CALL_OPTION(
         "parameter-list", "NAME VALUES", bench_refuse_form,
@@ -306,6 +307,7 @@ static const struct option_hint bench_hints[] = {
     {"--cleanup", "each run has a clone of its own, which is removed afterwards"},
     {"--min-runs", "use --runs"},
     {"--max-runs", "use --runs"},
+    {"-N", "a command after -- runs without a shell"},
     {"--shell", "a command in quotes runs with sh, and one after -- without a shell"},
     {0},
 };

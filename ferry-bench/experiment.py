@@ -97,8 +97,11 @@ class Experiment:
 
     def make_templates(self, indexes):
         existing, _ = self.machines.clean_up(keep=self.state["templates"])
+        # The digests outlast their templates, so that a refused command is refused again.
         earlier = {key: value for each in self.state["templates"].values() for key, value in each["digests"].items()}
-        self.save_state(templates={name: each for name, each in self.state["templates"].items()
+        earlier.update(self.state.get("digests", {}))
+        self.save_state(digests=earlier,
+                        templates={name: each for name, each in self.state["templates"].items()
                                    if name in existing or name not in [self.templates[index] for index in indexes]})
         for index in indexes:
             name, combination = self.templates[index], self.plan["combinations"][index]

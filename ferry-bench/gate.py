@@ -68,7 +68,7 @@ def decide(comparison, limit):
     if worse:
         return {"answer": WORSE, "reasons": worse}
     if not comparison["is_complete"]:
-        undecided.append("runs have failed, or only one of the benchmarks has them")
+        undecided.append("runs have failed, their exit statuses differ, or only one of the benchmarks has them")
     if undecided:
         return {"answer": UNDECIDED, "reasons": [f"can't tell whether the limit of {limit * 100:g}% holds: {each}" for each in undecided]}
     return {"answer": PASSED, "reasons": [f"nothing is worse by more than {limit * 100:g}%"]}

@@ -48,6 +48,16 @@ def read_scripts(request):
     return dict(zip(names, scripts))
 
 
+def prepare_scripts(request, names, name):
+    """As in hyperfine, each of several commands can have its own script. A single command gets all scripts."""
+    scripts = request.get("prepare", [])
+    if len(names) < 2 or len(scripts) < 2:
+        return scripts
+    if len(scripts) != len(names):
+        raise UsageError(f"{len(names)} commands need one --prepare for all, or one for each, but there are {len(scripts)}")
+    return [scripts[names.index(name)]]
+
+
 def read_baseline(request, parameters):
     """{"name": …, "value": …}: rows are compared with the row that differs only in having this value. None without parameters.
     The default is the first value of the last parameter. Numbers are plotted as curves, so parameters with names come first."""
@@ -150,7 +160,9 @@ def combine(request, values):
             "inputs": [value for name, value in options if name == "in" and value],
             "files": [value.rsplit(":", 1)[0] if name == "in" else value for name, value in options
                       if name in (*FILE_OPTIONS, "in") and value],
-            **{key: [fill(text) for text in request.get(key, [])] for key in ("setup", "prepare")}, "command": command, "kept": kept,
+            "setup": [fill(text) for text in request.get("setup", [])],
+            "prepare": [fill(text) for text in prepare_scripts(request, list(scripts), values.get("command"))],
+            "command": command, "kept": kept,
             "actions": [read_action(seconds, fill(text)) for seconds, text in request.get("at", []) if fill(text).strip()]}
 
 

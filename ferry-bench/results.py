@@ -43,6 +43,11 @@ def good_runs(combination):
     return [run for run in combination["runs"] if "error" not in run]
 
 
+def statuses_of(combination):
+    """The exit statuses of the runs that count. Only --ignore-failure admits others than 0."""
+    return sorted({run.get("exit_status", 0) for run in good_runs(combination)})
+
+
 def values_of(combination, metric):
     values = [run["values"][metric["name"]] for run in good_runs(combination)]
     if not all(map(is_number, values)):
@@ -92,6 +97,9 @@ def warnings_about(results, prefix=""):
         runs = good_runs(combination)
         if failed := len(combination["runs"]) - len(runs):
             yield f"{prefix}{label_of(combination)}: {failed} of {len(combination['runs'])} runs have failed, and are left out"
+        if ignored := [run["exit_status"] for run in runs if run.get("exit_status")]:
+            yield (f"{prefix}{label_of(combination)}: {len(ignored)} of {len(combination['runs'])} runs have exited with "
+                   f"{' or '.join(map(str, sorted(set(ignored))))}, and count because of --ignore-failure")
         steal, used = (sum(run["totals"].get(key, 0) for run in runs) for key in ("steal_ns", "vcpu_ns"))
         stolen.append(steal / (steal + used or 1))
     if max(stolen, default=0) > STEAL_LIMIT:
@@ -183,5 +191,7 @@ def compare(before, after, choices, alpha):
     warnings = [*(f"only one of the benchmarks has {name}" for name in missing), *differences_between(before, after, pairs, metrics),
                 *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
     is_complete = not missing and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
+    # A command that gives up early is fast.
+    is_complete &= all(statuses_of(old) == statuses_of(new) for old, new in pairs)
     return {"kind": "comparison", "format": FORMAT, "alpha": alpha, "metrics": [metric for _, metric in metrics], "rows": rows,
             "warnings": warnings, "is_complete": is_complete}

@@ -39,7 +39,9 @@ says "nor continued with a changed file" 2 "*other arguments or input files*" fi
 says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3% --metric n --metric user_time
 
 echo 'echo $(($1 * $2)) | tee result' >job
-matrix() { bench --out matrix -r 1 --in job -L cpus 1,2 --keep result --metric n:higher=. -n old 'sh job 9 {cpus}' -n new 'sh job 6 {cpus}' "$@"; }
+matrix() { bench --out matrix -r 1 --in job -L cpus 1,2 --keep result --metric n:higher=. \
+    -p 'echo 9 >n' -n old 'sh job $(cat n) {cpus}' -p 'echo 6 >n' -n new 'sh job $(cat n) {cpus}' "$@"; }
+says "several commands share one --prepare, or have one each" 2 "*2 commands need*there are 3*" matrix -p true
 says "several commands are compared within each group" 0 "*cpus=2  command=old  *18 *baseline*command=new  *12 *-33.3%*" matrix
 says "a file of each run is kept" 0 "9 6 18 12" sh -c 'cat matrix/runs/[1-4].1/files/result | xargs'
 says "the same runs can have another baseline" 0 "*command=new  cpus=2 *baseline*cpus=1 *-50.0%*" matrix --baseline cpus=2
@@ -67,6 +69,10 @@ for turn in TERM:2 KILL:3; do
 done
 says "after SIGTERM and SIGKILL it continues, without a boot" 0 "run 2 of 2*" bench --out continued -r 2 -- sh -c "$script"
 check "and cleans up" is_clean
+jq 'del(.digests) | .templates[].digests.tiny = "another"' continued/state.json >state.json && mv state.json continued/
+for turn in first second; do
+    says "a changed image is refused the $turn time" 125 "*'tiny' has changed*" bench --out continued -r 3 -- sh -c "$script"
+done
 
 (await eval 'grep -qs migrated a/bench-*/exit.json && ! pgrep -f "ferry migrate bench-.* --downtime $$s"'; touch "$guest_home/go") >/dev/null &
 check "a run migrates" bench --out migrated -r 1 --at 0s "migrate b --downtime $$s" -- sh -c 'until [ -e go ]; do sleep 0.1; done'

@@ -123,6 +123,10 @@ check_command("more can be better", benchmark(better="higher"), benchmark(factor
 check_command("noise is named", same, benchmark(lambda: chance.gauss(100, 30), runs=50), 0, "is larger than the difference", "50%")
 check_command("too few runs don't pass", benchmark(runs=3), benchmark(factor=2, runs=3), 125, "too few runs")
 check_command("nor do failed runs", broken, broken, 125, "1 of 10 runs have failed")
+gives_up = benchmark(factor=0.1)
+for run in gives_up["combinations"][0]["runs"]:
+    run["exit_status"] = 2
+check_command("nor a command that now gives up", same, gives_up, 125, "10 of 10 runs have exited with 2")
 check_command("nor a missing combination", benchmark(factor=2, combinations=2), same, 125, "only one of the benchmarks")
 check_command("damaged results aren't a regression", same, {**same, "combinations": [7]}, 125, "damaged")
 check_command("another format is named", same, {**same, "format": 9}, 125, "format 9")
