@@ -275,14 +275,20 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
     if (o->started_fd)
         close((int)o->started_fd);
     if (!r)
-        r = run_files_copy_inputs(&o->files, access.client, &o->command, &err)
-                ?: command_report_run(&report, access.client, &o->command, arguments + 1, &end,
-                                      &err);
+        r = run_files_copy_inputs(&o->files, access.client, &o->command, &err);
+    const bool has_run = r == 0;
+    if (has_run)
+        r = command_report_run(&report, access.client, &o->command, arguments + 1, &end, &err);
+    const bool has_timed_out = has_run && stop_signals_status() == STATUS_TIMEOUT;
     int status = end.status;
     if (r || stop_signals_status())
         status = command_session_fail(command, access.client, &err);
     else if (!run_files_copy_outputs(&o->files, access.client, &o->command, command) && !status)
         status = STATUS_FERRY_FAILED;
+    if (has_timed_out && o->files.outputs.count) {
+        command_session_continue(access.client);
+        run_files_copy_outputs(&o->files, access.client, &o->command, command);
+    }
     if (kills && !guest_client_kill_machine(access.client, KILL_MS))
         fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
     guest_access_close(&access);

@@ -1,9 +1,12 @@
 // ferry logs
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/files/regular_file.h"
 #include "cli/cluster/vm_follow.h"
 #include "cli/command.h"
 #include "cli/commands.h"
@@ -15,6 +18,7 @@ struct logs_options {
     struct common_options common;
     bool vmm, console, follow;
     uint64_t tail; // UINT64_MAX: all lines
+    uint64_t printed_bytes;
     struct guest_text text;
 };
 
@@ -34,8 +38,21 @@ static const struct option_spec options[] = {
 static int logs_print(void *opaque, const char *bytes, size_t length)
 {
     struct logs_options *o = opaque;
+    o->printed_bytes += length;
     int r = guest_text_print(&o->text, bytes, length, stdout);
     return !r && fflush(stdout) ? -errno : r;
+}
+
+// A reader that follows from the start, and keeps up, misses nothing.
+static void logs_warn_of_gap(const struct logs_options *o, int command, int log)
+{
+    struct stat st;
+    const uint64_t dropped = command_record_dropped_bytes(command);
+    if (!dropped ||
+        (o->follow && fstat(log, &st) == 0 && o->printed_bytes >= dropped + (uint64_t)st.st_size))
+        return;
+    fprintf(stderr,
+            "warning: some output is missing, because the log keeps only the newest 2 to 4 MiB\n");
 }
 
 static int logs_here(const struct runtime_dir *dir, const char *name, void *opaque,
@@ -53,8 +70,14 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
                                                 .print = logs_print,
                                                 .opaque = o};
     struct error note;
+    char path[PATH_MAX];
+    auto_close int log = has_command && runtime_dir_path(dir, name, RUNTIME_COMMAND_LOG, path) == 0
+                             ? regular_file_open(AT_FDCWD, path)
+                             : -ENOENT;
     int r = machine_log_read(dir, name, &request, err);
     guest_text_end(&o->text, stdout);
+    if (!r && has_command && o->tail == UINT64_MAX)
+        logs_warn_of_gap(o, command, log);
     if (!r && o->follow && !has_command && !o->common.in_cluster &&
         machine_client_has_migrated(dir, name, &note))
         fprintf(stderr, "note: %s\n", note.message);

@@ -285,6 +285,10 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     if (ssh_split(arguments[1], name, &guest_path) == from_machine)
         return options_usage_error(
             command, "either SOURCE or TARGET must be a machine's file, as in web:/srv");
+    if (strcmp(arguments[from_machine], "-") == 0)
+        return options_usage_error(command,
+                                   "- is no stream of an archive here: use `ferry exec %s`",
+                                   from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
     int side = from_machine ? 0 : 1;
     ssh_split(arguments[side], name, &guest_path);
     int r = machine_access_find(command, &o->common, name, err);

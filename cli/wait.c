@@ -19,7 +19,7 @@ enum { COMMAND_POLL_MS = 20 };
 
 struct wait_options {
     struct common_options common;
-    int status; // exit status of the last machine that ended
+    int status; // the first exit status other than 0
     const char *report;
     bool ready, has_timed_out;
     uint64_t timeout_ns, deadline_ns; // for all machines together
@@ -95,7 +95,9 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     }
     const json_t *number = json_object_get(status, "exit_status");
     json_int_t value = json_integer_value(number);
-    o->status = json_is_integer(number) && value >= 0 && value <= 255 ? (int)value : STATUS_FAILED;
+    const bool is_status = json_is_integer(number) && value >= 0 && value <= 255;
+    if (o->status == STATUS_OK)
+        o->status = is_status ? (int)value : STATUS_FAILED;
     const char *reason = command_record_explain(status, text);
     const bool has_migrated = !has_command_ended && machine_client_has_migrated(dir, name, err);
     if (o->common.format == OUTPUT_JSON)
@@ -165,7 +167,8 @@ static int wait_in_cluster(const char *name, void *opaque, struct error *err)
     if (r)
         return r == -ETIMEDOUT ? wait_give_up(o, name, err) : r;
     const char *state = output_text_of(end, "state"), *reason = output_text_of(end, "reason");
-    o->status = strcmp(state, "failed") == 0 ? STATUS_FAILED : STATUS_OK;
+    if (o->status == STATUS_OK && strcmp(state, "failed") == 0)
+        o->status = STATUS_FAILED;
     if (o->common.format == OUTPUT_JSON)
         output_json_line(end);
     else
@@ -191,10 +194,9 @@ const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
     .summary = "waits until machines end, and prints how they ended",
-    .details =
-        "Exit status: that of the (last) machine or of its command, or 1 when it isn't known, as "
-        "after a migration.\n"
-        "For a machine of a cluster: 1 if its start has failed.",
+    .details = "Exit status: that of the machine or of its command, or 1 when it isn't known, as "
+               "after a migration. Of several machines, the first that has failed counts.\n"
+               "For a machine of a cluster: 1 if its start has failed.",
     .examples = "ferry wait job\n"
                 "ferry wait --ready --timeout 5m web\n",
     .options = wait_options,

@@ -12,6 +12,7 @@
 #include "vmm/control/console_hub.h"
 
 #define REASON_EXITED "exited"
+#define DROPPED_BYTES "dropped_bytes"
 enum { RECORD_LIMIT = 16 << 20, END_SIZE = 64 };
 
 // The machine's process can write to this directory, so only a new file is safe.
@@ -60,14 +61,19 @@ void command_record_start(struct command_record *record)
 }
 
 // Drops the older half, as the console's log does. Readers of both logs rely on that amount.
-static void command_record_trim_log(int log, off_t size)
+static void command_record_trim_log(const struct command_record *record, off_t size)
 {
+    const int log = record->log;
     const size_t dropped = CONSOLE_LOG_LIMIT / 2, kept = (size_t)size - dropped;
     auto_free char *bytes = malloc(kept);
     const bool has_moved = bytes && file_range_read_all(log, bytes, kept, dropped) == 0 &&
                            file_range_write(log, bytes, kept, 0) == 0;
-    if (ftruncate(log, has_moved ? (off_t)kept : 0) == 0)
-        lseek(log, 0, SEEK_END);
+    if (ftruncate(log, has_moved ? (off_t)kept : 0) != 0)
+        return;
+    const json_int_t earlier = json_integer_value(json_object_get(record->document, DROPPED_BYTES));
+    const json_int_t total = earlier + size - lseek(log, 0, SEEK_END);
+    if (json_object_set_new(record->document, DROPPED_BYTES, json_integer(total)) == 0)
+        command_record_write(record);
 }
 
 void command_record_add_output(const struct command_record *record, const void *bytes,
@@ -77,7 +83,7 @@ void command_record_add_output(const struct command_record *record, const void *
         return;
     const off_t size = lseek(record->log, 0, SEEK_CUR);
     if (size >= CONSOLE_LOG_LIMIT)
-        command_record_trim_log(record->log, size);
+        command_record_trim_log(record, size);
     file_stream_write(record->log, bytes, length);
 }
 
@@ -133,6 +139,12 @@ bool command_record_has_started(int fd)
 {
     json_auto_t *document = command_record_read(fd);
     return json_is_true(json_object_get(document, "has_started"));
+}
+
+uint64_t command_record_dropped_bytes(int fd)
+{
+    json_auto_t *document = command_record_read(fd);
+    return (uint64_t)json_integer_value(json_object_get(document, DROPPED_BYTES));
 }
 
 bool command_record_describe(int fd, json_t *machine)

@@ -1,8 +1,9 @@
 // What a machine keeps of the command of `ferry run`, in its runtime directory. Like the console's
 // log, both files stay until the machine starts again or is removed.
 //
-//   command.json   {"command": [WORD...], "has_started": BOOL, "has_exited": BOOL, "exit_status":
-//   N} command.log    the newest 2 to 4 MiB of the command's output and errors
+//   command.json   {"command": [WORD...], "has_started": BOOL, "dropped_bytes": N,
+//                   "has_exited": BOOL, "exit_status": N}
+//   command.log    the newest 2 to 4 MiB of the command's output and errors
 //
 // `ferry run` locks both files until it has ended the machine, wherever that is by then.
 #pragma once
@@ -35,6 +36,8 @@ int command_record_open(const struct runtime_dir *dir, const char *name);
 // Whether `ferry run` is still at work.
 bool command_record_is_busy(int fd);
 bool command_record_has_started(int fd);
+// How much older output command.log no longer has.
+uint64_t command_record_dropped_bytes(int fd);
 // Adds "command" to the description of a machine. If the command has ended, it replaces
 // "exit_status", and after the command's own exit also "reason". Returns whether it has ended.
 bool command_record_describe(int fd, json_t *machine);

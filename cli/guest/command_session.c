@@ -269,6 +269,17 @@ int command_session_run(struct guest_client *client, const struct command_option
     return guest_client_explain(client, r, err);
 }
 
+void command_session_continue(struct guest_client *client)
+{
+    const int stop = stop_signals_status();
+    if (!stop)
+        return;
+    const uint64_t seconds =
+        stop == STATUS_TIMEOUT ? COMMAND_AFTER_TIMEOUT_S : COMMAND_AFTER_SIGNAL_S;
+    stop_signals_acknowledge();
+    guest_client_limit(client, stop_signals_fd(), clock_monotonic_ns() + seconds * NSEC_PER_SEC);
+}
+
 int command_session_fail(const struct subcommand *command, struct guest_client *client,
                          const struct error *err)
 {

@@ -47,3 +47,10 @@ int command_session_run(struct guest_client *client, const struct command_option
 // NULL.
 int command_session_fail(const struct subcommand *command, struct guest_client *client,
                          const struct error *err);
+
+enum {
+    COMMAND_AFTER_TIMEOUT_S = 30, // for --out and the guest's caches
+    COMMAND_AFTER_SIGNAL_S = 5,   // for the caches
+};
+// After a signal or the timeout, gives the client's next step that much time.
+void command_session_continue(struct guest_client *client);

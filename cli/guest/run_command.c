@@ -4,7 +4,6 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/clock.h"
 #include "cli/commands.h"
 #include "cli/guest/background.h"
 #include "cli/guest/command_report.h"
@@ -18,8 +17,6 @@
 enum {
     FLUSH_MS = 300000,
     END_MS = 60000,
-    AFTER_TIMEOUT_S = 30, // for --out and the guest's caches
-    AFTER_SIGNAL_S = 5,   // for the caches
 };
 
 // ---- options ----
@@ -95,17 +92,6 @@ static void run_end_machine(struct guest_client *client, const struct runtime_di
 
 // ---- the whole run ----
 
-// After a signal or the timeout, gives the next step a limited time.
-static void run_continue_after_stop(struct guest_client *client)
-{
-    const int stop = stop_signals_status();
-    if (!stop)
-        return;
-    const uint64_t seconds = stop == STATUS_TIMEOUT ? AFTER_TIMEOUT_S : AFTER_SIGNAL_S;
-    stop_signals_acknowledge();
-    guest_client_limit(client, stop_signals_fd(), clock_monotonic_ns() + seconds * NSEC_PER_SEC);
-}
-
 // Saves what the command has written, also if it has failed. Returns the final exit status.
 static int run_save_results(struct guest_client *client, struct run_command *command,
                             const struct machine_config *config, bool has_run, int status)
@@ -113,12 +99,12 @@ static int run_save_results(struct guest_client *client, struct run_command *com
     const struct guest_state state = guest_client_state(client);
     if (status && (!state.program_runs || state.has_crashed || state.is_lost))
         return status;
-    stop_signals_delay_timeout(AFTER_TIMEOUT_S);
-    run_continue_after_stop(client);
+    stop_signals_delay_timeout(COMMAND_AFTER_TIMEOUT_S);
+    command_session_continue(client);
     bool is_saved =
         !has_run || stop_signals_status() > STATUS_SIGNAL ||
         run_files_copy_outputs(&command->files, client, &command->options, &command_run);
-    run_continue_after_stop(client);
+    command_session_continue(client);
     if (run_keeps_data(config))
         is_saved &= run_flush_disks(client);
     return status || is_saved ? status : stop_signals_status() ?: STATUS_FERRY_FAILED;

@@ -6,9 +6,11 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "cli/guest/command_record.h"
 #include "host/machines/machine_client.h"
 #include "vmm/machine_counters.h"
 
@@ -70,6 +72,7 @@ static struct control_client *machine_report_connect(const struct runtime_dir *d
 int machine_report_follow(struct run_report *report, const struct runtime_dir *dir,
                           const char *name, uint64_t deadline_ns, struct error *err)
 {
+    auto_close int command = command_record_open(dir, name);
     run_report_begin(report, NULL);
     struct control_client *client = machine_report_connect(dir, name, deadline_ns);
     json_auto_t *stopped = client ? machine_report_sample(report, client, deadline_ns) : NULL;
@@ -79,6 +82,7 @@ int machine_report_follow(struct run_report *report, const struct runtime_dir *d
     json_auto_t *stats =
         json_incref(json_object_get(end, "stats") ?: json_object_get(stopped, "stats"));
     json_object_del(end, "stats");
+    command_record_describe(command, end);
     run_report_set(report, "exit_status", json_incref(json_object_get(end, "exit_status")));
     run_report_set(report, "end", end ?: json_null());
     run_report_add_sample(report, stats);

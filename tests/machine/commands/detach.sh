@@ -29,6 +29,10 @@ says "logs -f has its output and errors" 0 "out?error" cat followed
 says "the console has a log of its own" 0 "*agent*" ferry logs --console job
 says "ps has the status" 0 "exited 3 sh" sh -c 'ferry ps -a --format json | jq -r ".[0] | \"\(.reason) \(.exit_status) \(.command[0])\""'
 says "results and the report arrive" 0 "1 3" echo "$(cat result)" "$(jq .exit_status run.json)"
+says "the report of wait has the status" 0 3 sh -c 'ferry wait --report waited.json job >/dev/null; jq .exit_status waited.json'
+require "a command writes more than the log keeps" ferry run $command_image -d --name long head -c 4300000 /dev/zero
+says "its success doesn't hide the other's failure" 3 "job: exited 3?long: exited 0" ferry wait job long
+says "logs warns of the gap" 0 "warning: some output is missing*" sh -c 'ferry logs long >/dev/null'
 
 says "commit makes an image" 0 "*mine" ferry commit job mine
 check "with the whole disk" cmp "$work/tiny.raw" "$(ferry image inspect mine | jq -r .path)"
@@ -41,7 +45,7 @@ says "a running machine can be committed" 0 "*other" ferry commit copy other
 
 require "the first machine starts again" ferry start job
 says "without its command" 0 null sh -c "ferry ps --format json | jq '.[] | select(.name == \"job\") | .command'"
-check "rm -f removes running machines, and ignores missing ones" ferry rm -f job copy nobody
+check "rm -f removes running machines, and ignores missing ones" ferry rm -f job long copy nobody
 says "so none is left" 0 "" ferry ps -aq
 
 says "a caller may ignore SIGCHLD" 4 "" env --ignore-signal=CHLD ferry run $command_image --rm sh -c 'exit 4'

@@ -39,8 +39,14 @@ check "a command ends with its client" await not is_locked
 says "the timeout beats a stalled reader and ignored signals" 124 "*timeout has expired" \
     sh -c "ferry exec --timeout 500ms web sh -c 'trap \"\" TERM; flock lock yes' 1<>stalled"
 check "and ends the command" await not is_locked
+ferry exec --timeout 1h --out partial web sh -c 'echo half >partial; sleep 1000' 2>/dev/null &
+await test -s "$guest_home/partial"
+kill -ALRM $! # the timeout
+wait $!
+says "results are copied after a timeout" 0 "124 half" echo $? "$(cat partial)"
 
 # ---- cp ----
+says "docker's - is no file's name" 2 "*ferry exec NAME tar*" ferry cp web:/etc/passwd -
 mkdir -p tree/sub/empty && head -c 200000 /dev/urandom >tree/data && : >tree/sub/tool && chmod 4755 tree/sub/tool
 ln -s ../data tree/sub/link
 check "a directory is copied in" ferry cp tree/ web:
