@@ -396,7 +396,12 @@ static void on_lock_timer(uv_timer_t *timer)
     if (r != -EAGAIN) {
         control_set_waiting(p->control, NULL);
         uv_timer_stop(timer);
+        return;
     }
+    // The pause counts from the end of an attempt. A slow one holds the images' locks, which the
+    // lock helper of a killed predecessor must get once before it releases the disk.
+    uv_update_time(timer->loop);
+    uv_timer_again(timer);
 }
 
 static int start_or_wait(struct process *p, struct error *err)
