@@ -30,6 +30,7 @@
 #include "host/pools/pools.h"
 #include "host/snapshots/saved_changes.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/disks/variables_owner.h"
 #include "vmm/doctor/doctor.h"
@@ -205,6 +206,8 @@ static int machine_creation_open_changes(const struct process *p)
 static int enter_sandbox(struct process *p, struct error *err)
 {
     struct sandbox_access allowed = {.machine_dir = p->runtime.fd};
+    for (unsigned i = 0; i < p->config->disk_count; i++)
+        p->backing_sums[i] = change_stamp_sum_backing(&p->config->disks[i]);
     int r = doctor_ring0_is_native(p->files.kvm_fd, &p->dir, &p->files.ring0_native, err);
     if (!r)
         r = prepare_cpu_time(p, err);

@@ -46,6 +46,7 @@ struct process {
     uint16_t ssh_port; // chosen by this host for a cluster's machine, or 0
     struct machine_files files;
     int changes_fd; // the saved maps of changes, until the machine takes the file; or negative
+    uint64_t backing_sums[MACHINE_DISKS_LIMIT]; // for those maps, from before the sandbox
     struct execution_trace *trace; // NULL without a trace
     struct machine_listener listener;
     struct console_hub *hub;

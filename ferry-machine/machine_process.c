@@ -351,6 +351,7 @@ static enum supervisor_report process_describe_end(const struct process *p, int 
 
 static void process_pass_changes(struct process *p)
 {
+    machine_changes_set_backing(p->machine, p->backing_sums);
     if (p->changes_fd < 0)
         return;
     if (!p->request->incoming)

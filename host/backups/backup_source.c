@@ -22,7 +22,10 @@ enum { BLOB = BACKUP_SOURCE_BLOB };
 
 static struct change_stamp backup_source_stamp(const struct source_disk *disk)
 {
-    return change_stamp_read(disk->files.fds[BLOCK_IN_IMAGE], disk->files.fds[BLOCK_IN_MAP]);
+    struct change_stamp stamp =
+        change_stamp_read(disk->files.fds[BLOCK_IN_IMAGE], disk->files.fds[BLOCK_IN_MAP]);
+    stamp.overlay ^= disk->backing;
+    return stamp;
 }
 
 // Takes a read-only disk from the machine's process, if its file has been deleted or replaced.
@@ -57,6 +60,7 @@ static int backup_source_open_qcow2(struct source_disk *disk, struct control_cli
     if (fd < 0)
         return fd;
     disk->files.fds[BLOCK_IN_IMAGE] = fd;
+    disk->backing = change_stamp_sum_backing(disk->config);
     if (!disk->is_live) {
         disk->stamp = backup_source_stamp(disk);
         change_stamp_settle(&disk->stamp);
@@ -112,6 +116,7 @@ static void backup_source_load_maps(struct backup_reading *b)
             .number = b->config->disks[i].number,
             .image_fd = b->disks[i].files.fds[BLOCK_IN_IMAGE],
             .size = b->config->disks[i].is_qcow2 ? b->disks[i].reader.size : 0,
+            .backing = b->disks[i].backing,
             .overlay_fd = b->disks[i].files.fds[BLOCK_IN_MAP]};
     b->changes_fd = saved_changes_open(b->home, true);
     if (b->changes_fd >= 0)

@@ -11,6 +11,7 @@ struct source_disk {
     struct block_files files;
     struct block_reader reader; // with descriptors of its own
     struct change_stamp stamp;  // when it was opened, unless it is live
+    uint64_t backing;           // change_stamp_sum_backing()
     bool is_live;               // the guest writes to it
     bool is_planned;
     // What the next round reads: everything, or the changes.

@@ -87,11 +87,16 @@ static json_int_t saved_memory_identify(const char *path)
     return crc32c(0, header, sizeof(header));
 }
 
-// Returns a new value that changes when the disk is written to. Only files have a stamp.
+// Returns a new value that changes when the disk or one of its backing files is written to. Only
+// files have a stamp.
 static json_t *saved_memory_stamp(const struct disk_config *disk)
 {
     const struct disk_stamp stamp = disk_stamp_read(disk->path);
-    return json_pack("[I, I]", (json_int_t)stamp.size, (json_int_t)stamp.mtime_ns);
+    json_t *stamps = json_pack("[I, I]", (json_int_t)stamp.size, (json_int_t)stamp.mtime_ns);
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
+        json_array_append_new(stamps,
+                              json_integer((json_int_t)disk_stamp_read(disk->backing[i]).mtime_ns));
+    return stamps;
 }
 
 // ---- saving ----

@@ -7,6 +7,7 @@
 #include "base/files/file_range.h"
 #include "devices/block/block_map.h"
 #include "devices/block/overlay_mark.h"
+#include "vmm/config/machine_config.h"
 
 enum { MAGIC_SIZE = 8, VERSION = 1, HEADER_SIZE = MAGIC_SIZE + 4, CRC_SIZE = 4 };
 static const char saved_magic[] = "ferryCHG", in_use_magic[] = "ferryRUN";
@@ -67,6 +68,30 @@ struct change_stamp change_stamp_read(int image_fd, int overlay_fd)
     return (struct change_stamp){disk_stamp_of(&st), st.st_ino, overlay};
 }
 
+// The change time doesn't count, because libvirtd changes the owner of a backing file whenever one
+// of its own domains uses it. A block device may have changed at any time.
+uint64_t change_stamp_sum_backing(const struct disk_config *disk)
+{
+    uint32_t crc = 0;
+    for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++) {
+        struct stat st;
+        if (stat(disk->backing[i], &st) != 0)
+            continue;
+        const uint64_t facts[] = {(uint64_t)st.st_size, st.st_ino,
+                                  S_ISREG(st.st_mode) ? disk_stamp_of(&st).mtime_ns
+                                                      : clock_realtime_ns()};
+        crc = crc32c(crc, facts, sizeof(facts));
+    }
+    return crc;
+}
+
+static struct change_stamp change_file_stamp(const struct tracked_disk *disk)
+{
+    struct change_stamp stamp = change_stamp_read(disk->image_fd, disk->overlay_fd);
+    stamp.overlay ^= disk->backing;
+    return stamp;
+}
+
 bool change_stamp_matches(const struct change_stamp *a, const struct change_stamp *b)
 {
     return a->file.ctime_ns && memcmp(a, b, sizeof(*a)) == 0;
@@ -86,7 +111,7 @@ void change_stamp_settle(const struct change_stamp *stamp)
 static void change_file_load_map(struct tracked_disk *disk, const struct change_stamp *saved,
                                  const uint8_t *map, size_t length)
 {
-    const struct change_stamp now = change_stamp_read(disk->image_fd, disk->overlay_fd);
+    const struct change_stamp now = change_file_stamp(disk);
     if (!change_stamp_matches(saved, &now)) {
         disk->loss = !now.file.ctime_ns                                 ? CHANGES_NO_FILE
                      : !disk->size && now.file.size != saved->file.size ? CHANGES_RESIZED
@@ -159,7 +184,7 @@ static void change_file_save_disk(const struct tracked_disk *disk, struct byte_w
 {
     const bool is_durable = disk->map && fsync(disk->image_fd) == 0;
     const struct change_stamp stamp =
-        is_durable ? change_stamp_read(disk->image_fd, disk->overlay_fd) : (struct change_stamp){0};
+        is_durable ? change_file_stamp(disk) : (struct change_stamp){0};
     change_stamp_settle(&stamp);
     byte_writer_u32(w, disk->number);
     byte_writer_u32(w, disk->map && !is_durable ? CHANGES_WRITE_FAILED : disk->loss);

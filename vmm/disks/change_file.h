@@ -32,10 +32,14 @@ const char *change_loss_text(uint64_t loss);
 struct change_stamp {
     struct disk_stamp file;
     uint64_t inode;
-    uint64_t overlay; // the checksum of an overlay's map
+    uint64_t overlay; // the checksum of an overlay's map, or change_stamp_sum_backing()
 };
 // `overlay_fd` is the map of an overlay, or -1.
 struct change_stamp change_stamp_read(int image_fd, int overlay_fd);
+// Returns a number that changes with the backing files of a qcow2 disk, or 0 if it has none. It
+// looks at their paths, so a sandboxed process can't call it.
+struct disk_config;
+uint64_t change_stamp_sum_backing(const struct disk_config *disk);
 // Whether both are known, and the same.
 bool change_stamp_matches(const struct change_stamp *a, const struct change_stamp *b);
 // Waits until a further write would change the stamp, because the times of files are coarse.
@@ -45,6 +49,7 @@ struct tracked_disk {
     unsigned number; // as in "disk0"
     int image_fd, overlay_fd;
     uint64_t size;          // of a qcow2 disk. 0: the image's file has the disk's size
+    uint64_t backing;       // change_stamp_sum_backing()
     struct change_map *map; // NULL: none
     enum change_loss loss;
 };

@@ -26,7 +26,8 @@ static void machine_changes_apply(struct machine *m, unsigned index)
 void machine_changes_void(struct machine *m, unsigned index, enum change_loss loss)
 {
     struct change_map *map = m->changes.disks[index].map;
-    m->changes.disks[index] = (struct machine_disk_changes){.loss = loss};
+    m->changes.disks[index] =
+        (struct machine_disk_changes){.loss = loss, .backing = m->changes.disks[index].backing};
     if (!map)
         return;
     log_info("disk '%s': its map of changes is void: %s", m->config.disks[index].path,
@@ -140,8 +141,15 @@ static void machine_changes_list(const struct machine *m, struct tracked_disk *d
                                   .image_fd = m->lock_fds[i],
                                   .overlay_fd = m->map_fds[i],
                                   .size = m->config.disks[i].is_qcow2 ? m->disks[i]->size : 0,
+                                  .backing = m->changes.disks[i].backing,
                                   .map = m->changes.disks[i].map,
                                   .loss = m->changes.disks[i].loss};
+}
+
+void machine_changes_set_backing(struct machine *m, const uint64_t *sums)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        m->changes.disks[i].backing = sums[i];
 }
 
 void machine_changes_load(struct machine *m, int fd)
@@ -150,8 +158,8 @@ void machine_changes_load(struct machine *m, int fd)
     machine_changes_list(m, disks);
     change_file_load(fd, disks, m->config.disk_count);
     for (unsigned i = 0; i < m->config.disk_count; i++) {
-        m->changes.disks[i] =
-            (struct machine_disk_changes){.map = disks[i].map, .loss = disks[i].loss};
+        m->changes.disks[i] = (struct machine_disk_changes){
+            .map = disks[i].map, .loss = disks[i].loss, .backing = disks[i].backing};
         if (disks[i].map)
             machine_changes_apply(m, i);
     }

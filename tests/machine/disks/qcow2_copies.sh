@@ -83,4 +83,16 @@ says "and the source has the disk again" 0 "$shared" seen a
 says "with its lock" 1 "*lock*" qemu-io -c 'write 0 512' web.qcow2
 stop a
 invariant "the file is intact" is_intact
+
+# ---- another program changes the backing file ----
+at a ferry start web >/dev/null && boots a && at a ferry snapshot web four --disks-only >/dev/null && stop a
+at a ferry backup web --to "$repository" >/dev/null 2>&1
+at a ferry start web >/dev/null && boots a && before=$(seen a)
+check "a restart keeps the map of changes" json_is .incremental at a ferry backup web --to "$repository"
+stop a && dd if=/dev/urandom of=base.img bs=1K seek=700 count=1 conv=notrunc status=none
+at a ferry start web >/dev/null && boots a
+check "the guest sees the change" test "$(seen a)" != "$before"
+at a ferry snapshot web five --disks-only >/dev/null && stop a
+at a ferry disk export web/disk0 five.raw --snapshot five >/dev/null
+check "and the next snapshot has it" qemu-img compare -F raw web.qcow2 five.raw
 finish
