@@ -93,6 +93,17 @@ static void domain_choose_target(struct domain_config *described, const struct d
     }
 }
 
+// Two drives may have the same medium, and so the same UUID.
+static bool domain_has_twin(const struct machine_config *config, const struct disk_config *disk)
+{
+    for (const struct disk_config *other = config->disks;
+         other < config->disks + config->disk_count; other++)
+        if (other != disk && disk_identity_is_set(&disk->identity) &&
+            uuid_equal(&other->identity.uuid, &disk->identity.uuid))
+            return true;
+    return false;
+}
+
 int domain_describe(struct domain_config *described, const struct machine_config *config,
                     const json_t *labels, struct error *err)
 {
@@ -105,9 +116,11 @@ int domain_describe(struct domain_config *described, const struct machine_config
         return r;
     machine_slots_sort_disks(own);
     const struct disk_config *end = own->disks + own->disk_count;
-    for (const struct disk_config *disk = own->disks; disk < end; disk++)
-        domain_offer_target(described, disk,
-                            json_field_text(targets, uuid_format(&disk->identity.uuid, uuid)));
+    for (const struct disk_config *disk = own->disks; disk < end; disk++) {
+        const char *key = domain_has_twin(own, disk) ? DISK_ID(disk->number)
+                                                     : uuid_format(&disk->identity.uuid, uuid);
+        domain_offer_target(described, disk, json_field_text(targets, key));
+    }
     // The ID counts for a disk that has got a new UUID, as from `ferry disk convert`.
     for (const struct disk_config *disk = own->disks; disk < end; disk++) {
         const char *target = json_field_text(targets, DISK_ID(disk->number));

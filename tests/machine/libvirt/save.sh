@@ -53,7 +53,20 @@ virsh 'start web; managedsave web' >/dev/null
 qemu-io -c "write 0 512" a.qcow2 >/dev/null
 says "a disk that has changed" 1 "*/a.qcow2' has changed*" virsh start web
 says "needs a boot" 0 "*running*Managed save: *no*" virsh 'start web --force-boot; dominfo web'
+virsh destroy web >/dev/null
+qemu-img create -q -f qcow2 -b b -F raw top.qcow2 && chmod a-w b
+virsh detach-disk web vda --config >/dev/null
+virsh attach-disk web "$work/top.qcow2" vda --subdriver qcow2 --config >/dev/null
+require "a domain with a backing file is saved" virsh 'start web; managedsave web'
+touch b
+says "a backing file that has changed" 1 "*/top.qcow2' has changed*" virsh start web
+virsh start web --force-boot >/dev/null
 virsh snapshot-create-as web kept >/dev/null
 check "a running domain with a snapshot is undefined" virsh undefine web
 says "but stays after its end" 0 "*kept*" virsh 'destroy web; snapshot-list web'
+
+# ---- two drives with one medium ----
+drive() { echo "<disk type='file' device='cdrom'><source file='$work/a'/><target dev='$1' bus='sata'/></disk>"; }
+virsh define "$(domain_xml twins idle "$(drive sda)$(drive sdb)")" >/dev/null
+says "keep their targets" 0 "sda,sdb," sh -c "virsh -q domblklist twins | awk '/\/a$/ { print \$1 }' | sort | tr '\n' ,"
 finish
