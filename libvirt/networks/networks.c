@@ -267,6 +267,8 @@ static int virtual_network_undefine(struct libvirt_call *call, json_t *object)
 
 static int virtual_network_set_autostart(struct libvirt_call *call, json_t *object)
 {
+    if (!object_is(object, "persistent"))
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the network is transient: define it first");
     json_object_set(object, "autostart", json_boolean(call->arguments[1].number));
     return virtual_network_save(call, object);
 }
@@ -336,6 +338,28 @@ static int virtual_network_run(struct libvirt_call *call)
 
 // ---- procedures on all networks ----
 
+// Starts a defined network from its XML. A network has one description, so the XML must fit that.
+static int virtual_network_start_defined(struct libvirt_call *call, json_t *object,
+                                         const struct network *wanted, const json_t *reserved)
+{
+    struct network saved;
+    int r = virtual_network_read(call, object, &saved);
+    if (r)
+        return r;
+    const bool bridge_fits = !*wanted->bridge || strcmp(wanted->bridge, saved.bridge) == 0;
+    const bool subnet_fits =
+        !wanted->subnet.prefix || (wanted->subnet.prefix == saved.subnet.prefix &&
+                                   wanted->subnet.address == saved.subnet.address);
+    if (!bridge_fits || !subnet_fits || wanted->own_bridge != saved.own_bridge ||
+        wanted->nat != saved.nat || wanted->dhcp != saved.dhcp ||
+        !json_equal(reserved, json_object_get(object, "reserved")))
+        return libvirt_fail(
+            call, LIBVIRT_WRONG_STATE,
+            "the network '%s' is defined with other settings: use net-define and net-start",
+            json_field_text(object, "name"));
+    return virtual_network_start(call, object) ?: object_reply(call, object);
+}
+
 // The variant says whether the network is started instead of defined.
 static int virtual_network_define(struct libvirt_call *call)
 {
@@ -356,7 +380,9 @@ static int virtual_network_define(struct libvirt_call *call)
                  network.name, network.bridge);
         json_array_clear(reserved);
     }
-    int r = network_define(&network, exists && !starts, call->err);
+    if (exists && starts)
+        return virtual_network_start_defined(call, object, &network, reserved);
+    int r = network_define(&network, exists, call->err);
     if (r)
         return r;
     json_object_update_new(object, json_pack("{s:s, s:O, s:b, s:b}", "own_name", network.name,

@@ -174,6 +174,7 @@ int libvirt_reply_zeroes(struct libvirt_call *call)
 
 // Scripts search the output of virsh for these words.
 static const char *const code_prefixes[] = {
+    [LIBVIRT_INTERNAL] = "internal error: ",
     [LIBVIRT_NOT_SUPPORTED] = "this function is not supported by the connection driver: ",
     [LIBVIRT_INVALID_ARGUMENT] = "invalid argument: ",
     [LIBVIRT_FAILED] = "operation failed: ",

@@ -14,6 +14,7 @@
 
 // The codes of errors, by which clients decide what to do.
 enum libvirt_code {
+    LIBVIRT_INTERNAL = 1,
     LIBVIRT_NOT_SUPPORTED = 3,
     LIBVIRT_INVALID_ARGUMENT = 8,
     LIBVIRT_FAILED = 9,

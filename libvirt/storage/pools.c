@@ -240,11 +240,12 @@ static int pool_undefine(struct libvirt_call *call, json_t *pool)
     return pool_check_stopped(call, pool) ?: pool_set(call, pool, "persistent", false);
 }
 
+// libvirtd has this code here, unlike for domains and networks.
 static int pool_set_autostart(struct libvirt_call *call, json_t *pool)
 {
     return object_is(pool, "persistent")
                ? pool_set(call, pool, "autostart", call->arguments[1].number)
-               : libvirt_fail(call, LIBVIRT_WRONG_STATE, "the pool is transient: define it first");
+               : libvirt_fail(call, LIBVIRT_INTERNAL, "the pool is transient: define it first");
 }
 
 static int pool_run(struct libvirt_call *call)

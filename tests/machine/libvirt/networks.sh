@@ -60,7 +60,14 @@ says "an unknown attribute is refused" 1 "*no zone in <bridge>*" \
 ip link add outer up type bridge
 echo "<network><name>out</name><forward mode='bridge'/><bridge name='outer'/></network>" >"$work/net.xml"
 check "a network uses a bridge of the host" virsh net-create "$work/net.xml"
+says "a transient network has no autostart" 1 "*transient*" virsh net-autostart out
+virsh net-dumpxml out >"$work/net.xml"
 check "and ends" virsh net-destroy out
+virsh net-define "$work/net.xml" >/dev/null
+sed "s/outer/other/" "$work/net.xml" >"$work/other.xml"
+says "a defined network doesn't start with other settings" 1 "*other settings*" virsh net-create "$work/other.xml"
+says "but with its own" 0 "*Active: *yes*Persistent: *yes*" virsh "net-create $work/net.xml; net-info out"
+virsh 'net-destroy out; net-undefine out' >/dev/null
 check "the bridge stays" ip link show outer
 
 ip link add card0 up type veth peer name card1
