@@ -69,7 +69,8 @@ static int volume_refuse_unknown(const struct storage_volume *volume, struct err
 {
     return error_set(err, EINVAL,
                      "'%s' begins like a qcow2 image, but a guest could have written that: give "
-                     "it to a domain with its format, or name it NAME.qcow2",
+                     "it to a domain with its format, or name it NAME.qcow2 (for the backing "
+                     "file of virt-install's disk, add backing_format=qcow2)",
                      volume->path);
 }
 

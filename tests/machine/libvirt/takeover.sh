@@ -26,6 +26,9 @@ domain_xml good idle "$(disk_xml a vda)" "<clock offset='localtime'/>" >/dev/nul
 says "the check lists all obstacles" 1 "domain good: works, with changes*UTC*bad: doesn't*snapshot=*TPM*passwdValidTo*missing*" \
     ferry libvirt check good.xml bad.xml
 says "and passes what works" 0 '*"refused": [[]]*' ferry libvirt check good.xml --format json
+says "a network whose DHCP range includes ferry's" 0 "network lan: works" ferry libvirt check "$(network_xml lan)"
+sed -i s/10.5.0.254/10.5.0.50/ lan.xml
+says "and one that leaves room for static addresses" 0 "*with changes*10.5.0.128 to 10.5.0.254*" ferry libvirt check lan.xml
 check "it has made nothing" test ! -e "$FERRY_DATA_DIR/machines"
 says "what the guest may notice is a message" 0 "*Messages:*localtime*UTC*" virsh "define good.xml; dominfo good; undefine good"
 
