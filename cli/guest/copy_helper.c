@@ -176,7 +176,7 @@ static int copy_helper_open_exact(struct copy_helper *helper, struct copy_job *j
     int r = host_path_open(&job->place, path, config, err);
     if (r)
         return r;
-    auto_close int anchor = job->place.anchor;
+    auto_close int anchor __attribute__((unused)) = job->place.anchor;
     auto_close int fd = copy_helper_open_stream(job, path, err);
     if (fd < 0)
         return fd;

@@ -77,7 +77,7 @@ static int run_files_open_report(struct run_files *files, struct command_options
     char name[NAME_MAX + 1];
     if (host_path_open(&place, options->report, config, err) != 0)
         return error_prefix(err, "--report");
-    auto_close int anchor = place.anchor;
+    auto_close int anchor __attribute__((unused)) = place.anchor;
     int r = place.is_shared ? 0 : run_report_check_path(options->report, err);
     if (r || (!place.is_shared && !options->is_in_background))
         return r;

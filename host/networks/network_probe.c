@@ -198,10 +198,10 @@ int network_probe(const struct network *network, json_t *differences, struct err
     if (bridge->has_stp)
         return 0;
     r = probe_connect(network, &probe.sender, err);
-    auto_close int sender = probe.sender.fd;
+    auto_close int sender __attribute__((unused)) = probe.sender.fd;
     if (!r)
         r = probe_connect(network, &probe.receiver, err);
-    auto_close int receiver = probe.receiver.fd;
+    auto_close int receiver __attribute__((unused)) = probe.receiver.fd;
     if (r)
         return r;
     probe.port =

@@ -52,9 +52,10 @@ static void fuzz_metadata(const char *text)
 {
     struct error err = {0};
     json_auto_t *once = metadata_set("", text, "a", "urn:a", &err);
-    json_auto_t *twice = metadata_set(text, "<b/>", "b", "urn:b", &err);
-    json_auto_t *read = once ? metadata_get(json_string_value(once), "urn:a") : NULL;
-    json_auto_t *other = metadata_get(text, "v");
+    json_decref(metadata_set(text, "<b/>", "b", "urn:b", &err));
+    if (once)
+        json_decref(metadata_get(json_string_value(once), "urn:a"));
+    json_decref(metadata_get(text, "v"));
 }
 
 static void fuzz_messages(int input)

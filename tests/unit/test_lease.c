@@ -285,7 +285,7 @@ START_TEST(test_a_copy_is_only_deleted_without_a_doubt)
         ck_assert_int_eq(managed_disk_hold(fd, image, &err), 0);
 
     const struct machine_config config = {
-        .disks = {{.path = image, .identity = {known->uuid, {known->branch}, 1}}}};
+        .disks = {{.path = image, .identity = {known->uuid, {known->branch}, 1, false}}}};
     struct incoming_disks incoming;
     json_auto_t *copies = json_pack("[{s:s, s:i}]", "path", image, "number", 0);
     ck_assert_int_eq(incoming_volumes_choose(&incoming, &config, 0, &expected, &err) == 0,
