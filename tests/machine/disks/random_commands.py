@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # test: quick kvm namespaces -- --runs 3 --steps 70 --without power_failure,virsh_disk,migrate_by_virsh
 # test[virsh]: check kvm namespaces -- --replay run:3,clone:1,stop:1,stop:2,virsh_disk:1,virsh_disk:2,virsh_disk:3,disk_move:1,start:1,start:2,migrate_by_virsh:1
+# test[virsh-overlay]: check kvm namespaces -- --replay run:1,clone:1,stop:1,stop:2,virsh_disk:3,start:1,start:2
 # test[qcow2]: soak kvm namespaces cpu limit=1800 -- --seed 6000 --runs 20 --qcow2 100
 # test[ext4]: soak kvm namespaces cpu limit=3600 -- --seed 7000 --runs 100 --file-system ext4
 # test[clone-steps]: check kvm namespaces -- --replay run:1,write:1,each_step_of_running:1
