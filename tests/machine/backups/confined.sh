@@ -59,15 +59,23 @@ class Server(http.server.BaseHTTPRequestHandler):
     def do_HEAD(self):
         if "ferry" in self.headers["User-Agent"]:  # only restic is redirected
             path = os.path.join(sys.argv[2], self.path.split("/", 2)[2])
-            self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n")
-            self.wfile.write(json.dumps(os.listdir(path)).encode() if os.path.isdir(path) else open(path, "rb").read())
+            body = b""
+            if self.command == "POST":
+                open(path, "wb").write(self.rfile.read(int(self.headers["Content-Length"])))
+            elif self.command == "DELETE":
+                os.unlink(path)
+            elif os.path.isdir(path):
+                body = json.dumps([name for _, _, names in os.walk(path) for name in names]).encode()
+            else:
+                body = open(path, "rb").read()
+            self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + body)
             return
         if self.path == "/elsewhere":
             open(sys.argv[1], "w").close()
         self.send_response(404 if self.path == "/elsewhere" else 307)
         self.send_header("Location", f"http://{self.path.split('/')[1].replace('-', ':')}/elsewhere")
         self.end_headers()
-    do_GET = do_HEAD
+    do_GET = do_POST = do_DELETE = do_HEAD
 threading.Thread(target=http.server.HTTPServer(("", 8001), Server).serve_forever).start()
 http.server.HTTPServer(("", 8000), Server).serve_forever()
 END
