@@ -426,7 +426,8 @@ class SnapshotOperations(MachineOperations):
         for disk_id, (disk, read_only) in snapshot.disks.items():
             # A file that was attached twice has become two copies of one lineage in a migration.
             if disk not in [*machine.detached, *machine.attached()]:
-                disk = present.get(disk.lineage, disk)
+                same_id = machine.saved.get(disk_id)
+                disk = same_id.disk if same_id and same_id.disk.lineage is disk.lineage else present.get(disk.lineage, disk)
             if not read_only:
                 disk = Disk(snapshot.contents[disk_id], disk.image)
             elif b"CIDATA" in disk.data:  # the copy gets a seed of its own, under any free ID
