@@ -58,6 +58,7 @@ class Machine:
         self.snapshots, self.detached, self.has_left = {}, [], False
         self.has_migrated = self.has_doubtful_copies = False
         self.slots = []  # [(Attachment, its PCI slot)], as far as a guest has seen them
+        self.given_up = set()  # lineages of files that were edited while it didn't have them, and so count as other disks
         self.images = set()  # of all disks that it has had on this host
 
     def __str__(self):

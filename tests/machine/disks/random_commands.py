@@ -227,6 +227,8 @@ class MachineOperations(Qcow2Operations, Hosts):
             os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
         host.sync()
         file.diverged = bool(file.away)
+        for machine in self.machines:
+            machine.given_up |= {file.lineage} if file not in machine.attached() else set()
 
     def import_image(self, host, image):
         if image not in self.images[host]:
@@ -434,7 +436,7 @@ class SnapshotOperations(MachineOperations):
                 if not any(entry["path"].endswith(f"/{copy.name}/seed.iso") for entry in described.values()) and disk in kept:
                     raise Wrong(f"{copy} has no seed")
                 continue
-            elif disk not in kept:
+            elif disk not in kept or (disk.lineage in machine.given_up and disk_id not in described):
                 continue
             elif described.get(disk_id, {}).get("path") not in (disk.path, *getattr(disk, "links", ())):
                 disk = Disk(disk.data, disk.image)
@@ -517,7 +519,7 @@ class World(SnapshotOperations, CloneOperations, PlaceOperations):
                 disk.takers.add(machine)
             disks[disk_id] = Attachment(copy, read_only)
         arrived.saved, arrived.live, arrived.has_left = disks, dict(disks) if machine.runs else None, False
-        arrived.snapshots = dict(machine.snapshots)
+        arrived.snapshots, arrived.given_up = dict(machine.snapshots), set(machine.given_up)
         arrived.has_doubtful_copies |= machine.has_doubtful_copies or any(disk.former_files for disk, _ in disks.values())
         arrived.slots = [(disks[disk_id], slot) for attachment, slot in machine.slots
                          for disk_id, there in machine.disks.items() if there is attachment]
