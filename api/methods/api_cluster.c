@@ -498,7 +498,7 @@ int api_cluster_status(struct api_call *call)
         });
     }
     json_decref(counts.endangered);
-    // The members of etcd aren't hosts, and a single host has nobody to take over anyway.
+    // The members of etcd aren't hosts, and a single host has no successor anyway.
     const bool needs_all =
         voters_alive <= needed && view->host_count > 1 && !json_object_get(members, "etcd");
     return r ? r : api_cluster_add_survey(call, needs_all ? store : NULL);

@@ -420,7 +420,7 @@ static json_t *firewalls_list_foreign(const struct firewalls *all, const char *h
     return foreign;
 }
 
-// Whether a rule names the bridge, or all bridges by "br-*". Then somebody has thought of it.
+// Whether a rule names the bridge, or all bridges by "br-*". Then the chain allows for it.
 static bool firewall_chain_knows(const struct firewalls *all, const json_t *chain,
                                  const struct network *network)
 {

@@ -159,7 +159,7 @@ static int forwarding_write_guard(FILE *out, const void *opaque, struct error *e
     fputs("table ip ferry\ndelete table ip ferry\n", out);
     if (!plan->comment[0])
         return 0;
-    // Translated connections are those that somebody has asked for, such as a container's.
+    // Translated connections are those of published ports, such as a container's.
     fputs("table ip ferry {\nchain forward {\ntype filter hook forward priority filter\n"
           "ct status snat,dnat accept\n",
           out);

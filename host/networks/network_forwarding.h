@@ -3,7 +3,7 @@
 // The kernel forwards a packet if the interface at which it arrives says so. ferry turns that on
 // for the bridges of networks with NAT or published ports, and for the host's cards, where the
 // answers arrive. The table "ip ferry" drops what would then pass from those cards to other cards.
-// net.ipv4.ip_forward stays as it is. While that is on, the host is a router by somebody else's
+// net.ipv4.ip_forward stays as it is. While that is on, the host is a router by the operator's
 // will, and ferry leaves the cards alone.
 //
 // The caller holds the lock of all networks. Only networks whose rules exist count.

@@ -27,7 +27,7 @@ int network_settle(struct network *network, struct error *err);
 // Calls visit() for each network that can be read, until it returns non-zero. Returns that value.
 int network_visit(int (*visit)(const struct network *network, const char *directory, void *opaque),
                   void *opaque);
-// Whether somebody has brought the network up since the host's boot, and nobody down.
+// Whether the network was brought up since the host's boot, and not down again.
 bool network_was_brought_up(const struct network *network, const char *directory);
 // Whether the host is the guests' gateway, so that the network's rules decide what it routes.
 static inline bool network_may_route(const struct network *network)

@@ -105,7 +105,7 @@ int network_publish_check(const struct network *network, const struct network_ca
             return error_set(err, ENOTSUP,
                              "only a network with a bridge of its own publishes ports at %s",
                              one.ports.address);
-        // The kernel translates the ports, so nobody needs the right to listen there.
+        // The kernel translates the ports, so no process needs the right to listen there.
         if (port_forward_check_allowed(&one.ports, one.is_tcp, err) == -EADDRNOTAVAIL)
             return -EADDRNOTAVAIL;
         if (port_forward_check_free(&one.ports, one.is_tcp, err))

@@ -261,7 +261,7 @@ static int reading_port_of(struct appliance *a, const struct xml_node *node)
     if (xml_find(node, "@socket") || xml_is(node, "listen/@type", "socket"))
         appliance_report(a, "the screen has no socket: `ferry screen --socket` makes one");
     if (xml_find(node, "@socket") || xml_is(node, "listen/@type", "socket|none") ||
-        (xml_find(node, "@passwd") && !*xml_text(node, "@passwd"))) // which admits nobody
+        (xml_find(node, "@passwd") && !*xml_text(node, "@passwd"))) // which admits no user
         return -1;
     if (xml_is(node, "listen/@type", "network") ||
         (*address && strcmp(address, "localhost") != 0 && strcmp(address, "127.0.0.1") != 0))
