@@ -81,7 +81,7 @@ WITHOUT := $(strip $(foreach feature,$(FEATURES),$(if $(call has_header,$(HEADER
 $(if $(filter-out $(FEATURES),$(WITHOUT)),$(error WITHOUT can name only these features: $(FEATURES)))
 UNUSED_SRCS := $(foreach feature,$(FEATURES),$(if $(filter $(feature),$(WITHOUT)),$(WITH_$(feature)),$(WITHOUT_$(feature))))
 
-LIBRARY := base devices vmm migrate host libvirt store cluster api ferryd ferry-machine
+LIBRARY := base devices user_net vmm migrate host libvirt store cluster api ferryd ferry-machine
 LIB_SRCS := $(filter-out $(UNUSED_SRCS),$(sort $(shell find $(wildcard $(LIBRARY)) -name '*.c' ! -name '*_main.c')))
 CLI_SRCS := $(sort $(shell find cli -name '*.c'))
 LIB_OBJS := $(LIB_SRCS:%.c=$(B)/obj/%.o)
@@ -156,8 +156,8 @@ shell: setup-shell
 linux:
 	@scripts/linux-guest
 
-LINT_SRCS = $(LIB_SRCS) $(UNUSED_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest tests bench -name '*.c')
-LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest tests bench -name '*.h')
+LINT_SRCS = $(LIB_SRCS) $(UNUSED_SRCS) $(CLI_SRCS) ferryd/ferryd_main.c ferry-machine/machine_main.c cluster/heartbeat/heartbeat_main.c $(shell find guest ferry-guest tests performance -name '*.c')
+LINT_HDRS = $(shell find $(wildcard $(LIBRARY)) cli guest ferry-guest tests performance -name '*.h')
 # clang-tidy takes long: a file is checked again only when its object is new.
 LINT_TIDY = $(LIB_SRCS:%.c=$(B)/lint/%.ok) $(CLI_SRCS:%.c=$(B)/lint/%.ok)
 lint: setup-lint

@@ -12,11 +12,11 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/net/net_reach.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/helpers/port_forward.h"
-#include "vmm/net_reach.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
 // ---- options ----

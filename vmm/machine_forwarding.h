@@ -3,7 +3,7 @@
 #pragma once
 
 #include "base/bytes.h"
-#include "vmm/user_net/user_request.h"
+#include "user_net/user_request.h"
 
 struct machine;
 

@@ -9,11 +9,11 @@
 #include "base/files/confined_path.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/net/net_reach.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/records.h"
 #include "cluster/worker/cluster_copy.h"
 #include "host/pools/pools.h"
-#include "vmm/net_reach.h"
 
 static const char *const trust_level_names[] = {
     [TRUST_OPERATOR] = "operator", [TRUST_ADMIN] = "admin", [TRUST_LOCAL] = "local"};
@@ -47,7 +47,8 @@ static void path_policy_visit_one(struct visitor *visitor, char **name, enum use
         visitor->result = visitor->visit(visitor->opaque, name, use);
 }
 
-// The addresses that a guest reaches only with an administrator's permission (vmm/net_reach.h).
+// The addresses that a guest reaches only with an administrator's permission
+// (base/net/net_reach.h).
 static void path_policy_visit_reach(struct visitor *visitor, const char *list)
 {
     for (const char *at = list; at && *at;) {

@@ -3,10 +3,10 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/net/net_reach.h"
 #include "base/units.h"
 #include "cluster/records/facts.h"
 #include "cluster/worker/cluster_copy.h"
-#include "vmm/net_reach.h"
 
 static const char *const numbers[] = {"machines", "cpus", "memory", "disk"};
 enum { NUMBERS = sizeof(numbers) / sizeof(numbers[0]), LABELS_LIMIT = 32 };

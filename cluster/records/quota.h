@@ -4,8 +4,8 @@
 //   {"machines": 10, "cpus": 40, "memory": BYTES, "disk": BYTES, "labels": {"license:sql": 4},
 //    "networks": "internet,10.1.0.0/16"}
 //
-// "networks" is what its machines reach by --net user (vmm/net_reach.h). It isn't an amount, and
-// holds from a machine's next start on.
+// "networks" is what its machines reach by --net user (base/net/net_reach.h). It isn't an amount,
+// and holds from a machine's next start on.
 //
 // Machines and their disks count as long as they exist. CPUs, memory and labels count while a
 // machine runs or should run. So a stopped machine needs no licence.

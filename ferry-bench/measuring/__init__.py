@@ -1,1 +1,1 @@
-"""The harness that `ferry bench` and the benchmarks in bench/ share: rounds, statistics and plots."""
+"""The harness that `ferry bench` and the benchmarks in performance/ share: rounds, statistics and plots."""

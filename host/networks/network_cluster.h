@@ -4,7 +4,7 @@
 //   local   this host's address in the tunnel
 //   peers   the addresses of the other hosts that have the network now
 //   hosts   the IPv4 addresses of all hosts
-//   reach   what a tenant's machines reach through NAT (vmm/net_reach.h)
+//   reach   what a tenant's machines reach through NAT (base/net/net_reach.h)
 //   cards   the cards of the machines on all hosts: "name", "uuid", "mac", and their struct
 //           card_rules
 //

@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/json_fields.h"
+#include "base/net/net_reach.h"
 #include "base/text/text_list.h"
 #include "host/networks/host_filter.h"
 #include "host/networks/network_firewall.h"
@@ -17,7 +18,6 @@
 #include "host/networks/network_ports.h"
 #include "host/networks/network_probe.h"
 #include "host/networks/network_publish.h"
-#include "vmm/net_reach.h"
 
 #define VLAN_TAGS    "ether type { 0x8100, 0x88a8, 0x9100 }"
 #define FOR_SWITCHES "ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00" // STP, LLDP, 802.1X

@@ -7,7 +7,7 @@ security=
 lease_times="--lease 5s --deadline 4s --stop 500ms --renew 1s"
 
 require "three hosts form a cluster" hosts_start 3
-ip netns exec "$net-hub" "$build/bench/simulated_hosts" "$work/simulated" 0 20 boot "$(addresses)" \
+ip netns exec "$net-hub" "$build/performance/simulated_hosts" "$work/simulated" 0 20 boot "$(addresses)" \
     "$work/data1/tls" >"$work/ready" 2>"$work/simulated-log" &
 simulator=$!
 at_exit 'kill -KILL $simulator'

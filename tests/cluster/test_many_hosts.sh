@@ -10,7 +10,7 @@ election_times=
 await_seconds=240 # for a thousand TLS handshakes
 
 check "a cluster comes up" hosts_start 1
-ip netns exec "$net-hub" "$build/bench/simulated_hosts" "$work/simulated" 0 300 boot "$(addresses)" \
+ip netns exec "$net-hub" "$build/performance/simulated_hosts" "$work/simulated" 0 300 boot "$(addresses)" \
     "$work/data1/tls" >"$work/ready" 2>"$work/simulated-log" &
 simulator=$!
 at_exit 'kill -KILL $simulator'

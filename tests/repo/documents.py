@@ -112,7 +112,7 @@ def check_options():
 
 def check_messages():
     text = "".join(path.read_text(errors="replace") for path in ROOT.rglob("*.[ch]")
-                   if path.relative_to(ROOT).parts[0] not in ("tests", "bench", "build"))
+                   if path.relative_to(ROOT).parts[0] not in ("tests", "performance", "build"))
     text = re.sub(r'"\s*\n\s*"', "", text)  # literals over several lines
     page = ROOT / "docs/guide/troubleshooting.md"
     messages = re.findall(r"^`(.*)`\\$", page.read_text(), re.M)
@@ -188,7 +188,7 @@ def check_methods():
 
 
 def check_figures():
-    result = subprocess.run([sys.executable, "-B", "bench/publish", "--check"], capture_output=True, text=True, check=False)
+    result = subprocess.run([sys.executable, "-B", "performance/publish", "--check"], capture_output=True, text=True, check=False)
     if result.returncode:
         faults.append(result.stderr)
     return report("the pages of benchmarks have the recorded figures")

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/net/net_reach.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/net_reach.h"
-#include "vmm/user_net/user_frame.h"
+#include "user_net/user_frame.h"
 
 static const struct {
     const char *rule, *address;

@@ -7,12 +7,12 @@
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/net/net_reach.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
-#include "vmm/net_reach.h"
 
 enum { ALLOW_SIZE = 4096, CARD_TEXT_SIZE = 4 * NET_FORWARDS_SIZE, CPU_LIST_SIZE = 4096 };
 

@@ -80,9 +80,9 @@ struct net_config {
     enum net_kind kind;
     char *interface; // a tap; the host's card of a macvtap; a socket's path; a network's name
     char *forwards;  // for NET_USER and NET_NAMED: "tcp=8080:80,udp=53", or NULL for none
-    char *allow;     // for NET_USER: what the guest may reach (vmm/net_reach.h); NULL: the default
-    bool listens;    // for a socket: the other end connects to this one
-    unsigned queues; // of taps and named networks: queue pairs of the card
+    char *allow; // for NET_USER: what the guest may reach (base/net/net_reach.h); NULL: the default
+    bool listens;              // for a socket: the other end connects to this one
+    unsigned queues;           // of taps and named networks: queue pairs of the card
     struct rate_limits limits; // of each direction
     struct card_rules rules;   // for NET_NAMED
     uint8_t mac[6];            // all zero: derived from the machine's name and the network's number

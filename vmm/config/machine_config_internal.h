@@ -37,7 +37,7 @@ int config_add_net(struct machine_config *config, struct net_config *net, struct
 // Appends a port forward for passt; `protocol` is "tcp" or "udp".
 int config_add_forward(struct net_config *net, const char *protocol, const char *spec,
                        struct error *err);
-// Appends what the guest may reach (vmm/net_reach.h).
+// Appends what the guest may reach (base/net/net_reach.h).
 int config_add_allow(struct net_config *net, const char *entry, struct error *err);
 
 // Returns `value`, or frees it and returns NULL if `failures` isn't 0. A description that lacks a

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/net/net_reach.h"
 #include "base/text/hex.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
@@ -15,7 +16,6 @@
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/network_name.h"
 #include "vmm/helpers/port_forward.h"
-#include "vmm/net_reach.h"
 
 int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *err)
 {

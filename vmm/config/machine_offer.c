@@ -4,11 +4,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/net/net_reach.h"
 #include "base/text/text_list.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/helpers/port_forward.h"
-#include "vmm/net_reach.h"
 
 // The label of a kernel or initrd that has come with the machine. No file can have such a path.
 #define RECEIVED "/dev/null/received-"

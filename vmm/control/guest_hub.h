@@ -6,7 +6,7 @@
 #pragma once
 
 #include "base/guest_link/guest_frame.h"
-#include "vmm/user_net/user_stream.h"
+#include "user_net/user_stream.h"
 
 struct guest_hub;
 

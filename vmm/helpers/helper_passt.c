@@ -20,10 +20,10 @@
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_user.h"
 #include "base/wait_ready.h"
+#include "user_net/user_relay.h"
+#include "user_net/user_request.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/helpers/passt_process.h"
-#include "vmm/user_net/user_relay.h"
-#include "vmm/user_net/user_request.h"
 
 enum { NEARBY_PORTS = 32 };
 

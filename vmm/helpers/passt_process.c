@@ -13,8 +13,8 @@
 
 #include "base/clock.h"
 #include "base/process/process_spawn.h"
+#include "user_net/user_dns.h"
 #include "vmm/helpers/helper.h"
-#include "vmm/user_net/user_dns.h"
 
 enum { PASST_ARGUMENTS = 40 + 2 * PORT_FORWARDS_LIMIT };
 
