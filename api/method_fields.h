@@ -30,7 +30,7 @@
 #define WAIT(function)         NULL, NULL, NULL, function
 #define RESULT(...)            .result = FIELDS(__VA_ARGS__)
 #endif
-#define RELAYED(method, who, text, ...)                                                            \
+#define PROXIED(method, who, text, ...)                                                            \
     {                                                                                              \
         "vm." method, METHOD(NULL), who, .machine = (method), .summary = (text), ##__VA_ARGS__     \
     }

@@ -703,22 +703,22 @@ const struct api_method_entry api_methods[] = {
      RESULT({"id", API_STRING, ""}, {"limits", API_OBJECT, "all limits now in effect", OPTIONAL},
             {"link", API_STRING, "", OPTIONAL})},
 
-    // Only the machine's process implements these methods. The relay passes them on, if the caller
-    // has the role.
-    RELAYED("hello", API_VIEWER, "Says which version and features the machine's process has."),
-    RELAYED("query", API_VIEWER, "Describes the machine in a few words."),
-    RELAYED("inspect", API_VIEWER, "Returns the machine's description."),
-    RELAYED("events.subscribe", API_VIEWER, "Sends the machine's own events from now on."),
-    RELAYED("agent.connect", API_OPERATOR, "Connects to the guest agent.", .is_frequent = true),
-    RELAYED("guest.connect", API_OPERATOR, "Connects to ferry-guest, for commands and files.",
+    // Only the machine's process implements these methods. The control proxy passes them on, if the
+    // caller has the role.
+    PROXIED("hello", API_VIEWER, "Says which version and features the machine's process has."),
+    PROXIED("query", API_VIEWER, "Describes the machine in a few words."),
+    PROXIED("inspect", API_VIEWER, "Returns the machine's description."),
+    PROXIED("events.subscribe", API_VIEWER, "Sends the machine's own events from now on."),
+    PROXIED("agent.connect", API_OPERATOR, "Connects to the guest agent.", .is_frequent = true),
+    PROXIED("guest.connect", API_OPERATOR, "Connects to ferry-guest, for commands and files.",
             .several_steps = true),
-    RELAYED("console.connect", API_OPERATOR, "Connects to the console.", .several_steps = true,
+    PROXIED("console.connect", API_OPERATOR, "Connects to the console.", .several_steps = true,
             .for_tenants = true),
-    RELAYED("screen.connect", API_OPERATOR, "Connects a VNC viewer to the screen.",
+    PROXIED("screen.connect", API_OPERATOR, "Connects a VNC viewer to the screen.",
             .several_steps = true, .for_tenants = true),
-    RELAYED("screenshot", API_OPERATOR, "Returns what the screen shows."),
-    RELAYED("ssh.connect", API_OPERATOR, "Connects to the guest's SSH server."),
-    RELAYED("snapshot", API_OPERATOR, "Returns the machine's memory and state."),
+    PROXIED("screenshot", API_OPERATOR, "Returns what the screen shows."),
+    PROXIED("ssh.connect", API_OPERATOR, "Connects to the guest's SSH server."),
+    PROXIED("snapshot", API_OPERATOR, "Returns the machine's memory and state."),
 
     {"cluster.audit", METHOD(api_cluster_audit), API_ADMIN, .reads = true, .for_tenants = true,
      .verb = "GET", .path = "/v1/audit",
@@ -831,8 +831,8 @@ const struct api_method_entry api_methods[] = {
          "Revokes the certificates of a client. Fails with `not-found` if the client has none.",
      PARAMS({"name", API_STRING, "the client's name, or the ID of a certificate"})},
     {"audit.write", METHOD(api_audit_write), API_LOCAL, .reads = true,
-     .summary = "Writes an entry of the audit log, or the entry's result. The relay calls this for "
-                "requests that it forwards to a machine.",
+     .summary = "Writes an entry of the audit log, or the entry's result. The control proxy calls "
+                "this for requests that it forwards to a machine.",
      PARAMS({"who", API_STRING, "as in `cluster.audit`"}, {"origin", API_STRING, ""}, MACHINE,
             {"method", API_STRING, "a method of the machine's control socket"},
             {"id", API_STRING, "the ID of an entry whose result is `begun`", OPTIONAL},

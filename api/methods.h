@@ -1,6 +1,6 @@
 // The methods of ferryd's API. One table has all that is known about them (method_table.h). It
 // drives the parameter checks of the socket and of HTTPS, the rights, the audit log, the HTTP
-// routes, /openapi.json, the reference page, `ferry api`, and the relay to machines.
+// routes, /openapi.json, the reference page, `ferry api`, and the control proxy to machines.
 //
 // To add a method, add an entry to the table and write its function (api.h has what it needs).
 #pragma once
@@ -71,7 +71,7 @@ struct api_method_entry {
     const char *verb, *path; // HTTP route: "POST", "/v1/hosts/{host}/drain"; NULL: none
     const char *summary;     // a sentence for the reference page
     // The method of the machine's own process that does this (docs/reference/control.md). NULL:
-    // none. The relay passes it on for callers on other hosts.
+    // none. The control proxy passes it on for callers on other hosts.
     const char *machine;
     const char *reads_without; // the machine's method changes nothing without this parameter
     const char *here_only;     // a parameter that only callers on the machine's host may use
@@ -94,7 +94,7 @@ static inline bool api_method_is_here(const struct api_method_entry *method)
 {
     return method->call || method->change;
 }
-// Whether clients can call the method on ferryd. The other entries are only relayed to machines.
+// Whether clients can call the method on ferryd. The other entries are only proxied to machines.
 static inline bool api_method_is_served(const struct api_method_entry *method)
 {
     return method->path || !method->machine;

@@ -1,8 +1,8 @@
 // How the methods of ferryd's API reach machines and other hosts. The calls block, so they are for
 // threads that can wait.
 //
-// All connections go through this ferryd's own socket (`vm.stream`): it starts a relay for a
-// machine on this host, and connects to other hosts with this host's certificate (stream.h).
+// All connections go through this ferryd's own socket (`vm.stream`): it starts a control proxy for
+// a machine on this host, and connects to other hosts with this host's certificate (stream.h).
 #pragma once
 
 #include "api/api.h"

@@ -345,7 +345,7 @@ static int set_device(struct machine_link *link, void *opaque, struct error *err
     if (json_object_size(limits))
         json_object_set(params, "limits", limits);
     // ferryd also keeps the limits in the machine's record.
-    if (r == 0 && link->is_relayed && json_object_size(limits)) {
+    if (r == 0 && link->is_proxied && json_object_size(limits)) {
         json_object_set_new(params, "name", json_string(link->uuid));
         r = daemon_call(&o->common, "vm.device.set", json_incref(params), &result, err);
     } else if (r == 0) {

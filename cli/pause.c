@@ -15,7 +15,7 @@ static int change_state(struct machine_link *link, void *opaque, struct error *e
 {
     const struct state_options *o = opaque;
     json_auto_t *result = NULL;
-    if (o->force && link->is_relayed)
+    if (o->force && link->is_proxied)
         return error_set(err, EINVAL,
                          "the cluster itself decides which host resumes a machine after a "
                          "migration, without --force");

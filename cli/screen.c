@@ -13,7 +13,7 @@
 #include "base/cleanup.h"
 #include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "base/process/process_spawn.h"
 #include "base/process/run_program.h"
 #include "cli/access/screen_link.h"
@@ -65,8 +65,8 @@ static void screen_serve_viewer(const struct subcommand *command, struct common_
     int fd = r ? r : screen_link_vnc(&link, &err);
     if (fd < 0)
         _exit(command_fail(command, &err));
-    const struct byte_relay_end ends[2] = {{.in = viewer, .out = viewer}, {.in = fd, .out = fd}};
-    byte_relay_run(ends, -1);
+    const struct byte_pump_end ends[2] = {{.in = viewer, .out = viewer}, {.in = fd, .out = fd}};
+    byte_pump_run(ends, -1);
     _exit(STATUS_OK);
 }
 

@@ -10,9 +10,9 @@ import sys
 import time
 from pathlib import Path
 
-import gate
 import page
 import plan
+import regression
 import results
 import tables
 from errors import Failure, Interrupted, UsageError
@@ -89,13 +89,13 @@ def compare(request):
     before, after = (results.read_results(Path(path)) for path in request["arguments"])
     comparison = results.compare(before, after, request.get("metric", []), alpha)
     if "fail-if-worse" in request:
-        comparison["gate"] = gate.decide(comparison, tolerance)
+        comparison["regression"] = regression.decide(comparison, tolerance)
     publish(request, comparison, {"html": lambda document: page.of_comparison(document, before, after, request["arguments"])})
-    if "gate" not in comparison:
+    if "regression" not in comparison:
         return 0
-    for reason in comparison["gate"]["reasons"]:
+    for reason in comparison["regression"]["reasons"]:
         complain(request, reason)
-    return gate.STATUSES[comparison["gate"]["answer"]]
+    return regression.STATUSES[comparison["regression"]["answer"]]
 
 
 def complain(request, text):

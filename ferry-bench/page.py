@@ -179,7 +179,7 @@ def whole_page(document, title, subtitle, sections):
               "Noise is the interquartile range as a share of the median. p is from the two-sided Mann-Whitney U test "
               f"with Holm's correction, at a level of {document['alpha'] * 100:g}% for all comparisons on this page together. "
               "“No difference found” doesn't prove that there is none.")
-    warnings = "".join(tag("li", warning) for warning in [*document.get("gate", {}).get("reasons", []), *document["warnings"]])
+    warnings = "".join(tag("li", warning) for warning in [*document.get("regression", {}).get("reasons", []), *document["warnings"]])
     return "\n".join([
         '<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content="width=device-width,initial-scale=1">',
         "<meta http-equiv=Content-Security-Policy content=\"default-src 'none'; img-src data:; style-src 'unsafe-inline'\">",

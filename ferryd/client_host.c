@@ -30,12 +30,12 @@ enum {
 #define POLL_IDLE_NS     (CLIENT_HOST_IDLE_SECONDS * NSEC_PER_SEC)
 #define DIAL_NS          NSEC_PER_SEC       // connect timeout; then another member is tried
 #define AVOID_NS         (2 * NSEC_PER_SEC) // time for which an unreachable member is tried last
-#define RELAY_NS         (5 * NSEC_PER_SEC) // timeout for reaching any member
+#define PROXY_NS         (5 * NSEC_PER_SEC) // timeout for reaching any member
 #define CALLER_NS        (10 * NSEC_PER_SEC)
 
-// A local connection that is relayed to the store.
-struct relayed {
-    LIST_ENTRY(relayed) link;
+// A local connection that is proxied to the store.
+struct proxied {
+    LIST_ENTRY(proxied) link;
     struct client_host *host;
     int fd;                        // -1 once the bridge owns it
     struct connection *connection; // to a member, until the bridge owns it
@@ -59,7 +59,7 @@ struct client_host {
     struct client_host_file file;
     uint64_t avoided[CLIENT_HOST_MEMBERS]; // until when each member of `file` is avoided
     unsigned next; // the next member to try while the first member is avoided
-    // How many times DIAL_NS and RELAY_NS are doubled for a member that accepts connections, but is
+    // How many times DIAL_NS and PROXY_NS are doubled for a member that accepts connections, but is
     // slow with their handshakes. A new connection would only wait at the end of its queue.
     unsigned patience;
     struct tls_credentials *tls;
@@ -67,12 +67,12 @@ struct client_host {
     struct connection_set connections;
     bool set_open;
     uv_stream_t *listeners[4];
-    uv_poll_t relay_poll;
-    int relay_fd;
-    bool relay_open;
+    uv_poll_t proxy_poll;
+    int proxy_fd;
+    bool proxy_open;
     uv_timer_t timer;
     bool timer_open, stopping, ended;
-    LIST_HEAD(, relayed) relayed;
+    LIST_HEAD(, proxied) proxied;
     LIST_HEAD(, caller) callers;
     struct client_host_poll poll;
     uv_work_t work;
@@ -176,19 +176,19 @@ static void client_host_await_news(struct client_host *host)
 // Stops the timer until the next poll, unless connections are being made.
 static void client_host_rest(struct client_host *host, uint64_t now)
 {
-    const struct relayed *one;
+    const struct proxied *one;
     if (!host->news || !LIST_EMPTY(&host->callers) || now >= host->polled_at + POLL_IDLE_NS)
         return;
-    LIST_FOREACH (one, &host->relayed, link)
+    LIST_FOREACH (one, &host->proxied, link)
         if (!one->bridge)
             return;
     uv_timer_start(&host->timer, client_host_tick,
                    (host->polled_at + POLL_IDLE_NS - now) / NSEC_PER_MSEC + 1, TICK_MS);
 }
 
-// ---- the relay ----
+// ---- the proxy ----
 
-static void relayed_free(struct relayed *one)
+static void proxied_free(struct proxied *one)
 {
     if (one->connection)
         connection_close(one->connection);
@@ -200,9 +200,9 @@ static void relayed_free(struct relayed *one)
 
 static void client_host_bridge_ended(void *context, const char *reason)
 {
-    struct relayed *one = context;
+    struct proxied *one = context;
     one->bridge = NULL;
-    relayed_free(one);
+    proxied_free(one);
 }
 
 // Returns the last known leader, unless it is avoided. Then the members are tried in turn.
@@ -219,31 +219,31 @@ static unsigned choose_member(struct client_host *host, uint64_t now)
     return host->next++ % host->file.count;
 }
 
-static const struct connection_callbacks relay_callbacks;
+static const struct connection_callbacks proxy_callbacks;
 
-static void avoid(const struct relayed *one)
+static void avoid(const struct proxied *one)
 {
     one->host->avoided[one->member] = clock_monotonic_ns() + AVOID_NS;
 }
 
-static void dial(struct relayed *one)
+static void dial(struct proxied *one)
 {
     struct client_host *host = one->host;
     one->dialled = clock_monotonic_ns();
     one->member = choose_member(host, one->dialled);
     one->connection = connection_dial(&host->connections, host->file.members[one->member],
-                                      host->tls, &relay_callbacks, one);
+                                      host->tls, &proxy_callbacks, one);
     if (!one->connection)
         avoid(one);
 }
 
 static void member_reached(void *owner, struct connection *connection)
 {
-    struct relayed *one = owner;
+    struct proxied *one = owner;
     struct tls_subject subject;
     one->connection = NULL;
     // Reject a client host that answers at a member's address. The store's client can't check this
-    // itself, because the relay hides the certificate. The next tick dials again.
+    // itself, because the proxy hides the certificate. The next tick dials again.
     if (connection_subject(connection, &subject) && subject_is_client_host(&subject)) {
         connection_close(connection);
         avoid(one);
@@ -255,7 +255,7 @@ static void member_reached(void *owner, struct connection *connection)
     struct pollfd state = {.fd = one->fd, .events = 0};
     if (poll(&state, 1, 0) > 0) {
         connection_close(connection);
-        relayed_free(one);
+        proxied_free(one);
         return;
     }
     if (bridge_create(&one->bridge, one->host->loop, connection, one->fd, NULL, 0,
@@ -264,13 +264,13 @@ static void member_reached(void *owner, struct connection *connection)
         return;
     }
     connection_close(connection);
-    relayed_free(one);
+    proxied_free(one);
 }
 
 // The next tick dials again. Dialling here could end in a loop of failures.
 static void member_lost(void *owner, struct connection *connection, const char *reason)
 {
-    struct relayed *one = owner;
+    struct proxied *one = owner;
     log_debug("no connection to %s: %s", one->host->file.members[one->member], reason);
     one->connection = NULL;
     avoid(one);
@@ -280,20 +280,20 @@ static void member_lost(void *owner, struct connection *connection, const char *
 static void too_early(void *owner, struct connection *connection, const uint8_t *bytes,
                       size_t length)
 {
-    struct relayed *one = owner;
-    relayed_free(one);
+    struct proxied *one = owner;
+    proxied_free(one);
 }
 
-static const struct connection_callbacks relay_callbacks = {
+static const struct connection_callbacks proxy_callbacks = {
     .ready = member_reached, .closed = member_lost, .bytes = too_early};
 
-static void relay_accept(uv_poll_t *poll, int status, int events)
+static void proxy_accept(uv_poll_t *poll, int status, int events)
 {
     struct client_host *host = poll->data;
-    int fd = status < 0 || host->stopping ? -1 : local_socket_accept(host->relay_fd);
+    int fd = status < 0 || host->stopping ? -1 : local_socket_accept(host->proxy_fd);
     if (fd < 0)
         return;
-    struct relayed *one = calloc(1, sizeof(*one));
+    struct proxied *one = calloc(1, sizeof(*one));
     if (!one) {
         close(fd);
         return;
@@ -301,21 +301,21 @@ static void relay_accept(uv_poll_t *poll, int status, int events)
     one->host = host;
     one->fd = fd;
     one->begun = clock_monotonic_ns();
-    LIST_INSERT_HEAD(&host->relayed, one, link);
+    LIST_INSERT_HEAD(&host->proxied, one, link);
     dial(one);
     client_host_poll_soon(host); // a reconnect may mean that the leader has changed
 }
 
-static void relay_tick(struct client_host *host, uint64_t now)
+static void proxy_tick(struct client_host *host, uint64_t now)
 {
-    struct relayed *one, *next;
-    LIST_FOREACH_SAFE (one, &host->relayed, link, next) {
+    struct proxied *one, *next;
+    LIST_FOREACH_SAFE (one, &host->proxied, link, next) {
         if (one->bridge)
             continue;
         bool queued = one->connection && connection_is_connected(one->connection);
         unsigned patience = queued ? host->patience : 0;
-        if (now - one->begun > RELAY_NS << patience) {
-            relayed_free(one);
+        if (now - one->begun > PROXY_NS << patience) {
+            proxied_free(one);
             continue;
         }
         if (one->connection && now - one->dialled > DIAL_NS << patience) {
@@ -523,7 +523,7 @@ static void client_host_tick(uv_timer_t *timer)
     uint64_t now = clock_monotonic_ns();
     if (host->ended || host->stopping)
         return;
-    relay_tick(host, now);
+    proxy_tick(host, now);
     callers_tick(host, now);
     uint64_t interval = host->news ? POLL_IDLE_NS : POLL_INTERVAL_NS;
     if (host->polling || (host->polled_at && now - host->polled_at < interval)) {
@@ -540,17 +540,17 @@ static void client_host_tick(uv_timer_t *timer)
 
 // ---- life ----
 
-static int client_host_start_relay(struct client_host *host, struct error *err)
+static int client_host_start_proxy(struct client_host *host, struct error *err)
 {
     const char *path = host->store + strlen("unix:");
-    host->relay_fd = local_socket_listen(path, err);
-    if (host->relay_fd < 0)
-        return host->relay_fd;
-    int code = uv_poll_init(host->loop, &host->relay_poll, host->relay_fd);
-    host->relay_open = code == 0;
-    host->relay_poll.data = host;
+    host->proxy_fd = local_socket_listen(path, err);
+    if (host->proxy_fd < 0)
+        return host->proxy_fd;
+    int code = uv_poll_init(host->loop, &host->proxy_poll, host->proxy_fd);
+    host->proxy_open = code == 0;
+    host->proxy_poll.data = host;
     if (!code)
-        code = uv_poll_start(&host->relay_poll, UV_READABLE, relay_accept);
+        code = uv_poll_start(&host->proxy_poll, UV_READABLE, proxy_accept);
     return code ? error_set(err, -code, "event loop: %s", uv_strerror(code)) : 0;
 }
 
@@ -575,7 +575,7 @@ static int ferryd_client_host_start(struct client_host *host, struct error *err)
         r = connection_listen(host->loop, o->listen_client[i], caller_accept, host,
                               &host->listeners[i], err);
     if (!r)
-        r = client_host_start_relay(host, err);
+        r = client_host_start_proxy(host, err);
     if (!r)
         uv_timer_start(&host->timer, client_host_tick, 0, TICK_MS);
     return r;
@@ -591,11 +591,11 @@ int client_host_start(struct client_host **out, uv_loop_t *loop,
     host->options = options;
     host->store = store;
     host->loop = loop;
-    host->relay_fd = -1;
+    host->proxy_fd = -1;
     host->in_contact = true; // so that the log reports it if the first poll fails
     host->poll.options = options;
     host->poll.route = route;
-    LIST_INIT(&host->relayed);
+    LIST_INIT(&host->proxied);
     LIST_INIT(&host->callers);
     LIST_INIT(&host->retired);
     int r = ferryd_client_host_start(host, err);
@@ -614,7 +614,7 @@ int client_host_start(struct client_host **out, uv_loop_t *loop,
 
 void client_host_stop(struct client_host *host)
 {
-    struct relayed *one, *next;
+    struct proxied *one, *next;
     if (host->stopping)
         return;
     host->stopping = true;
@@ -623,16 +623,16 @@ void client_host_stop(struct client_host *host)
         connection_unlisten(host->listeners[i]);
     while (!LIST_EMPTY(&host->callers))
         caller_end(LIST_FIRST(&host->callers));
-    LIST_FOREACH_SAFE (one, &host->relayed, link, next) {
+    LIST_FOREACH_SAFE (one, &host->proxied, link, next) {
         if (one->bridge)
             bridge_end(one->bridge, "ferryd is shutting down");
         else
-            relayed_free(one);
+            proxied_free(one);
     }
     if (host->set_open)
         connection_set_close(&host->connections, NULL);
-    if (host->relay_open)
-        uv_close((uv_handle_t *)&host->relay_poll, NULL);
+    if (host->proxy_open)
+        uv_close((uv_handle_t *)&host->proxy_poll, NULL);
     if (host->timer_open)
         uv_close((uv_handle_t *)&host->timer, NULL);
 }
@@ -647,8 +647,8 @@ void client_host_free(struct client_host *host)
     if (!host)
         return;
     member_tls_free_retired(&host->retired);
-    if (host->relay_fd >= 0)
-        close(host->relay_fd);
+    if (host->proxy_fd >= 0)
+        close(host->proxy_fd);
     client_host_poll_free(&host->poll);
     client_host_lists_free(&host->lists);
     tls_credentials_free(host->tls);

@@ -1,8 +1,8 @@
 // A client host runs machines like other hosts, but holds no log and no store
 // (docs/reference/cluster.md). Instead of a member, it has:
 //
-// - A relay: a Unix socket where the other parts of ferryd reach the store, as they would reach a
-//   local member. The relay forwards each connection unchanged to a member, over TLS with this
+// - A proxy: a Unix socket where the other parts of ferryd reach the store, as they would reach a
+//   local member. The proxy forwards each connection unchanged to a member, over TLS with this
 //   host's certificate. It neither stores nor repeats anything. If a connection breaks, the caller
 //   handles that like any other lost connection.
 // - A port for clients: consoles, logs and the client protocol of this host. Clients that ask for
@@ -22,7 +22,7 @@
 
 struct client_host;
 
-// `options` are those of a member, without listen_peer. `store` is the relay's path. The caller
+// `options` are those of a member, without listen_peer. `store` is the proxy's path. The caller
 // keeps both, unchanged, until client_host_free(). The polls follow `route`.
 int client_host_start(struct client_host **host, uv_loop_t *loop,
                       const struct member_options *options, const char *store,

@@ -164,11 +164,11 @@ static int read_connector(struct control_request *request, const json_t *object,
     return params->connector < 0 ? error_prefix(err, "\"connector\"") : 0;
 }
 
-static int read_command_relay(struct control_request *request, const json_t *object,
-                              struct migration_params *params, struct error *err)
+static int read_command_forwarder(struct control_request *request, const json_t *object,
+                                  struct migration_params *params, struct error *err)
 {
-    const json_t *relay = json_object_get(object, "commands");
-    params->commands = relay ? control_request_take_fd(request, relay, err) : 0;
+    const json_t *forwarder = json_object_get(object, "commands");
+    params->commands = forwarder ? control_request_take_fd(request, forwarder, err) : 0;
     return params->commands < 0 ? error_prefix(err, "\"commands\"") : 0;
 }
 
@@ -303,7 +303,7 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0)
         rc = read_snapshot_helper(request, object, &params, &err);
     if (rc == 0)
-        rc = read_command_relay(request, object, &params, &err);
+        rc = read_command_forwarder(request, object, &params, &err);
     if (rc == 0)
         rc = read_tls(request, object, &params, &err);
     if (rc == 0 && mc->listener.begins)
@@ -441,8 +441,9 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     struct snapshot_disks disks = {.buffer_limit = json_field_number(params, "buffer")};
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
-    const json_t *wants_gate = json_object_get(params, "gate");
-    int gate = wants_gate && !err.code ? control_request_take_fd(request, wants_gate, &err) : -1;
+    const json_t *pause_param = json_object_get(params, "gate");
+    int pause_socket =
+        pause_param && !err.code ? control_request_take_fd(request, pause_param, &err) : -1;
     int rc = err.code ? -err.code : read_files(request, files, &disks, &err);
     if (rc == 0)
         rc =
@@ -450,14 +451,14 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     if (rc == 0) {
         snapshot_writer_free(mc->snapshot);
         mc->snapshot = NULL;
-        rc =
-            snapshot_start(&mc->snapshot, mc->machine, mc->loop, fd, gate, &disks, &listener, &err);
+        rc = snapshot_start(&mc->snapshot, mc->machine, mc->loop, fd, pause_socket, &disks,
+                            &listener, &err);
     } else {
         snapshot_disks_end(&disks);
         if (fd >= 0)
             close(fd);
-        if (gate >= 0)
-            close(gate);
+        if (pause_socket >= 0)
+            close(pause_socket);
     }
     if (rc < 0)
         control_request_fail_error(request, &err);

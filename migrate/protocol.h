@@ -124,7 +124,7 @@ enum migrate_frame {
     // fingerprint of each cluster of 4 KiB
     MIGRATE_DISK_COMPARE = 25,
     MIGRATE_DISK_MISSING = 26, // one bit for each of these clusters: it must be sent
-    MIGRATE_SNAPSHOTS = 27,    // snapshot_relay.h
+    MIGRATE_SNAPSHOTS = 27,    // snapshot_carrier.h
     MIGRATE_NETWORK_KEY = 28,  // 32 bytes; the last frame of its connection
     MIGRATE_CHANGES = 29,      // u32 disk, u8 last one, a part of its map of changes
     MIGRATE_PACKED = 30,       // u32 size, zstd data: whole frames of a data connection

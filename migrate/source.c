@@ -232,7 +232,7 @@ static void *source_main(void *opaque)
     machine_throttle(s->machine, 0);
     if (rc < 0 && s->phase != PHASE_IN_DOUBT && s->control.fd >= 0)
         notify_target(s);
-    snapshot_relay_finish(&s->params.snapshots, rc == 0);
+    snapshot_carrier_finish(&s->params.snapshots, rc == 0);
     if (s->log_started)
         dirty_log_stop(&s->log);
     pthread_mutex_lock(&s->lock);
@@ -309,7 +309,7 @@ void migration_params_free(struct migration_params *params)
     if (params->commands > 0)
         close(params->commands);
     params->commands = 0;
-    snapshot_relay_close(&params->snapshots);
+    snapshot_carrier_close(&params->snapshots);
     tls_credentials_free(params->tls);
     params->tls = NULL;
 }

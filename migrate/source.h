@@ -47,8 +47,8 @@ struct migration_params {
     unsigned throttle_limit;     // thousandths of a vCPU's time that throttling may take; 0 = none
     struct tls_credentials *tls; // for a tls:// target
     int connector; // opens the connections (base/net/connector.h); -1: the source does it itself
-    int snapshots; // the helper that sends the snapshots (snapshot_relay.h); 0: none
-    int commands;  // the helper that relays the clients of ferry-guest; 0: none
+    int snapshots; // the helper that sends the snapshots (snapshot_carrier.h); 0: none
+    int commands;  // the helper that forwards the clients of ferry-guest; 0: none
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated

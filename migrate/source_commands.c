@@ -17,7 +17,7 @@ static void source_commands_link_on_main(void *opaque)
     const struct commands_call *call = opaque;
     const struct migration_source *s = call->source;
     if (machine_state(s->machine) != MACHINE_STOPPED)
-        guest_hub_prepare_relay(
+        guest_hub_prepare_forwarding(
             machine_guest_hub(s->machine), fcntl(s->params.commands, F_DUPFD_CLOEXEC, 0),
             fcntl(s->network.fd, F_DUPFD_CLOEXEC, 0), s->params.tls ? call->key : NULL);
 }
@@ -38,7 +38,7 @@ void source_commands_settle(struct migration_source *s)
 {
     struct guest_hub *hub = machine_guest_hub(s->machine);
     if (hub && s->result != 0)
-        guest_hub_prepare_relay(hub, -1, -1, NULL);
+        guest_hub_prepare_forwarding(hub, -1, -1, NULL);
     if (s->params.commands)
         close(s->params.commands);
     s->params.commands = 0;

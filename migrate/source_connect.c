@@ -219,14 +219,14 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
 static int source_send_snapshots(struct migration_source *s, const struct byte_writer *ready,
                                  struct error *err)
 {
-    struct snapshot_relay relay = {.channel = &s->control,
-                                   .helper = s->params.snapshots,
-                                   .peer = "the target",
-                                   .rate = &s->snapshot_rate};
-    if (!relay.helper || ready->length < 3 || !ready->data[2])
+    struct snapshot_carrier carrier = {.channel = &s->control,
+                                       .helper = s->params.snapshots,
+                                       .peer = "the target",
+                                       .rate = &s->snapshot_rate};
+    if (!carrier.helper || ready->length < 3 || !ready->data[2])
         return 0;
-    snapshot_relay_tell(relay.helper, SNAPSHOT_HELPER_BEGIN);
-    int rc = snapshot_relay_run(&relay, err), interrupted = source_interruption(s, err);
+    snapshot_carrier_tell(carrier.helper, SNAPSHOT_HELPER_BEGIN);
+    int rc = snapshot_carrier_run(&carrier, err), interrupted = source_interruption(s, err);
     atomic_store(&s->has_sent_snapshots, rc == 0);
     return interrupted ? interrupted : rc;
 }

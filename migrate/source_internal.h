@@ -14,7 +14,7 @@
 #include "migrate/description.h"
 #include "migrate/progress.h"
 #include "migrate/ram/ram_sender.h"
-#include "migrate/snapshot_relay.h"
+#include "migrate/snapshot_carrier.h"
 #include "migrate/source.h"
 #include "vmm/machine.h"
 

@@ -12,7 +12,7 @@
 #define TELLING_TIME (10 * NSEC_PER_MSEC)
 enum { TELLING_BYTES = 1 << 20 };
 // Shorter round trips may be due to the hosts' load, and are no reason to refuse a migration. The
-// kernel's measurement hardly depends on the load, but ends at the nearest relay.
+// kernel's measurement hardly depends on the load, but ends at the nearest proxy.
 #define FAR_BY_KERNEL (2 * NSEC_PER_MSEC)
 #define FAR_BY_PING   (50 * NSEC_PER_MSEC)
 #define IDLE_PAUSE    (10 * NSEC_PER_MSEC) // between rounds that can't lead to a switch
@@ -72,7 +72,7 @@ static int source_ping(struct migration_source *s, struct error *err)
 
 int source_check_latency(struct migration_source *s, struct error *err)
 {
-    // The kernel only knows the way to the nearest relay, such as ssh.
+    // The kernel only knows the way to the nearest proxy, such as ssh.
     const bool pings = s->target_features & MIGRATE_FEATURE_SHORT_SWITCH;
     s->round_trip_ns = pings ? SILENCE_LIMIT : channel_round_trip_ns(&s->control);
     for (unsigned i = 0; pings && i < MOST_PINGS && (i < LEAST_PINGS || source_is_too_far(s));

@@ -253,7 +253,7 @@ static int answer_early(struct migration_target *t, struct error *err)
     if (rc == 0 && is_of_disks(type))
         rc = target_answer_of_disks(t, type, &frame, err);
     else if (rc == 0 && type == MIGRATE_SNAPSHOTS)
-        rc = target_relay_snapshots(t, err);
+        rc = target_receive_snapshots(t, err);
     else if (rc == 0 && type == MIGRATE_PING)
         target_send_pong(t);
     else if (rc == 0 && type == MIGRATE_ABORT)
@@ -669,7 +669,7 @@ static int target_run(struct migration_target *t, struct error *err)
     byte_writer_free(&frame);
     if (rc < 0)
         return rc;
-    snapshot_relay_close(&t->snapshots);
+    snapshot_carrier_close(&t->snapshots);
     // From its first instruction on the guest may attack this process. Signatures are still needed
     // to answer questions, and end with them.
     if (t->params.tls)
@@ -759,7 +759,7 @@ static void *target_main(void *opaque)
     }
     // After LOADED, an arbiter may give the machine to this host all the same.
     if (!t->loaded || !t->arbiter.present || t->source_notified)
-        snapshot_relay_finish(&t->snapshots, false);
+        snapshot_carrier_finish(&t->snapshots, false);
     ram_receiver_stop(t->receiver);
     t->receiver = NULL;
     // The machine, whose guest may attack this process later, uses its own descriptors.
@@ -829,7 +829,7 @@ void migration_target_free(struct migration_target *t)
         close(t->accepted_fd);
     if (t->acceptor_stop_fd >= 0)
         close(t->acceptor_stop_fd);
-    snapshot_relay_close(&t->snapshots);
+    snapshot_carrier_close(&t->snapshots);
     disk_receiver_destroy(&t->disks);
     for (unsigned i = 0; i < 2; i++)
         if (t->image_fds[i] >= 0)

@@ -91,7 +91,7 @@ int migration_target_receive_disk(struct migration_target *target, unsigned inde
 // Takes what hasn't changed from an older copy of that disk. The files belong to the target then.
 void migration_target_use_old_disk(struct migration_target *target, unsigned index,
                                    const struct block_files *files);
-// Lets the source send the machine's snapshots to this helper (snapshot_relay.h), whose socket
+// Lets the source send the machine's snapshots to this helper (snapshot_carrier.h), whose socket
 // belongs to the target then.
 void migration_target_receive_snapshots(struct migration_target *target, int helper);
 // Tells the source that the machine cannot be built.

@@ -174,12 +174,12 @@ void migration_target_receive_snapshots(struct migration_target *t, int helper)
     t->snapshots = helper;
 }
 
-int target_relay_snapshots(struct migration_target *t, struct error *err)
+int target_receive_snapshots(struct migration_target *t, struct error *err)
 {
-    struct snapshot_relay relay = {
+    struct snapshot_carrier carrier = {
         .channel = &t->control, .helper = t->snapshots, .peer = "the source"};
-    if (!t->snapshots || t->has_relayed_snapshots)
+    if (!t->snapshots || t->has_received_snapshots)
         return error_set(err, EPROTO, "the source sent snapshots that this host didn't ask for");
-    t->has_relayed_snapshots = true;
-    return snapshot_relay_run(&relay, err);
+    t->has_received_snapshots = true;
+    return snapshot_carrier_run(&carrier, err);
 }

@@ -10,7 +10,7 @@
 #include "migrate/arbiter.h"
 #include "migrate/ram/ram_receiver.h"
 #include "migrate/result.h"
-#include "migrate/snapshot_relay.h"
+#include "migrate/snapshot_carrier.h"
 #include "migrate/target.h"
 #include "vmm/machine_clock.h"
 
@@ -47,7 +47,7 @@ struct migration_target {
     struct disk_receiver disks;
     bool receives_disks;
     int snapshots; // the helper that receives them; 0: none
-    bool has_relayed_snapshots;
+    bool has_received_snapshots;
 
     struct machine *machine;
     struct migration_target_listener listener;
@@ -94,7 +94,7 @@ void target_take_result(struct migration_target *t, const struct byte_writer *fr
 int target_answer_of_disks(struct migration_target *t, uint32_t type,
                            const struct byte_writer *frame, struct error *err);
 // Receives the snapshots, after their first frame.
-int target_relay_snapshots(struct migration_target *t, struct error *err);
+int target_receive_snapshots(struct migration_target *t, struct error *err);
 // Refuses a machine with disks from a source that cannot compare them.
 int target_check_disk_version(struct migration_target *t, struct error *err);
 // The disks that are copied here, one bit for each.

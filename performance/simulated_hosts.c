@@ -241,7 +241,7 @@ static int simulated_prepare(struct simulated_host *host, const char *directory,
     host->poll.options = o;
     if (!r)
         r = client_host_file_load(&host->poll.file, host->data, err);
-    // The last known leader comes first, as for the relay of a ferryd.
+    // The last known leader comes first, as for the proxy of a ferryd.
     for (unsigned i = 0; !r && i < host->poll.file.count; i++) {
         size_t used = strlen(host->members);
         snprintf(host->members + used, sizeof(host->members) - used, "%s%s", i ? "," : "",

@@ -49,14 +49,14 @@ static void resume_halted(struct machine *m)
         if (d->ops->resume)
             d->ops->resume(d);
     machine_agent_resumed(m);
-    vcpus_open_gate(&m->vcpus);
+    vcpus_unpark(&m->vcpus);
 }
 
-void machine_reopen_gate(struct machine *m)
+void machine_unpark_vcpus(struct machine *m)
 {
     if (m->state == MACHINE_RUNNING && !m->frozen && !atomic_load(&m->request) &&
         !atomic_load(&m->failed_vcpu))
-        vcpus_open_gate(&m->vcpus);
+        vcpus_unpark(&m->vcpus);
 }
 
 void machine_end(struct machine *m, enum machine_stop_reason reason)
@@ -204,7 +204,7 @@ static void serve_panic(struct machine *m, unsigned events)
         machine_changes_paused(m);
         machine_emit(m, MACHINE_EVENT_PAUSED);
     } else {
-        machine_reopen_gate(m);
+        machine_unpark_vcpus(m);
     }
 }
 
@@ -235,7 +235,7 @@ static void machine_serve_request(struct machine *m, enum machine_request reques
 }
 
 // Serves what vCPU threads requested since the last call. Runs on the main thread, also before each
-// change of state: a vCPU behind the closed gate must not continue past its own request.
+// change of state: a parked vCPU must not continue past its own request.
 static void serve_requests(struct machine *m)
 {
     if (m->state == MACHINE_LEASE_LOST)
@@ -245,7 +245,7 @@ static void serve_requests(struct machine *m)
     if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED)
         return;
     if (request) {
-        // The vCPU that made the request has closed the gate, but may not have reached it yet.
+        // The vCPU that made the request has asked all to park, but may not be parked yet.
         vcpus_park(&m->vcpus);
         machine_serve_request(m, (enum machine_request)((request & 0xff) - 1), (int)(request >> 8));
     } else if (failed) {
@@ -657,7 +657,7 @@ int machine_start(struct machine *m, struct error *err)
     m->state = MACHINE_RUNNING;
     m->started_ns = clock_monotonic_ns();
     machine_emit(m, MACHINE_EVENT_RUNNING);
-    vcpus_open_gate(&m->vcpus);
+    vcpus_unpark(&m->vcpus);
     return 0;
 }
 

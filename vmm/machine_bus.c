@@ -67,7 +67,7 @@ void machine_request(struct machine *m, enum machine_request request, int value)
     uint64_t none = 0;
     uint64_t wanted = ((uint64_t)request + 1) | (uint64_t)(uint32_t)value << 8;
     atomic_compare_exchange_strong(&m->request, &none, wanted);
-    vcpus_close_gate(&m->vcpus);
+    vcpus_request_park(&m->vcpus);
     uv_async_send(m->wake_up);
 }
 

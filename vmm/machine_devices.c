@@ -106,13 +106,13 @@ static const struct console_guest hub_guest = {
 
 // ---- platform ----
 
-// Runs on the vCPU's own thread. Closes the gate, so that the device is removed before the guest's
+// Runs on the vCPU's own thread. Parks the vCPUs, so that the device is removed before the guest's
 // next instruction.
 static void on_ejected(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->eject_waits, true);
-    vcpus_close_gate(&m->vcpus);
+    vcpus_request_park(&m->vcpus);
     uv_async_send(m->wake_up);
 }
 

@@ -8,7 +8,7 @@
 struct guest_hub *machine_guest_hub(const struct machine *machine);
 // Whether the program has opened the port.
 bool machine_guest_is_open(const struct machine *machine);
-// Passes the clients of a machine that has migrated to the relay. For other clients, the hub
+// Passes the clients of a machine that has migrated to the forwarder. For other clients, the hub
 // outlives the machine: the caller passes the result, which may be NULL, to guest_hub_finish().
 // `machine` may be NULL.
 struct guest_hub *machine_guest_release(struct machine *machine);

@@ -280,7 +280,7 @@ void machine_hotplug_serve(struct machine *m)
             remove_device(m, d);
     }
     if (closed || (slots && running))
-        machine_reopen_gate(m);
+        machine_unpark_vcpus(m);
 }
 
 int machine_remove_device(struct machine *m, const char *id, bool force, bool *gone,
@@ -302,7 +302,7 @@ int machine_remove_device(struct machine *m, const char *id, bool force, bool *g
         vcpus_park(&m->vcpus);
     remove_device(m, d);
     pci_hotplug_insert(m->hotplug, slot); // the guest scans the slot and finds it empty
-    machine_reopen_gate(m);
+    machine_unpark_vcpus(m);
     *gone = true;
     return 0;
 }

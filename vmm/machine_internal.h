@@ -106,7 +106,7 @@ struct machine {
     // threads set it, and the main thread takes it.
     _Atomic uint64_t request;
     _Atomic(struct vcpu *) failed_vcpu;
-    atomic_bool eject_waits;         // the guest has ejected a device, which closed the gate
+    atomic_bool eject_waits;         // the guest has ejected a device, which parks the vCPUs
     atomic_bool balloon_changed;     // set by its I/O thread, taken by the main thread
     atomic_bool connections_changed; // the same for networks and disks
     atomic_bool agent_changed;       // the same for the port of the guest agent
@@ -149,16 +149,16 @@ struct machine {
 };
 
 // Functions of machine.c. These bring a machine back to its running state:
-//   gate closed by a vCPU -> open: machine_reopen_gate()
+//   parked by a vCPU -> running: machine_unpark_vcpus()
 //   frozen -> as before: machine_unfreeze() (machine_migration.h)
 //   halted (paused, or lease lost) -> running: machine_resume_paused()
 //   a user's `ferry resume`: machine_resume() (machine.h)
 void machine_emit(struct machine *machine, enum machine_event event);
 // Makes all vCPUs leave the guest, then stops all I/O. Nothing is in flight afterwards.
 void machine_halt(struct machine *machine);
-// Opens the gate that a vCPU closed for a request, after the request was handled. If another
-// request is pending, the gate stays closed, and that request is handled next.
-void machine_reopen_gate(struct machine *machine);
+// Unparks the vCPUs that parked for a request, after the request was handled. If another
+// request is pending, they stay parked, and that request is handled next.
+void machine_unpark_vcpus(struct machine *machine);
 // Resumes a machine that was halted: paused, or with a lost lease that was reinstated.
 void machine_resume_paused(struct machine *machine);
 void machine_end(struct machine *machine, enum machine_stop_reason reason);
@@ -240,7 +240,7 @@ void machine_guest_event(struct machine *machine, enum machine_event event);
 
 // machine_bus.c: the functions that devices may call.
 extern const struct machine_ops machine_bus_ops;
-// Closes the gate and wakes the main thread. If several requests arrive, only the first one counts.
+// Parks the vCPUs and wakes the main thread. If several requests arrive, only the first one counts.
 // Any thread.
 void machine_request(struct machine *machine, enum machine_request request, int value);
 

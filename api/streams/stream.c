@@ -144,7 +144,7 @@ static const struct api_method_entry *stream_find_method(const json_t *question)
         {"vmm-log", "vm.why"}, // both reveal details of the host
         {"why", "vm.why"},
         {"migration", "arrival.show"},
-        {"control", "vm.show"}, // for "control" and "disk", the relay checks each request
+        {"control", "vm.show"}, // for "control" and "disk", the control proxy checks each request
         {"disk", "vm.show"},
     };
     struct uuid uuid;

@@ -37,7 +37,7 @@ static char *stream_process_write_request(const struct streams *streams, const j
         "{s:s, s:O*, s:O*, s:O*, s:b}", "runtime_dir", streams->dir->path, "follow",
         json_object_get(question, "follow"), "tail", json_object_get(question, "tail"),
         "interval_ns", json_object_get(question, "interval_ns"), "read_only", caller->read_only);
-    // The relay only writes audit entries if the request names the caller.
+    // The control proxy only writes audit entries if the request names the caller.
     if (!caller->audited &&
         json_object_update_new(request, json_pack("{s:s, s:s}", "caller", caller->name, "origin",
                                                   caller->peer_address)))

@@ -4,7 +4,7 @@
 #include <string.h>
 #include <sys/prctl.h>
 
-#include "api/streams/relay.h"
+#include "api/streams/control_proxy.h"
 #include "base/json_fields.h"
 #include "base/options.h"
 #include "host/diagnose/measure.h"
@@ -48,12 +48,12 @@ static int stream_program_why(const struct runtime_dir *dir, const char *machine
 static int stream_program_control(const struct runtime_dir *dir, const char *machine, bool is_disk,
                                   const json_t *request, struct error *err)
 {
-    const struct relay_caller caller = {
+    const struct control_proxy_caller caller = {
         .read_only = !json_is_false(json_object_get(request, "read_only")),
         .name = json_string_value(json_object_get(request, "caller")),
         .peer_address = json_field_text(request, "origin")};
-    return is_disk ? relay_disk(dir, machine, &caller, err)
-                   : relay_machine(dir, machine, &caller, err);
+    return is_disk ? control_proxy_serve_disk(dir, machine, &caller, err)
+                   : control_proxy_serve_machine(dir, machine, &caller, err);
 }
 
 int stream_program_run(const char *what, const char *machine, const char *request_text)

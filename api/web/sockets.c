@@ -1,19 +1,19 @@
 // WebSockets. libmicrohttpd can pass on an upgraded connection with TLS only in pieces of four
 // bytes. So the connection stays suspended, which means that libmicrohttpd doesn't touch it. A
-// thread for each WebSocket relays its TLS session to the route's socket.
+// thread for each WebSocket pumps its TLS session to the route's socket.
 #include <netinet/tcp.h>
 #include <stdlib.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
 
 #include "api/web/web_internal.h"
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 
 struct web_socket {
     struct web *web;
     struct MHD_Connection *connection;
-    struct byte_relay_end ends[2]; // the client, and the route
-    char head[200];                // the HTTP 101 response
+    struct byte_pump_end ends[2]; // the client, and the route
+    char head[200];               // the HTTP 101 response
 };
 
 static void count_sockets(struct web *web, int change)
@@ -24,10 +24,10 @@ static void count_sockets(struct web *web, int change)
     pthread_mutex_unlock(&web->queue_lock);
 }
 
-static void *relay_socket(void *opaque)
+static void *pump_socket(void *opaque)
 {
     struct web_socket *socket = opaque;
-    byte_relay_run(socket->ends, socket->web->sockets_stop);
+    byte_pump_run(socket->ends, socket->web->sockets_stop);
     close(socket->ends[1].in);
     gnutls_bye(socket->ends[0].session, GNUTLS_SHUT_WR);
     MHD_resume_connection(socket->connection); // libmicrohttpd then closes the connection
@@ -51,8 +51,8 @@ void web_socket_accept(struct web_request *request, int fd, const char *accept)
                           "Connection: Upgrade\r\nSec-WebSocket-Accept: %s\r\n\r\n",
                           accept);
     const int client = request->peer->fd;
-    socket->ends[1] = (struct byte_relay_end){.in = fd, .out = fd};
-    socket->ends[0] = (struct byte_relay_end){
+    socket->ends[1] = (struct byte_pump_end){.in = fd, .out = fd};
+    socket->ends[0] = (struct byte_pump_end){
         .in = client,
         .out = client,
         .session = MHD_get_connection_info(request->connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)
@@ -69,10 +69,10 @@ void web_socket_start(struct web_socket *socket)
 {
     pthread_t thread;
     count_sockets(socket->web, 1);
-    if (pthread_create(&thread, NULL, relay_socket, socket) == 0)
+    if (pthread_create(&thread, NULL, pump_socket, socket) == 0)
         pthread_detach(thread);
     else
-        relay_socket(socket); // no thread, so relay on this worker
+        pump_socket(socket); // no thread, so pump on this worker
 }
 
 void web_sockets_stop(struct web *web)

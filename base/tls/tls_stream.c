@@ -9,7 +9,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "base/net/tcp.h"
 #include "base/wait_ready.h"
 
@@ -136,12 +136,12 @@ int tls_stream_accept(struct tls_stream **out, int fd, const struct tls_credenti
     return r;
 }
 
-void tls_stream_relay(struct tls_stream *stream, int plain, int stop)
+void tls_stream_pump(struct tls_stream *stream, int plain, int stop)
 {
-    const struct byte_relay_end ends[2] = {
+    const struct byte_pump_end ends[2] = {
         {.in = stream->fd, .out = stream->fd, .session = stream->session},
         {.in = plain, .out = plain}};
-    byte_relay_run(ends, stop);
+    byte_pump_run(ends, stop);
 }
 
 void tls_stream_close(struct tls_stream *stream)

@@ -43,7 +43,7 @@ void tls_stream_close(struct tls_stream *stream);
 void tls_stream_end(struct tls_stream *stream);
 // Passes data between the stream and the socket `plain`, until one of them ends or `stop` can be
 // read.
-void tls_stream_relay(struct tls_stream *stream, int plain, int stop);
+void tls_stream_pump(struct tls_stream *stream, int plain, int stop);
 
 // Reads at least one byte. Returns 0 at the end, -ETIMEDOUT or another error of the socket, or
 // -EPROTO, for which tls_stream_fault() has the reason.

@@ -2,9 +2,9 @@
 
 #include "cli/access/machine_access.h"
 
-// The relay on the machine's host connects to the agent, and then forwards this whole connection to
-// it.
-static int connect_relayed(struct agent_link *agent, bool thaw, struct error *err)
+// The control proxy on the machine's host connects to the agent, and then forwards this whole
+// connection to it.
+static int connect_proxied(struct agent_link *agent, bool thaw, struct error *err)
 {
     int r =
         control_client_call(agent->link.client, "agent.connect", json_pack("{s:b}", "thaw", thaw),
@@ -23,8 +23,8 @@ int agent_link_open(struct agent_link *agent, const struct common_options *commo
     int r = machine_link_open(&agent->link, common, name, err);
     if (r)
         return r;
-    r = agent->link.is_relayed
-            ? connect_relayed(agent, thaw, err)
+    r = agent->link.is_proxied
+            ? connect_proxied(agent, thaw, err)
             : agent_client_connect(agent->link.client, thaw, AGENT_TURN_MS, &agent->client, err);
     if (r)
         machine_link_close(&agent->link);

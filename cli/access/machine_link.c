@@ -24,12 +24,12 @@ static int machine_link_open_here(struct machine_link *link, const struct common
     return r;
 }
 
-// Connects to a machine of the cluster. The connection always goes through the relay on its host,
-// so that no request bypasses the audit log.
-static int open_relay(struct machine_link *link, const struct common_options *common,
+// Connects to a machine of the cluster. The connection always goes through the control proxy on its
+// host, so that no request bypasses the audit log.
+static int open_proxy(struct machine_link *link, const struct common_options *common,
                       const json_t *machine, struct error *err)
 {
-    link->is_relayed = true;
+    link->is_proxied = true;
     link->is_here =
         json_is_true(json_object_get(machine, "here")) && !cluster_access_is_elsewhere(common);
     int r =
@@ -54,7 +54,7 @@ static int open_once(struct machine_link *link, const struct common_options *com
         r = error_set(err, ESRCH, "'%s' is %s, and on no host", link->name,
                       output_text_of(machine, "state"));
     else
-        r = open_relay(link, common, machine, err);
+        r = open_proxy(link, common, machine, err);
     return r;
 }
 
@@ -86,7 +86,7 @@ int machine_link_open(struct machine_link *link, const struct common_options *co
 void machine_link_close(struct machine_link *link)
 {
     control_client_close(link->client);
-    if (link->is_relayed)
+    if (link->is_proxied)
         vm_stream_close(&link->stream);
     else
         runtime_dir_close(&link->dir);

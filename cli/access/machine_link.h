@@ -1,5 +1,5 @@
 // A connection to a machine: on this host to its control socket, and to one of a cluster through
-// ferryd and the relay, on any host. Commands use both in the same way.
+// ferryd and the control proxy, on any host. Commands use both in the same way.
 #pragma once
 
 #include "cli/access/machine_access.h"
@@ -8,10 +8,10 @@
 struct machine_link {
     const char *name; // the name that the user has given
     struct control_client *client;
-    bool is_relayed;           // a cluster's machine, reached through the relay on its host
+    bool is_proxied;           // a cluster's machine, reached through the control proxy on its host
     bool is_here;              // a cluster's machine that runs on this host
-    struct runtime_dir dir;    // of this host, unless it is relayed
-    struct vm_stream stream;   // if it is relayed
+    struct runtime_dir dir;    // of this host, unless it is proxied
+    struct vm_stream stream;   // if it is proxied
     char uuid[UUID_TEXT_SIZE]; // of a machine of the cluster, or ""
     uint64_t epoch;            // the machine's epoch when it was found
 };

@@ -5,8 +5,8 @@
 
 #include "host/machines/screen_client.h"
 
-// The relay begins to send when it gets a byte.
-static int screen_link_relayed(struct machine_link *link, const char *method, struct error *err)
+// The control proxy begins to send when it gets a byte.
+static int screen_link_proxied(struct machine_link *link, const char *method, struct error *err)
 {
     int r = machine_link_call(link, method, NULL, NULL, err);
     if (r)
@@ -23,7 +23,7 @@ int screen_link_vnc(struct machine_link *link, struct error *err)
 {
     int r = screen_client_check(link->client, err);
     return r                  ? r
-           : link->is_relayed ? screen_link_relayed(link, "screen.connect", err)
+           : link->is_proxied ? screen_link_proxied(link, "screen.connect", err)
                               : screen_client_vnc(link->client, link->name, err);
 }
 
@@ -31,6 +31,6 @@ int screen_link_picture(struct machine_link *link, struct error *err)
 {
     int r = screen_client_check(link->client, err);
     return r                  ? r
-           : link->is_relayed ? screen_link_relayed(link, "screenshot", err)
+           : link->is_proxied ? screen_link_proxied(link, "screenshot", err)
                               : screen_client_picture(link->client, err);
 }

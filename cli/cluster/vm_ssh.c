@@ -7,7 +7,7 @@
 
 #include "base/clock.h"
 #include "base/files/data_dir.h"
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "cli/access/daemon_access.h"
 #include "cli/access/machine_link.h"
 #include "cli/text/output.h"
@@ -105,7 +105,7 @@ static int vm_ssh_connect_server(struct machine_link *link, struct error *err)
         return r;
     int fd = control_client_release(link->client);
     link->client = NULL;
-    return write(fd, "\n", 1) == 1 ? fd : -ECONNRESET; // the relay waits for this
+    return write(fd, "\n", 1) == 1 ? fd : -ECONNRESET; // the control proxy waits for this
 }
 
 int vm_ssh_join(const struct common_options *common, const char *name, struct error *err)
@@ -120,7 +120,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
         if (fd == -EAGAIN && !waits)
             fprintf(stderr, "note: waiting for the machine's SSH server (Ctrl-C cancels)\n");
         if (fd >= 0) {
-            byte_relay_stdio(fd);
+            byte_pump_stdio(fd);
             close(fd);
         }
         machine_link_close(&link);

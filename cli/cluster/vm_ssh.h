@@ -1,5 +1,5 @@
-// How ssh and scp reach a machine of a cluster: through `ferry vm ssh --stdio`, and the relay
-// on the machine's host.
+// How ssh and scp reach a machine of a cluster: through `ferry vm ssh --stdio`, and the control
+// proxy on the machine's host.
 #pragma once
 
 #include "base/error.h"

@@ -15,7 +15,7 @@ enum { BEGIN_MS = 15000 };
 static void *vm_stream_pass_bytes(void *opaque)
 {
     struct vm_stream *stream = opaque;
-    tls_stream_relay(stream->tls, stream->inner, -1);
+    tls_stream_pump(stream->tls, stream->inner, -1);
     shutdown(stream->inner, SHUT_RDWR);
     return NULL;
 }

@@ -13,7 +13,7 @@ static void guest_access_close_link(struct guest_access *access)
     access->has_link = false;
 }
 
-// The relay on the machine's host passes the whole connection on to the machine's hub.
+// The control proxy on the machine's host passes the whole connection on to the machine's hub.
 static int guest_access_dial(void *opaque, struct error *err)
 {
     struct guest_access *access = opaque;
@@ -30,7 +30,8 @@ static int guest_access_dial(void *opaque, struct error *err)
         return r;
     int fd = control_client_release(link->client);
     link->client = NULL;
-    send(fd, "", 1, MSG_NOSIGNAL); // the relay waits for a byte; the client notices a failure
+    // The control proxy waits for a byte. The client notices a failure.
+    send(fd, "", 1, MSG_NOSIGNAL);
     return fd;
 }
 

@@ -152,7 +152,7 @@ static void serve_nbd(struct client *c)
     close(ends[1]);
     if (child < 0)
         return;
-    tls_stream_relay(c->stream, ends[0], c->changes);
+    tls_stream_pump(c->stream, ends[0], c->changes);
     kill(child, SIGKILL);
     waitpid(child, NULL, 0);
 }

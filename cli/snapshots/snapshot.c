@@ -19,10 +19,10 @@ struct snapshot_options {
     const char *file;
 };
 
-// The machine writes the file itself, or the relay on another host sends it.
+// The machine writes the file itself, or the control proxy on another host sends it.
 static int cli_write_snapshot(struct machine_link *link, int fd, json_t **result, struct error *err)
 {
-    if (!link->is_relayed || link->is_here)
+    if (!link->is_proxied || link->is_here)
         return control_client_call(link->client, "snapshot",
                                    json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1, result,
                                    err);

@@ -567,7 +567,7 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 }
 
 // Returns the settings of a receiver whose source is in another cluster. It listens on loopback,
-// because ferryd relays the connections, and accepts only the total disk size that was offered.
+// because ferryd carries the connections, and accepts only the total disk size that was offered.
 static json_t *local_inbound_receiver(const struct local_machines *machines, const char *text)
 {
     auto_description struct cluster_description description = {0};
@@ -676,7 +676,7 @@ int local_migrate(struct local_machines *machines, const char *uuid, uint64_t ep
 {
     int fds[MIGRATION_FDS_LIMIT];
     unsigned fd_count = 0;
-    // For a migration to another cluster, ferryd relays the connections over TLS. The address is
+    // For a migration to another cluster, ferryd carries the connections over TLS. The address is
     // only a placeholder.
     char through[PATH_MAX];
     bool departs =

@@ -105,9 +105,9 @@ enum cross_cluster_decision other_cluster_ask(struct other_cluster *other,
     return DECISION_UNKNOWN;
 }
 
-int other_cluster_relay(struct other_cluster *other, const char *uuid,
-                        const struct migration_record *migration, int fd, int stop,
-                        struct error *err)
+int other_cluster_pump(struct other_cluster *other, const char *uuid,
+                       const struct migration_record *migration, int fd, int stop,
+                       struct error *err)
 {
     struct tls_stream *stream = NULL;
     int r = cluster_access_dial(&other->access, migration->address, PROTOCOL_STREAM, TIMEOUT_MS,
@@ -118,7 +118,7 @@ int other_cluster_relay(struct other_cluster *other, const char *uuid,
                                   clock_monotonic_ns() + TIMEOUT_MS * NSEC_PER_MSEC, err)))
         other_cluster_clean(err->message);
     if (!r)
-        tls_stream_relay(stream, fd, stop);
+        tls_stream_pump(stream, fd, stop);
     tls_stream_close(stream);
     return r;
 }

@@ -30,8 +30,8 @@ json_t *other_cluster_call(struct other_cluster *other, const char *host, const 
 enum cross_cluster_decision other_cluster_ask(struct other_cluster *other,
                                               const struct machine_entry *entry,
                                               struct error *reason);
-// Relays the connection `fd` of a migration's source to the machine's receiver there, until one
+// Pumps the connection `fd` of a migration's source to the machine's receiver there, until one
 // side ends or `stop` becomes readable. The cluster must be open.
-int other_cluster_relay(struct other_cluster *other, const char *uuid,
-                        const struct migration_record *migration, int fd, int stop,
-                        struct error *err);
+int other_cluster_pump(struct other_cluster *other, const char *uuid,
+                       const struct migration_record *migration, int fd, int stop,
+                       struct error *err);

@@ -19,13 +19,13 @@
 #include "vmm/config/cluster_description.h"
 
 enum {
-    RELAYS = 4, // control, data, questions, and one connection that is closing
+    PUMPS = 4, // control, data, questions, and one connection that is closing
     POLL_MS = 100,
     ASK_MS = 1000,
     TRY_SECONDS = 30, // time limit for making or withdrawing the offer
 };
 
-struct outbound_relay {
+struct outbound_pump {
     struct outbound *outbound;
     struct migration_record migration;
     pthread_t thread;
@@ -47,7 +47,7 @@ struct outbound {
     int listener, stop;
     pthread_t thread;
     atomic_bool ended;
-    struct outbound_relay relays[RELAYS];
+    struct outbound_pump pumps[PUMPS];
 };
 
 static void outbound_commit(struct outbound *d, struct change *change)
@@ -163,31 +163,31 @@ static void outbound_ask(struct outbound *d, const struct machine_entry *entry)
 
 // ---- the machine's connections ----
 
-static void *outbound_relay_main(void *opaque)
+static void *outbound_pump_main(void *opaque)
 {
-    struct outbound_relay *relay = opaque;
-    const struct outbound *d = relay->outbound;
+    struct outbound_pump *pump = opaque;
+    const struct outbound *d = pump->outbound;
     struct other_cluster other = {.clusters = d->other.clusters};
     struct error err;
-    if (other_cluster_open(&other, relay->migration.target, &err) ||
-        other_cluster_relay(&other, d->uuid, &relay->migration, relay->fd, d->stop, &err))
-        log_warning("machine %s: connecting to '%s': %s", d->uuid, relay->migration.target,
+    if (other_cluster_open(&other, pump->migration.target, &err) ||
+        other_cluster_pump(&other, d->uuid, &pump->migration, pump->fd, d->stop, &err))
+        log_warning("machine %s: connecting to '%s': %s", d->uuid, pump->migration.target,
                     err.message);
     other_cluster_close(&other);
-    close(relay->fd);
+    close(pump->fd);
     return NULL;
 }
 
 static void outbound_accept_connection(struct outbound *d)
 {
     int fd = local_socket_accept(d->listener);
-    for (unsigned i = 0; fd >= 0 && i < RELAYS; i++) {
-        struct outbound_relay *relay = &d->relays[i];
-        if (relay->started && pthread_tryjoin_np(relay->thread, NULL) != 0)
+    for (unsigned i = 0; fd >= 0 && i < PUMPS; i++) {
+        struct outbound_pump *pump = &d->pumps[i];
+        if (pump->started && pthread_tryjoin_np(pump->thread, NULL) != 0)
             continue;
-        *relay = (struct outbound_relay){.outbound = d, .migration = d->migration, .fd = fd};
-        relay->started = pthread_create(&relay->thread, NULL, outbound_relay_main, relay) == 0;
-        if (relay->started)
+        *pump = (struct outbound_pump){.outbound = d, .migration = d->migration, .fd = fd};
+        pump->started = pthread_create(&pump->thread, NULL, outbound_pump_main, pump) == 0;
+        if (pump->started)
             return;
     }
     if (fd >= 0)
@@ -287,9 +287,9 @@ void outbound_stop(struct outbound_slot *slot)
         return;
     eventfd_write(d->stop, 1);
     pthread_join(d->thread, NULL);
-    for (unsigned i = 0; i < RELAYS; i++)
-        if (d->relays[i].started)
-            pthread_join(d->relays[i].thread, NULL);
+    for (unsigned i = 0; i < PUMPS; i++)
+        if (d->pumps[i].started)
+            pthread_join(d->pumps[i].thread, NULL);
     outbound_release(d);
     slot->running = NULL;
 }

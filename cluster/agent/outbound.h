@@ -1,5 +1,5 @@
 // Drives the migration of one machine from this host to another cluster, on a thread of its own. It
-// carries out what outbound_step() says (cluster/records/cross_cluster.h). It also relays the
+// carries out what outbound_step() says (cluster/records/cross_cluster.h). It also pumps the
 // machine's connections from a Unix socket to the other cluster.
 #pragma once
 

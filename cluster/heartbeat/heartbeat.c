@@ -328,7 +328,7 @@ int heartbeat_run(int link, int listener, int identity)
         .state = {.version = HEARTBEAT_VERSION,
                   .program = stat(PROGRAM_SELF, &program) ? 0 : program.st_ino},
         .tls = {-1, -1, -1},
-        .records = {.patches = true, .relays = true, .clock_offset = &page->clock_offset},
+        .records = {.patches = true, .allows_detours = true, .clock_offset = &page->clock_offset},
     };
     int r = confirmations_open(&heartbeat.confirmations, page);
     if (!r)

@@ -40,7 +40,7 @@ struct heartbeat {
     struct record_client records;
     char tls_paths[HEARTBEAT_TLS_FILES][32];
     bool has_connected;      // the renewer has connected ahead of its first grant
-    uint64_t left_relay_for; // the last deadline for which an unresponsive relay was abandoned
+    uint64_t left_proxy_for; // the last deadline for which an unresponsive proxy was abandoned
 };
 
 // The caller of these three functions holds the lock.

@@ -103,15 +103,15 @@ static struct lease_target renewer_find_unverified(const struct heartbeat *heart
 // The store client may wait for a slow leader until after the deadline, but the leader may be dead,
 // so reconnect. Each new connection costs a slow leader a handshake, so this happens at most once
 // per successful renewal. docs/internals/leases.md has the timing.
-static void renewer_leave_silent_relay(struct heartbeat *heartbeat)
+static void renewer_leave_silent_proxy(struct heartbeat *heartbeat)
 {
     const struct renewal *renewal = &heartbeat->state.renewal;
     const uint64_t deadline = renewal->renewed + renewal->times.deadline_ns;
-    if (!heartbeat->records.client || heartbeat->left_relay_for == deadline ||
+    if (!heartbeat->records.client || heartbeat->left_proxy_for == deadline ||
         clock_boottime_ns() + renewal->times.deadline_ns / 2 < deadline)
         return;
-    heartbeat->left_relay_for = deadline;
-    store_client_leave_silent_relay(heartbeat->records.client);
+    heartbeat->left_proxy_for = deadline;
+    store_client_leave_silent_proxy(heartbeat->records.client);
 }
 
 // Without ferryd, a refusal would stop the machines. So the heartbeat finds the reason for the
@@ -170,7 +170,7 @@ static void renewer_renew(struct heartbeat *heartbeat)
     if (outcome == CHANGE_REFUSED && !state->setup.client_host)
         record_client_close(records);
     if (outcome == CHANGE_UNKNOWN)
-        renewer_leave_silent_relay(heartbeat);
+        renewer_leave_silent_proxy(heartbeat);
     heartbeat_forward(heartbeat);
 }
 

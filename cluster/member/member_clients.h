@@ -10,7 +10,7 @@ struct request {
     struct client *client; // NULL: the client has gone, or the member itself made the proposal
     uint64_t id;
     enum protocol_request kind;
-    bool may_relay; // a transaction with PROTOCOL_RELAY
+    bool may_pass_on; // a transaction with PROTOCOL_MAY_PASS_ON
 };
 
 // Handles a request, and answers it now or later. If it returns a status other than STORE_OK, the

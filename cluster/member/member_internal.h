@@ -161,10 +161,10 @@ enum store_status member_propose_later(struct member *member, struct byte_writer
 // is the encoded transaction of `command`, which is freed. The client gets the outcome when this
 // member applies the entry. Returns STORE_NOT_LEADER if this member doesn't reach the leader
 // either.
-enum store_status member_relay(struct member *member, const struct byte_writer *txn,
-                               struct byte_writer *command, const struct request *request);
-// The leader's side of member_relay(). Returns false if the frame is malformed.
-bool raft_backend_take_relayed(struct member *member, const uint8_t *payload, size_t length);
+enum store_status member_pass_on(struct member *member, const struct byte_writer *txn,
+                                 struct byte_writer *command, const struct request *request);
+// The leader's side of member_pass_on(). Returns false if the frame is malformed.
+bool raft_backend_take_passed_on(struct member *member, const uint8_t *payload, size_t length);
 // The callbacks confirm() and forget_client() of raft_backend.
 enum store_status member_raft_confirm(struct member *member, uint64_t number);
 void member_forget_client(struct member *member, const struct client *client);

@@ -163,8 +163,8 @@ static void send_hello(struct member *member, struct connection *connection, uin
     byte_writer_u64(w, to);
     byte_writer_u32(w, member->options.newest_command);
     byte_writer_string(w, member->self.peer);
-    byte_writer_u8(
-        w, (uint8_t)(PEER_REQUIRED | PEER_RELAYS | (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
+    byte_writer_u8(w, (uint8_t)(PEER_REQUIRED | PEER_PASSES_ON |
+                                (member_ca_held(member) ? PEER_HOLDS_CA : 0)));
     byte_writer_u64(w, member->run);
     byte_writer_string(w, member->self.client);
     if (!w->failed)
@@ -654,8 +654,8 @@ static bool inbound_frame(void *owner, struct connection *connection, uint16_t t
         if (peer)
             peer->full_until = member->ticks + member_ticks_of(member, DISK_FULL_SECONDS);
         return true;
-    case PROTOCOL_RELAYED:
-        return raft_backend_take_relayed(member, payload, length);
+    case PROTOCOL_PASSED_ON:
+        return raft_backend_take_passed_on(member, payload, length);
     case PROTOCOL_CERTIFICATE_WANTED:
     case PROTOCOL_CERTIFICATE:
         return member_renew_take_frame(member, inbound->id, peer, type, payload, length);

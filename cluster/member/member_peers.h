@@ -47,7 +47,7 @@ uint64_t member_peers_addresses_index(const struct member *member);
 
 enum {
     PEER_HOLDS_CA = 2,
-    PEER_RELAYS = 8, // it accepts PROTOCOL_DISK_FULL and PROTOCOL_RELAYED
+    PEER_PASSES_ON = 8, // it accepts PROTOCOL_DISK_FULL and PROTOCOL_PASSED_ON
     // Two flags that every member sends, because the previous release checks them. 1: the sender
     // accepts the frames for certificates. 4: as the leader, the sender removes only members
     // without a vote.

@@ -25,15 +25,15 @@ struct pending {
     TAILQ_ENTRY(pending) link;
     struct raft_position position;
     struct request request;
-    struct byte_writer command; // only set in driver.held and driver.relayed
-    uint64_t give_up;           // in driver.relayed: the tick at which the outcome is unknown
+    struct byte_writer command; // only set in driver.held and driver.passed_on
+    uint64_t give_up;           // in driver.passed_on: the tick at which the outcome is unknown
 };
 
 struct driver {
     TAILQ_HEAD(pending_list, pending) pending;
     struct pending_list held; // renewals that wait until the tick `hold_end`
     uint64_t hold_end;
-    struct pending_list relayed; // renewals that this follower has passed on to the leader
+    struct pending_list passed_on; // renewals that this follower has passed on to the leader
     struct {
         uint64_t index, chain;
     } chains[CHAINS];
@@ -52,7 +52,7 @@ void member_raft_free(struct member *member)
     if (!driver)
         return;
     TAILQ_CONCAT(&driver->pending, &driver->held, link);
-    TAILQ_CONCAT(&driver->pending, &driver->relayed, link);
+    TAILQ_CONCAT(&driver->pending, &driver->passed_on, link);
     TAILQ_FOREACH_SAFE(pending, &driver->pending, link, next)
     {
         byte_writer_free(&pending->command);
@@ -79,7 +79,7 @@ int member_raft_create(struct member *member, struct error *err)
         return error_set(err, ENOMEM, "out of memory");
     TAILQ_INIT(&driver->pending);
     TAILQ_INIT(&driver->held);
-    TAILQ_INIT(&driver->relayed);
+    TAILQ_INIT(&driver->passed_on);
     raft_options_default(&options);
     options.id = member->id;
     options.storage = wal_storage(member->wal);
@@ -206,7 +206,7 @@ enum store_status member_propose_later(struct member *member, struct byte_writer
 void member_forget_client(struct member *member, const struct client *client)
 {
     struct driver *driver = member->driver;
-    struct pending_list *const lists[] = {&driver->pending, &driver->held, &driver->relayed};
+    struct pending_list *const lists[] = {&driver->pending, &driver->held, &driver->passed_on};
     struct pending *pending;
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
         TAILQ_FOREACH (pending, lists[i], link)
@@ -214,21 +214,21 @@ void member_forget_client(struct member *member, const struct client *client)
                 pending->request.client = NULL;
 }
 
-// ---- Relayed renewals ----
+// ---- Renewals that are passed on ----
 //
 // The leader doesn't answer. The follower recognises the renewal in the log by its bytes, which
 // differ from those of all other renewals, and computes the outcome as every member does.
 
-enum store_status member_relay(struct member *member, const struct byte_writer *txn,
-                               struct byte_writer *command, const struct request *request)
+enum store_status member_pass_on(struct member *member, const struct byte_writer *txn,
+                                 struct byte_writer *command, const struct request *request)
 {
     enum { HEARTBEATS = 3 }; // a leader that is silent for longer may be dead
     struct raft_status status;
     raft_inspect(member->raft, &status);
     if (command->failed ||
         !member_peer_was_heard_within(member, status.leader, HEARTBEATS * MEMBER_TICK_DIVIDER) ||
-        !member_peer_send_frame(member_peer_find(member, status.leader), PEER_RELAYS,
-                                PROTOCOL_RELAYED, txn->data, txn->length)) {
+        !member_peer_send_frame(member_peer_find(member, status.leader), PEER_PASSES_ON,
+                                PROTOCOL_PASSED_ON, txn->data, txn->length)) {
         byte_writer_free(command);
         return STORE_NOT_LEADER;
     }
@@ -237,20 +237,20 @@ enum store_status member_relay(struct member *member, const struct byte_writer *
         return STORE_UNKNOWN;
     pending->give_up = member->ticks + member->options.election_max_ns / member->tick_ns +
                        member_raft_hold_ticks(member);
-    TAILQ_INSERT_TAIL(&member->driver->relayed, pending, link);
+    TAILQ_INSERT_TAIL(&member->driver->passed_on, pending, link);
     return STORE_OK;
 }
 
-// Returns the relayed renewal that became this entry, as the first of the proposals; or NULL.
-static struct pending *member_raft_take_relayed(struct driver *driver,
-                                                const struct raft_entry *entry)
+// Returns the passed-on renewal that became this entry, as the first of the proposals; or NULL.
+static struct pending *member_raft_take_passed_on(struct driver *driver,
+                                                  const struct raft_entry *entry)
 {
     struct pending *pending;
-    TAILQ_FOREACH (pending, &driver->relayed, link) {
+    TAILQ_FOREACH (pending, &driver->passed_on, link) {
         if (entry->type != RAFT_ENTRY_COMMAND || pending->command.length != entry->length ||
             memcmp(pending->command.data, entry->data, entry->length) != 0)
             continue;
-        TAILQ_REMOVE(&driver->relayed, pending, link);
+        TAILQ_REMOVE(&driver->passed_on, pending, link);
         TAILQ_INSERT_HEAD(&driver->pending, pending, link);
         byte_writer_free(&pending->command);
         return pending;
@@ -258,12 +258,12 @@ static struct pending *member_raft_take_relayed(struct driver *driver,
     return NULL;
 }
 
-static void member_raft_give_up_relayed(struct member *member)
+static void member_raft_give_up_passed_on(struct member *member)
 {
-    struct pending *pending = TAILQ_FIRST(&member->driver->relayed);
+    struct pending *pending = TAILQ_FIRST(&member->driver->passed_on);
     while (pending && member->ticks >= pending->give_up) {
         struct pending *next = TAILQ_NEXT(pending, link);
-        TAILQ_REMOVE(&member->driver->relayed, pending, link);
+        TAILQ_REMOVE(&member->driver->passed_on, pending, link);
         member_answer_write(member, &pending->request, STORE_UNKNOWN, NULL);
         byte_writer_free(&pending->command);
         free(pending);
@@ -308,7 +308,7 @@ static struct pending *pending_of(struct member *member, const struct raft_entry
     struct pending *pending = TAILQ_FIRST(&member->driver->pending);
     bool found =
         pending && pending->position.index == entry->index && pending->position.term == entry->term;
-    return found ? pending : member_raft_take_relayed(member->driver, entry);
+    return found ? pending : member_raft_take_passed_on(member->driver, entry);
 }
 
 void member_pending_give_up(struct member *member)
@@ -627,7 +627,7 @@ void member_raft_tick(struct member *member)
         raise_version(member);
         membership_reconcile(member);
         handover_tick(member);
-        member_raft_give_up_relayed(member);
+        member_raft_give_up_passed_on(member);
     }
     if (member->ticks % HASH_TICKS == 0)
         member_peers_send_hash(member);

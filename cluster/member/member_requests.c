@@ -70,7 +70,7 @@ enum store_status member_request_txn(struct member *member, const struct request
     if (is_past || reads_past(member->txn->txn.otherwise, member->txn->txn.otherwise_count))
         return STORE_INVALID;
     struct request write = *request;
-    write.may_relay = flags & PROTOCOL_RELAY;
+    write.may_pass_on = flags & PROTOCOL_MAY_PASS_ON;
     return member->backend->write(member, &member->txn->txn, &write);
 }
 

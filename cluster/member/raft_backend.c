@@ -215,15 +215,15 @@ static enum store_status raft_backend_write(struct member *member, const struct 
     command.failed = command.failed || bytes.failed;
     if (!raft_backend_is_renewal(txn))
         status = member_propose(member, &command, request);
-    else if (request && request->may_relay && raft.role != RAFT_LEADER)
-        status = member_relay(member, &bytes, &command, request);
+    else if (request && request->may_pass_on && raft.role != RAFT_LEADER)
+        status = member_pass_on(member, &bytes, &command, request);
     else
         status = member_propose_later(member, &command, request);
     byte_writer_free(&bytes);
     return status;
 }
 
-bool raft_backend_take_relayed(struct member *member, const uint8_t *payload, size_t length)
+bool raft_backend_take_passed_on(struct member *member, const uint8_t *payload, size_t length)
 {
     const struct store_txn *txn = &member->txn->txn;
     struct byte_reader r;

@@ -59,8 +59,8 @@ static int record_client_connect_to(const struct record_client *records, const c
     store_client_follow_route(*client, records->route);
     if (records->patches)
         store_client_use_patches(*client);
-    if (records->relays)
-        store_client_use_relays(*client);
+    if (records->allows_detours)
+        store_client_allow_detours(*client);
     return 0;
 }
 

@@ -20,7 +20,7 @@ struct record_client {
     // would have to send each of them to each host.
     bool without_renewals;
     bool patches;                     // see store_client_use_patches()
-    bool relays;                      // see store_client_use_relays()
+    bool allows_detours;              // see store_client_allow_detours()
     struct store_route *route;        // see store_client_follow_route(); may be NULL
     struct timespec certificate_time; // the certificate's mtime; a change causes a reconnect
     char addresses[2048];

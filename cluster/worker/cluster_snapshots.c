@@ -28,7 +28,7 @@
 #include "host/snapshots/saved_changes.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
-#include "migrate/snapshot_relay.h"
+#include "migrate/snapshot_carrier.h"
 #include "vmm/disks/disk_epoch.h"
 
 enum {
@@ -518,7 +518,7 @@ int cluster_snapshots_send(json_t *description, struct error *err)
 int cluster_snapshots_check_none(int sender, int timeout_ms, struct error *err)
 {
     uint8_t kind;
-    snapshot_relay_tell(sender, SNAPSHOT_HELPER_BEGIN);
+    snapshot_carrier_tell(sender, SNAPSHOT_HELPER_BEGIN);
     if (poll(&(struct pollfd){.fd = sender, .events = POLLIN}, 1, timeout_ms) <= 0 ||
         read(sender, &kind, 1) != 1)
         return error_set(err, EAGAIN, "the machine's snapshots can't be listed now: try again");

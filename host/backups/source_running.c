@@ -262,7 +262,7 @@ static int source_running_plan_round(struct backup_source *source, struct error 
 
 // The files that the machine fills. The members that name a file are indexes of `fds`; 0: none.
 struct source_buffer {
-    int fds[DESCRIPTORS_IN_MESSAGE]; // the first one is the machine's end of the gate
+    int fds[DESCRIPTORS_IN_MESSAGE]; // the first one is the machine's end of the pause socket
     unsigned count;
     json_t *files; // of the request
     struct {
@@ -358,20 +358,20 @@ static int source_buffer_await(int fd, struct error *err)
                : 0;
 }
 
-// Freezes the guest's file systems when the machine asks at the gate, and waits for its answer.
-static int source_buffer_pass_gate(const struct backup_reading *b, int gate, json_t **answer,
-                                   struct error *err)
+// Freezes the guest's file systems when the machine asks to pause, and waits for its answer.
+static int source_buffer_allow_pause(const struct backup_reading *b, int pause_socket,
+                                     json_t **answer, struct error *err)
 {
     const struct backup_source_options *options = b->options;
     char byte = 0;
-    int r = source_buffer_await(gate, err);
-    // If the machine closes the gate, its answer has the reason.
-    const bool freezes = !r && recv(gate, &byte, 1, 0) == 1 && options->freeze;
+    int r = source_buffer_await(pause_socket, err);
+    // If the machine closes the socket, its answer has the reason.
+    const bool freezes = !r && recv(pause_socket, &byte, 1, 0) == 1 && options->freeze;
     if (freezes)
         r = options->freeze(options->opaque, err);
     if (r)
         return r;
-    send(gate, &byte, 1, MSG_NOSIGNAL);
+    send(pause_socket, &byte, 1, MSG_NOSIGNAL);
     r = source_buffer_await(control_client_descriptor(b->client), err);
     if (!r)
         r = control_client_await(b->client, answer, err);
@@ -386,7 +386,7 @@ static int source_buffer_fill(struct source_buffer *buffer, const struct backup_
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
         return error_set_errno(err, errno, "creating a socket");
-    auto_close int gate = ends[1];
+    auto_close int pause_socket = ends[1];
     buffer->fds[0] = ends[0];
     int r =
         control_client_send(b->client, "snapshot",
@@ -395,7 +395,7 @@ static int source_buffer_fill(struct source_buffer *buffer, const struct backup_
                                       "disk_count", (int)b->config->disk_count),
                             buffer->fds, buffer->count, err);
     close(ends[0]);
-    return r ? r : source_buffer_pass_gate(b, gate, answer, err);
+    return r ? r : source_buffer_allow_pause(b, pause_socket, answer, err);
 }
 
 // Plans the blobs that the buffer has of a disk, and lets the disk's reader take them from there.

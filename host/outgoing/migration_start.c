@@ -6,7 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "host/guest/command_relay.h"
+#include "host/guest/command_forwarder.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
@@ -102,7 +102,7 @@ int migration_start_call(struct control_client *client, const struct migration_s
     if (helper >= 0)
         migration_snapshots_add(client, params, helper, fds, &fd_count);
     if (r == 0 && control_client_has_feature(client, "guest-program") &&
-        (r = command_relay_start(&fds[fd_count], err)) == 0)
+        (r = command_forwarder_start(&fds[fd_count], err)) == 0)
         json_object_set_new(params, "commands", json_pack("{s:i}", "fd", (int)fd_count++));
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,

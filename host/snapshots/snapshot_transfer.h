@@ -1,6 +1,6 @@
 // Copies the snapshots of a migrating machine (docs/internals/migration.md). Each side is a
-// separate process, with a socket to the machine's process (migrate/snapshot_relay.h), to which it
-// also reports errors.
+// separate process, with a socket to the machine's process (migrate/snapshot_carrier.h), to which
+// it also reports errors.
 //
 // The source sends the contents as the guest saw them, and never files in ferry's own formats or
 // paths for the target to use. The target writes the layers, the checksums and the record itself.

@@ -303,8 +303,8 @@ static json_t *snapshots_request(struct snapshot_copy *copy, int *fds, unsigned 
     return params;
 }
 
-// Sends the request. Returns this side of its gate (migrate/snapshot/snapshot.h), or -errno with a
-// message.
+// Sends the request. Returns this side of its pause socket (migrate/snapshot/snapshot.h), or -errno
+// with a message.
 static int snapshots_ask(struct snapshot_copy *copy, struct control_client *client,
                          struct error *err)
 {
@@ -312,7 +312,7 @@ static int snapshots_ask(struct snapshot_copy *copy, struct control_client *clie
     unsigned count = 1;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, fds) != 0)
         return error_set_errno(err, errno, "creating a socket");
-    int gate = fds[1];
+    int pause_socket = fds[1];
     json_auto_t *params = snapshots_request(copy, fds, &count, err);
     json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
     int r = err->code
@@ -321,8 +321,8 @@ static int snapshots_ask(struct snapshot_copy *copy, struct control_client *clie
     while (count > 0)
         close(fds[--count]);
     if (r)
-        close(gate);
-    return r ? r : gate;
+        close(pause_socket);
+    return r ? r : pause_socket;
 }
 
 int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *client, bool memory,
@@ -341,18 +341,18 @@ int snapshot_copy_running(struct snapshot_copy *copy, struct control_client *cli
     copy->has_state = memory;
     if (!copy->is_elsewhere)
         saved_changes_pass(&copy->home, client);
-    // All descriptors must fit into one message: the gate, the state, each file, and one map for
-    // each layer. This limits the number of layers.
+    // All descriptors must fit into one message: the pause socket, the state, each file, and one
+    // map for each layer. This limits the number of layers.
     int layers = DESCRIPTORS_IN_MESSAGE - 2 - (int)json_array_size(copy->files);
     int r = snapshot_plan(copy, client, layers, err);
-    int gate = r ? r : snapshots_ask(copy, client, err);
-    if (gate < 0)
-        return gate;
-    // If the machine closes the gate, its answer has the reason.
-    r = recv(gate, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
+    int pause_socket = r ? r : snapshots_ask(copy, client, err);
+    if (pause_socket < 0)
+        return pause_socket;
+    // If the machine closes the socket, its answer has the reason.
+    r = recv(pause_socket, &byte, 1, 0) == 1 ? prepare(opaque, err) : 0;
     if (!r)
-        send(gate, &byte, 1, MSG_NOSIGNAL);
-    close(gate);
+        send(pause_socket, &byte, 1, MSG_NOSIGNAL);
+    close(pause_socket);
     struct error ignored = {0};
     int answer = control_client_await(client, &result, r ? &ignored : err);
     copy->was_running = json_is_true(json_object_get(result, "running"));

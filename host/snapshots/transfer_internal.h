@@ -4,7 +4,7 @@
 
 #include "host/snapshots/snapshot_source.h"
 #include "host/snapshots/snapshot_transfer.h"
-#include "migrate/snapshot_relay.h"
+#include "migrate/snapshot_carrier.h"
 
 struct transfer_link {
     int socket;

@@ -11,7 +11,7 @@
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/log.h"
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "base/process/process_spawn.h"
 #include "base/wait_ready.h"
 #include "host/machines/machine_client.h"
@@ -61,7 +61,7 @@ static int vnc_port_admit(const struct vnc_login *login, int viewer)
     return admitted;
 }
 
-static void vnc_port_relay(const struct vnc_port *port)
+static void vnc_port_pump(const struct vnc_port *port)
 {
     struct control_client *client = NULL;
     struct runtime_dir dir;
@@ -73,10 +73,10 @@ static void vnc_port_relay(const struct vnc_port *port)
         return;
     const int server = screen_client_vnc(client, port->machine, &err);
     control_client_close(client);
-    const struct byte_relay_end ends[2] = {{.in = viewer, .out = viewer},
-                                           {.in = server, .out = server}};
+    const struct byte_pump_end ends[2] = {{.in = viewer, .out = viewer},
+                                          {.in = server, .out = server}};
     if (server >= 0)
-        byte_relay_run(ends, -1);
+        byte_pump_run(ends, -1);
 }
 
 // ---- the listening process ----
@@ -96,7 +96,7 @@ static void vnc_port_accept_viewers(const struct vnc_port *port)
         const pid_t child = process_fork(&(struct process_spawn){
             .fds = {-1, -1, -1, viewer}, .fd_count = 4, .death_signal = SIGKILL});
         if (child == 0) {
-            vnc_port_relay(port);
+            vnc_port_pump(port);
             _exit(0);
         }
         viewers += child > 0;

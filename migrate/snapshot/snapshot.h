@@ -41,12 +41,12 @@ struct snapshot_listener {
 };
 
 // Writes a snapshot to `fd`, an empty file opened for writing; -1: the memory isn't saved. Copies
-// the files of `disks`, which is ready for snapshot_disks_begin(). `gate` is a stream socket, or
-// -1: it gets a byte when most is copied, and the pause waits for a byte from it. So a client can
-// freeze the guest's file systems for only that moment. Takes over all descriptors, also on
-// failure.
+// the files of `disks`, which is ready for snapshot_disks_begin(). `pause_socket` is a stream
+// socket, or -1: it gets a byte when most is copied, and the pause waits for a byte from it. So a
+// client can freeze the guest's file systems for only that moment. Takes over all descriptors, also
+// on failure.
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
-                   int fd, int gate, const struct snapshot_disks *disks,
+                   int fd, int pause_socket, const struct snapshot_disks *disks,
                    const struct snapshot_listener *listener, struct error *err);
 // The machine has stopped, so its snapshot fails. NULL is allowed.
 void snapshot_writer_cancel(struct snapshot_writer *writer);

@@ -20,18 +20,18 @@
 #include "vmm/machine_state.h"
 
 enum {
-    RUN_LIMIT = 256,      // pages in one write
-    GATE_POLL_MS = 100,   // how soon a wait at the gate notices a cancellation
-    SIGNIFICANT = 1 << 20 // bytes; smaller rounds measure no bandwidth
+    RUN_LIMIT = 256,       // pages in one write
+    CONSENT_POLL_MS = 100, // how soon the wait for the client notices a cancellation
+    SIGNIFICANT = 1 << 20  // bytes; smaller rounds measure no bandwidth
 };
-#define ROUNDS_LIMIT (30 * NSEC_PER_SEC)  // after the first one; then the pause takes what it needs
-#define GATE_LIMIT   (120 * NSEC_PER_SEC) // a client that hangs must not block migrations for ever
+#define ROUNDS_LIMIT  (30 * NSEC_PER_SEC) // after the first one; then the pause takes what it needs
+#define CONSENT_LIMIT (120 * NSEC_PER_SEC) // a client that hangs must not block migrations for ever
 
 struct snapshot_writer {
     struct machine *machine;
     uv_loop_t *loop;
-    int fd;   // -1: only disks
-    int gate; // -1: none
+    int fd;           // -1: only disks
+    int pause_socket; // -1: none
     struct snapshot_listener listener;
     struct loop_call *main;
     uv_async_t *finished;
@@ -132,9 +132,9 @@ static void snapshot_writer_close_files(struct snapshot_writer *s)
     snapshot_disks_end(&s->disks);
     if (s->fd >= 0)
         close(s->fd);
-    if (s->gate >= 0)
-        close(s->gate);
-    s->fd = s->gate = -1;
+    if (s->pause_socket >= 0)
+        close(s->pause_socket);
+    s->fd = s->pause_socket = -1;
 }
 
 static void snapshot_writer_release_on_main(void *opaque)
@@ -315,19 +315,19 @@ static int begin_memory(struct snapshot_writer *s, struct error *err)
 }
 
 // Lets the client prepare the guest, which needs its full speed for that.
-static int snapshot_writer_pass_gate(struct snapshot_writer *s, struct error *err)
+static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error *err)
 {
-    struct pollfd gate = {.fd = s->gate, .events = POLLIN};
-    uint64_t limit = clock_monotonic_ns() + GATE_LIMIT;
+    struct pollfd answer = {.fd = s->pause_socket, .events = POLLIN};
+    uint64_t limit = clock_monotonic_ns() + CONSENT_LIMIT;
     char byte = 0;
     s->convergence = first_convergence;
     machine_throttle(s->machine, 0);
     loop_call(s->main, snapshot_limit_disks, s);
-    bool asked = send(s->gate, &byte, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1;
-    while (asked && poll(&gate, 1, GATE_POLL_MS) <= 0 && !atomic_load(&s->output.cancelled) &&
+    bool asked = send(s->pause_socket, &byte, 1, MSG_DONTWAIT | MSG_NOSIGNAL) == 1;
+    while (asked && poll(&answer, 1, CONSENT_POLL_MS) <= 0 && !atomic_load(&s->output.cancelled) &&
            clock_monotonic_ns() < limit)
         continue;
-    if (recv(s->gate, &byte, 1, MSG_DONTWAIT) != 1)
+    if (recv(s->pause_socket, &byte, 1, MSG_DONTWAIT) != 1)
         return error_set(err, ECANCELED, "the snapshot was aborted: its client didn't continue");
     return 0;
 }
@@ -343,8 +343,8 @@ static int write_most(struct snapshot_writer *s, struct error *err)
         rc = error_set_errno(err, errno, "writing the snapshot");
     if (rc == 0)
         rc = snapshot_disks_sync(&s->disks, err);
-    if (rc == 0 && s->gate >= 0)
-        rc = snapshot_writer_pass_gate(s, err);
+    if (rc == 0 && s->pause_socket >= 0)
+        rc = snapshot_writer_ask_to_pause(s, err);
     return rc < 0 ? rc : snapshot_writer_run_rounds(s, err);
 }
 
@@ -455,19 +455,19 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
 }
 
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
-                   int fd, int gate, const struct snapshot_disks *disks,
+                   int fd, int pause_socket, const struct snapshot_disks *disks,
                    const struct snapshot_listener *listener, struct error *err)
 {
     struct snapshot_writer *s = calloc(1, sizeof(*s));
     if (!s) {
         snapshot_writer_close_files(
-            &(struct snapshot_writer){.fd = fd, .gate = gate, .disks = *disks});
+            &(struct snapshot_writer){.fd = fd, .pause_socket = pause_socket, .disks = *disks});
         return error_set_errno(err, ENOMEM, "taking a snapshot");
     }
     s->machine = machine;
     s->loop = loop;
     s->fd = fd;
-    s->gate = gate;
+    s->pause_socket = pause_socket;
     s->disks = *disks;
     s->listener = *listener;
     s->first = true;

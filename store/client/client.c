@@ -94,9 +94,9 @@ void store_client_set_sticky(struct store_client *client, bool sticky)
     client->sticky = sticky;
 }
 
-void store_client_use_relays(struct store_client *client)
+void store_client_allow_detours(struct store_client *client)
 {
-    client->relays = true;
+    client->allows_detours = true;
 }
 
 void store_client_use_patches(struct store_client *client)
@@ -120,7 +120,7 @@ void store_route_set(struct store_route *route, const char *address, uint64_t ns
 {
     pthread_mutex_lock(&route->lock);
     snprintf(route->address, sizeof(route->address), "%s", address);
-    // A relay doesn't say where it leads.
+    // A proxy doesn't say where it leads.
     route->until = store_address_is_local(route->address) ? 0 : clock_monotonic_ns() + ns;
     route->lost_at = 0;
     pthread_mutex_unlock(&route->lock);

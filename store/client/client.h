@@ -51,7 +51,7 @@ void store_client_set_sticky(struct store_client *client, bool sticky);
 void store_client_use_patches(struct store_client *client);
 // If the client can't reach the leader, it asks another member to pass its transaction on. Members
 // do that only for the renewals of hosts' leases.
-void store_client_use_relays(struct store_client *client);
+void store_client_allow_detours(struct store_client *client);
 // Keeps a spare connection to each member that has a numeric address. Then a change of the leader
 // costs no handshake, while thousands of other clients wait for theirs. Call it after each request
 // that has succeeded. Now and then it opens one connection, for an eighth of the timeout at most.
@@ -68,8 +68,8 @@ void store_client_follow_route(struct store_client *client, struct store_route *
 // Closes the connection. The next request uses another member.
 void store_client_leave(struct store_client *client);
 // Closes kept connections to local sockets that owe an answer. Such a socket may be a client host's
-// relay, whose connection leads to a dead member. A new one finds a member that is alive.
-void store_client_leave_silent_relay(struct store_client *client);
+// proxy, whose connection leads to a dead member. A new one finds a member that is alive.
+void store_client_leave_silent_proxy(struct store_client *client);
 void store_client_destroy(struct store_client *client);
 
 // Sends one request and returns the status. *answer is the whole answer with its status, and is

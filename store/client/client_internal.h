@@ -43,8 +43,8 @@ struct store_client {
     unsigned patience;      // doublings of the time for a late answer
     uint64_t gave_up_at;    // when the last one was given up
     uint64_t timeout;
-    bool sticky, patches, relays;
-    // With `relays`: the last member whose network path has failed, and when that happened.
+    bool sticky, patches, allows_detours;
+    // With `allows_detours`: the last member whose network path has failed, and when that happened.
     char unreached[MEMBER_ADDRESS_SIZE];
     uint64_t unreached_at;
     struct store_route *route; // or NULL

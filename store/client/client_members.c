@@ -20,12 +20,12 @@ enum {
 
 // ---- members that can't be reached ----
 
-#define RELAY_NS (20 * NSEC_PER_SEC) // for how long other members are asked to relay instead
-#define SKIP_NS  (2 * NSEC_PER_SEC)  // for how long the search for a member leaves it out
+#define DETOUR_NS (20 * NSEC_PER_SEC) // for how long other members are asked to pass on instead
+#define SKIP_NS   (2 * NSEC_PER_SEC)  // for how long the search for a member leaves it out
 
 static void client_note_unreached(struct store_client *client, const char *where)
 {
-    if (!client->relays || store_address_is_local(where))
+    if (!client->allows_detours || store_address_is_local(where))
         return;
     memcpy(client->unreached, where, sizeof(client->unreached));
     client->unreached_at = clock_monotonic_ns();
@@ -47,7 +47,7 @@ static bool client_read_hint(struct byte_reader answer, char where[MEMBER_ADDRES
 bool store_client_misses_leader(const struct store_client *client, struct byte_reader answer)
 {
     char leader[MEMBER_ADDRESS_SIZE];
-    return client_read_hint(answer, leader) && client_has_missed(client, leader, RELAY_NS);
+    return client_read_hint(answer, leader) && client_has_missed(client, leader, DETOUR_NS);
 }
 
 // ---- kept links ----
@@ -134,7 +134,7 @@ static void client_give_up_answer(struct store_client *client, struct store_link
     store_link_close(link);
 }
 
-// A local socket may be a client host's relay, and doesn't show whether the member behind it is
+// A local socket may be a client host's proxy, and doesn't show whether the member behind it is
 // alive. So its first late answer is given up at once.
 void store_client_note_late_answer(struct store_client *client)
 {
@@ -151,7 +151,7 @@ void store_client_note_late_answer(struct store_client *client)
     store_client_set_aside(client, &client->link);
 }
 
-void store_client_leave_silent_relay(struct store_client *client)
+void store_client_leave_silent_proxy(struct store_client *client)
 {
     for (unsigned i = client->kept_count; i--;)
         if (store_address_is_local(client->kept[i].address) && client->kept[i].owed_until)
@@ -347,7 +347,7 @@ void store_client_keep_spares(struct store_client *client)
             store_link_close(&spare);
         store_client_settle_kept(client);
     } else if (client->kept_count && store_address_is_local(client->link.address)) {
-        // One of the spare links leads to the leader, without the relay.
+        // One of the spare links leads to the leader, without the proxy.
         store_link_close(&client->link);
     }
     // A slow handshake goes on at the next call.

@@ -7,7 +7,7 @@
 #include "store/client/client_internal.h"
 
 enum { RETRY_NS = 50000000 };
-enum { RELAYED_MAX = 4096 }; // bytes of a transaction; a renewal has fewer
+enum { DETOUR_MAX = 4096 }; // bytes of a transaction; a renewal has fewer
 
 int store_client_descriptor(const struct store_client *client)
 {
@@ -39,12 +39,12 @@ static int client_send_next(struct store_client *client, enum protocol_request k
 }
 
 // Sends a transaction that the member should pass on to the leader.
-static int client_send_for_relay(struct store_client *client, const void *body, size_t length,
+static int client_send_by_detour(struct store_client *client, const void *body, size_t length,
                                  uint64_t deadline)
 {
-    uint8_t flagged[RELAYED_MAX];
+    uint8_t flagged[DETOUR_MAX];
     memcpy(flagged, body, length);
-    flagged[0] |= PROTOCOL_RELAY;
+    flagged[0] |= PROTOCOL_MAY_PASS_ON;
     return client_send_next(client, REQUEST_TXN, flagged, length, deadline);
 }
 
@@ -111,14 +111,14 @@ enum store_status store_client_request(struct store_client *client, enum protoco
     bool refused = false; // a member answered, and refused the request
     bool reason_known = false;
     unsigned hints = 0;
-    const bool may_relay = kind == REQUEST_TXN && length > 0 && length <= RELAYED_MAX;
-    bool asks_again = false; // the same member, which is to relay the request
+    const bool may_pass_on = kind == REQUEST_TXN && length > 0 && length <= DETOUR_MAX;
+    bool asks_again = false; // the same member, which is to pass on the request
     error_set(err, ETIMEDOUT, "store: no answer in time");
     if (!client->failing_since)
         client->failing_since = clock_monotonic_ns();
     while (clock_monotonic_ns() < deadline) {
         struct error why = {0};
-        const bool relays = asks_again;
+        const bool is_detour = asks_again;
         asks_again = false;
         if (store_client_connect_any(client, deadline, &why)) {
             // If the last attempt only ran out of time, the earlier reason is more useful.
@@ -131,8 +131,8 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             client_pause(client, deadline);
             continue;
         }
-        if (relays ? client_send_for_relay(client, body, length, deadline)
-                   : client_send_next(client, kind, body, length, deadline)) {
+        if (is_detour ? client_send_by_detour(client, body, length, deadline)
+                      : client_send_next(client, kind, body, length, deadline)) {
             // Part of the request may have arrived. The member discards an incomplete frame, so it
             // is safe to repeat the request.
             store_link_close(&client->link);
@@ -155,7 +155,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             return status;
         }
         refused = true;
-        if (may_relay && !relays && status == STORE_NOT_LEADER &&
+        if (may_pass_on && !is_detour && status == STORE_NOT_LEADER &&
             store_client_misses_leader(client, *answer)) {
             asks_again = true;
             *answer = (struct byte_reader){0};

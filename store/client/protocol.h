@@ -27,7 +27,7 @@ enum protocol_frame {
     PROTOCOL_CERTIFICATE = 9,
     PROTOCOL_PROMISED = 10,  // what the receiver must still have on its disk (lost_writes.h)
     PROTOCOL_DISK_FULL = 11, // the sender's disk is full (handover.h)
-    PROTOCOL_RELAYED = 12,   // a host's renewal, passed on to the leader
+    PROTOCOL_PASSED_ON = 12, // a host's renewal, passed on to the leader
     // Between clients and members.
     PROTOCOL_REQUEST = 16,
     PROTOCOL_ANSWER = 17,
@@ -74,8 +74,8 @@ enum protocol_request {
 
 // Flags of REQUEST_TXN.
 enum {
-    PROTOCOL_STALE = 1, // the member may answer from its own state, which may be old
-    PROTOCOL_RELAY = 2, // the client can't reach the leader, so the member may pass a renewal on
+    PROTOCOL_STALE = 1,       // the member may answer from its own state, which may be old
+    PROTOCOL_MAY_PASS_ON = 2, // a renewal, whose client can't reach the leader
 };
 // Flags of REQUEST_WATCH.
 enum {

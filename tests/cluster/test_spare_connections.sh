@@ -78,7 +78,7 @@ sed -i '/^member /d' "$work/data4/client-host"
 echo "member 10.77.0.4:7011" >>"$work/data4/client-host"
 ferryd_start 4
 check "nor by a client host that knows no other member" await grep -q "no contact .* certificate of a client host" "$work/log4"
-check "and its relay doesn't lead there" refuses "no answer in time" \
+check "and its proxy doesn't lead there" refuses "no answer in time" \
     "$ferry" store members --store "unix:$work/run4/.store.sock" --timeout 1s
 kill "$impostor"
 finish

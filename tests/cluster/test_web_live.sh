@@ -171,18 +171,18 @@ check "and who tried to" in_audit "token 'bob'" refused
 echo "{\"machine\": \"$(machine_field talk uuid)\", \"what\": \"console\"}" |
     hub tests/cluster/tls_lines.py "$(member_address 1)" ferry-stream/1 "$work/alice" --lines 1 >/dev/null
 check "also with a certificate" in_audit "client 'alice'" "done"
-relays_of() { # MACHINE
+proxies_of() { # MACHINE
     pgrep -P "$(ferryd_pid 1)" -f "__stream control $(machine_field "$1" uuid)" >/dev/null
 }
 check "a guest needn't take input" console 1 web "" --fill
 left() {
-    ! relays_of web
+    ! proxies_of web
 }
 check "whose console ends when its client leaves" await left
 console 2 talk "" --stay &
 stays=$!
 await grep -q "input ready" "$work/console"
-check "a process serves it" relays_of talk
+check "a process serves it" proxies_of talk
 main=$(ferryd_pid 1)
 if [ -e "/proc/$main/task/$main/children" ]; then # the kernel has CONFIG_PROC_CHILDREN
     check "which ferryd's main thread, that of the leases, hasn't started" test -z "$(cat "/proc/$main/task/$main/children")"

@@ -86,15 +86,15 @@ static void print_method(const struct api_method_entry *method)
 {
     static const char *const roles[] = {"viewer", "operator", "admin", "local"};
     printf("\n## %s\n\n%s\n\n", method->name, method->summary);
-    bool relayed_only = !api_method_is_served(method);
+    bool proxied_only = !api_method_is_served(method);
     if (method->path)
         printf("`%s %s`, role `%s`\n", method->verb, method->path, roles[method->role]);
-    else if (!relayed_only)
+    else if (!proxied_only)
         printf("Only over the socket, role `%s`\n", roles[method->role]);
     if (method->machine)
         printf("%s `%s` of the [machine's process](cluster-api.md#consoles-logs-and-control)",
-               relayed_only ? "Only" : "\nAlso", method->machine);
-    if (relayed_only)
+               proxied_only ? "Only" : "\nAlso", method->machine);
+    if (proxied_only)
         printf(", role `%s`", roles[method->role]);
     if (method->reads_without)
         printf(", for viewers without `%s`", method->reads_without);

@@ -291,7 +291,7 @@ static void start_with_few_attempts(void)
     next_deadline();
 }
 
-// The leader behind a relay is lost without a sign, and a new connection reaches the next one.
+// The leader behind a proxy is lost without a sign, and a new connection reaches the next one.
 // Returns how many renewals the host has sent to the lost one.
 static unsigned lose_leader(void)
 {

@@ -96,8 +96,8 @@ static void end_to_count(void)
 // begins.
 static unsigned long child_lives(unsigned long last, struct run_queue_machine *to_run)
 {
-    int gate[2], status;
-    ck_assert_int_eq(pipe(gate), 0);
+    int hold[2], status;
+    ck_assert_int_eq(pipe(hold), 0);
     *steps = (typeof(*steps)){.last = last};
     pid_t pid = fork();
     if (pid == 0) {
@@ -105,22 +105,22 @@ static unsigned long child_lives(unsigned long last, struct run_queue_machine *t
         struct run_queue *run_queue = open_run_queue();
         char byte;
         sigaction(SIGTRAP, &action, NULL);
-        close(gate[1]);
-        while (read(gate[0], &byte, 1) < 0 && errno == EINTR)
+        close(hold[1]);
+        while (read(hold[0], &byte, 1) < 0 && errno == EINTR)
             continue;
         begin_to_count();
         live(run_queue);
         end_to_count();
         _exit(0);
     }
-    close(gate[0]);
+    close(hold[0]);
     if (to_run) {
         struct sched_policy *p = run_queue_machine_lock(to_run);
         uint32_t cpu = sched_policy_wake(p, to_run->id, clock_monotonic_ns());
         run_queue_grant(to_run->run_queue, cpu, to_run->id);
         run_queue_unlock(to_run->run_queue);
     }
-    close(gate[1]);
+    close(hold[1]);
     ck_assert_int_eq(waitpid(pid, &status, 0), pid);
     ck_assert(WIFSIGNALED(status) ? WTERMSIG(status) == SIGKILL : WEXITSTATUS(status) == 0);
     return steps->made;

@@ -20,7 +20,7 @@ enum {
     SWITCH_MS = 10000,
 };
 
-// What goes to the relay with each socket. The link comes first.
+// What goes to the forwarder with each socket. The link comes first.
 struct hub_socket {
     uint8_t has_tls;
     uint8_t ends_machine; // a client: when it goes. The link: at once
@@ -40,7 +40,7 @@ struct guest_hub {
     void *opaque;
     const char *end_reason;
     int epoll;
-    int relay, next_link; // from guest_hub_prepare_relay(), or -1
+    int forwarder, next_link; // from guest_hub_prepare_forwarding(), or -1
     struct hub_socket next_socket;
     struct hub_peer *clients[CLIENTS_LIMIT], *link;
     unsigned client_count, route_count;
@@ -356,7 +356,7 @@ struct guest_hub *guest_hub_create(const struct guest_hub_machine *machine, void
     }
     hub->machine = machine;
     hub->opaque = opaque;
-    hub->relay = hub->next_link = -1;
+    hub->forwarder = hub->next_link = -1;
     return hub;
 }
 
@@ -446,19 +446,20 @@ void guest_hub_finish(struct guest_hub *hub)
         hub_remove_client(hub, 0);
     if (hub->link)
         hub_peer_close(hub, hub->link);
-    guest_hub_prepare_relay(hub, -1, -1, NULL);
+    guest_hub_prepare_forwarding(hub, -1, -1, NULL);
     byte_writer_free(&hub->output.bytes);
     close(hub->epoll);
     free(hub);
 }
 
-// ---- the relay ----
+// ---- the forwarder ----
 
-void guest_hub_prepare_relay(struct guest_hub *hub, int relay, int link, const uint8_t *key)
+void guest_hub_prepare_forwarding(struct guest_hub *hub, int forwarder, int link,
+                                  const uint8_t *key)
 {
-    cleanup_close(&hub->relay);
+    cleanup_close(&hub->forwarder);
     cleanup_close(&hub->next_link);
-    hub->relay = relay;
+    hub->forwarder = forwarder;
     hub->next_link = link;
     hub->next_socket = hub_socket_with(key);
 }
@@ -481,7 +482,8 @@ static bool hub_can_pass(const struct hub_peer *client)
 
 static bool hub_pass_socket(const struct guest_hub *hub, const struct hub_socket *socket, int fd)
 {
-    return descriptor_message_send(hub->relay, socket, sizeof(*socket), &fd, 1, MSG_DONTWAIT) > 0;
+    return descriptor_message_send(hub->forwarder, socket, sizeof(*socket), &fd, 1, MSG_DONTWAIT) >
+           0;
 }
 
 void guest_hub_pass_clients(struct guest_hub *hub)
@@ -500,15 +502,15 @@ void guest_hub_pass_clients(struct guest_hub *hub)
         if (hub_can_pass(client) && hub_pass_socket(hub, &client->socket, client->stream.fd))
             hub_remove_client(hub, i);
     }
-    guest_hub_prepare_relay(hub, -1, -1, NULL);
+    guest_hub_prepare_forwarding(hub, -1, -1, NULL);
 }
 
-static bool hub_relays(const struct guest_hub *hub)
+static bool hub_forwards(const struct guest_hub *hub)
 {
     return hub->link && hub->client_count;
 }
 
-void guest_hub_relay(int from)
+void guest_hub_forward(int from)
 {
     struct guest_hub *hub = guest_hub_create(NULL, NULL);
     struct hub_socket socket;
@@ -527,7 +529,7 @@ void guest_hub_relay(int from)
         hub->must_kill = hub->link->socket.ends_machine;
         hub_broadcast(hub, &(struct guest_frame){.type = GUEST_FRAME_MIGRATED});
         hub_send_to_guest(hub, &(struct guest_frame){.type = GUEST_FRAME_STATE});
-        hub_serve_while(hub, hub_relays, -1);
+        hub_serve_while(hub, hub_forwards, -1);
     }
     guest_hub_finish(hub);
 }

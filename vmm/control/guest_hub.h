@@ -42,17 +42,19 @@ void guest_hub_set_guest_clock(struct guest_hub *hub);
 
 // For the target of a migration: the guest's sessions wait for their clients.
 void guest_hub_expect_clients(struct guest_hub *hub);
-// For the source: takes ownership of `link`, a client of the target's hub, and of `relay`, the
-// socket of a helper in guest_hub_relay(). A call with -1 for both closes them.
-void guest_hub_prepare_relay(struct guest_hub *hub, int relay, int link, const uint8_t *key);
+// For the source: takes ownership of `link`, a client of the target's hub, and of `forwarder`, the
+// socket of a helper in guest_hub_forward(). A call with -1 for both closes them.
+void guest_hub_prepare_forwarding(struct guest_hub *hub, int forwarder, int link,
+                                  const uint8_t *key);
 // The machine has stopped. `reason` must outlive the hub.
 void guest_hub_detach(struct guest_hub *hub, const char *reason);
-// Afterwards, passes the clients to the prepared relay, if any. Waits a few seconds at most.
+// Afterwards, passes the clients to the prepared forwarder, if any. Waits a few seconds at most.
 void guest_hub_pass_clients(struct guest_hub *hub);
 // Reports the machine's end to the remaining clients, and frees the hub. NULL is allowed.
 void guest_hub_finish(struct guest_hub *hub);
-// Receives a link and clients from guest_hub_pass_clients(), and relays them until they have gone.
-void guest_hub_relay(int socket);
+// Receives a link and clients from guest_hub_pass_clients(), and forwards them until they have
+// gone.
+void guest_hub_forward(int socket);
 
 // Queues a frame on a client's socket.
 void guest_hub_put(struct user_stream *stream, const struct guest_frame *frame);

@@ -34,7 +34,7 @@ static void on_kick(int signal_number)
 }
 
 // The kick signal is not a real-time signal. Those are queued, and get lost if the user's queue is
-// full (RLIMIT_SIGPENDING). A vCPU that halts or spins would then never reach the gate. An ordinary
+// full (RLIMIT_SIGPENDING). A vCPU that halts or spins would then never park. An ordinary
 // signal is always delivered.
 enum { KICK_SIGNAL = SIGUSR1, LEASE_SIGNAL = SIGUSR2 };
 
@@ -112,7 +112,7 @@ static enum exit_result exit_system_event(struct vcpu *v)
         v->run->system_event.type == KVM_SYSTEM_EVENT_RESET   ? VCPU_SYSTEM_RESET
         : v->run->system_event.type == KVM_SYSTEM_EVENT_CRASH ? VCPU_SYSTEM_CRASH
                                                               : VCPU_SYSTEM_SHUTDOWN;
-    vcpus_close_gate(v->all);
+    vcpus_request_park(v->all);
     v->all->listener.system_event(v->all->listener.opaque, event);
     return EXIT_CONTINUE;
 }
@@ -194,11 +194,11 @@ static enum exit_result serve_exit(struct vcpu *v)
     return exit_table[reason].serve(v);
 }
 
-// ---- the run loop and the gate ----
+// ---- the run loop and parking ----
 
-// Waits until the gate opens, or until the vCPU may complete its pending exit behind the closed
-// gate. Returns false if the thread must end.
-static bool wait_at_gate(struct vcpu *v, bool *finish)
+// Waits for vcpus_unpark(), or until the vCPU may complete its pending exit and park
+// again. Returns false if the thread must end.
+static bool vcpu_stay_parked(struct vcpu *v, bool *finish)
 {
     struct vcpus *all = v->all;
     *finish = false;
@@ -206,9 +206,9 @@ static bool wait_at_gate(struct vcpu *v, bool *finish)
     all->parked++;
     all->unfinished += v->unfinished;
     pthread_cond_broadcast(&all->changed);
-    while (atomic_load(&all->closed) && !atomic_load(&all->ending) && !*finish) {
+    while (atomic_load(&all->must_park) && !atomic_load(&all->ending) && !*finish) {
         pthread_cond_wait(&all->changed, &all->lock);
-        *finish = v->unfinished && atomic_load(&all->closed) && lease_holds(all->lease);
+        *finish = v->unfinished && atomic_load(&all->must_park) && lease_holds(all->lease);
     }
     all->parked--;
     all->unfinished -= v->unfinished;
@@ -217,7 +217,7 @@ static bool wait_at_gate(struct vcpu *v, bool *finish)
     return !atomic_load(&all->ending);
 }
 
-// Waits until the slicer lets the vCPU run. Returns false if the gate closes in the meantime.
+// Waits until the slicer lets the vCPU run. Returns false if it must park in the meantime.
 static bool vcpu_wait_for_grant(struct vcpu *v, struct slicer *slicer)
 {
     uint64_t steal;
@@ -233,16 +233,16 @@ static bool vcpu_wait_for_grant(struct vcpu *v, struct slicer *slicer)
 }
 
 // Called when KVM_RUN has returned EINTR, and when the thread begins.
-static bool pass_gate(struct vcpu *v)
+static bool vcpu_park_if_asked(struct vcpu *v)
 {
     for (;;) {
         __atomic_store_n(&v->run->immediate_exit, 0, __ATOMIC_RELAXED);
-        // Full barrier between clearing immediate_exit and reading the gate. The closing thread
-        // sets the gate first and immediate_exit second. Without the barrier this vCPU could miss
+        // Full barrier between clearing immediate_exit and reading must_park. The requester
+        // sets must_park first and immediate_exit second. Without the barrier this vCPU could miss
         // both and continue to run.
         atomic_thread_fence(memory_order_seq_cst);
         struct slicer *slicer = atomic_load(&v->all->slicer);
-        if (!atomic_load(&v->all->closed)) {
+        if (!atomic_load(&v->all->must_park)) {
             if (!slicer || vcpu_wait_for_grant(v, slicer))
                 return true;
             continue;
@@ -250,7 +250,7 @@ static bool pass_gate(struct vcpu *v)
         if (slicer)
             slicer_leave(slicer, v->index);
         bool finish;
-        if (!wait_at_gate(v, &finish))
+        if (!vcpu_stay_parked(v, &finish))
             return false;
         if (finish) { // KVM_RUN completes the exit and returns to this function
             __atomic_store_n(&v->run->immediate_exit, 1, __ATOMIC_RELAXED);
@@ -260,22 +260,22 @@ static bool pass_gate(struct vcpu *v)
 }
 
 // Reports that this vCPU cannot continue. All vCPUs park, and the main thread is notified. Returns
-// the same as pass_gate().
+// the same as vcpu_park_if_asked().
 static bool vcpu_fail(struct vcpu *v)
 {
-    vcpus_close_gate(v->all);
+    vcpus_request_park(v->all);
     v->all->listener.failed(v->all->listener.opaque, v);
-    return pass_gate(v);
+    return vcpu_park_if_asked(v);
 }
 
 // Stops a vCPU whose lease is lost, without completing its pending exit. Returns the same as
-// pass_gate().
+// vcpu_park_if_asked().
 static bool stop_unfinished(struct vcpu *v)
 {
     v->unfinished = true;
-    vcpus_close_gate(v->all);
+    vcpus_request_park(v->all);
     v->all->listener.lease_lost(v->all->listener.opaque);
-    return pass_gate(v);
+    return vcpu_park_if_asked(v);
 }
 
 static void arm_lease_timer(struct vcpu *v, uint64_t deadline_ns)
@@ -360,7 +360,7 @@ static void *vcpu_main(void *opaque)
     v->schedstat_fd = open_schedstat();
     thread_filter_enter(THREAD_FILTER_VCPU);
     bool has_timer = make_lease_timer(v);
-    bool go_on = pass_gate(v);
+    bool go_on = vcpu_park_if_asked(v);
     if (go_on && !has_timer)
         go_on = vcpu_fail(v);
     while (go_on) {
@@ -373,7 +373,7 @@ static void *vcpu_main(void *opaque)
             if (serve_exit(v) == EXIT_FAILED)
                 go_on = vcpu_fail(v);
         } else if (r == -EINTR) {
-            go_on = pass_gate(v);
+            go_on = vcpu_park_if_asked(v);
         } else if (r != -EAGAIN) { // EAGAIN: an AP was woken by INIT or SIPI
             v->failure = VCPU_RUN_FAILED;
             v->error = -r;
@@ -387,11 +387,11 @@ static void *vcpu_main(void *opaque)
     return NULL;
 }
 
-// Makes every vCPU call pass_gate() soon.
+// Makes every vCPU call vcpu_park_if_asked() soon.
 void vcpus_interrupt(struct vcpus *vcpus)
 {
     struct slicer *slicer = atomic_load(&vcpus->slicer);
-    atomic_thread_fence(memory_order_seq_cst); // see pass_gate()
+    atomic_thread_fence(memory_order_seq_cst); // see vcpu_park_if_asked()
     for (unsigned i = 0; i < vcpus->count; i++) {
         struct vcpu *v = &vcpus->list[i];
         if (!v->run) // creation failed for this vCPU, and this call is part of the clean-up
@@ -404,9 +404,9 @@ void vcpus_interrupt(struct vcpus *vcpus)
     }
 }
 
-void vcpus_close_gate(struct vcpus *vcpus)
+void vcpus_request_park(struct vcpus *vcpus)
 {
-    atomic_store(&vcpus->closed, true);
+    atomic_store(&vcpus->must_park, true);
     vcpus_interrupt(vcpus);
 }
 
@@ -420,7 +420,7 @@ static unsigned threads_started(const struct vcpus *vcpus)
 
 void vcpus_park(struct vcpus *vcpus)
 {
-    vcpus_close_gate(vcpus);
+    vcpus_request_park(vcpus);
     unsigned all = threads_started(vcpus);
     pthread_mutex_lock(&vcpus->lock);
     while (vcpus->parked < all)
@@ -428,10 +428,10 @@ void vcpus_park(struct vcpus *vcpus)
     pthread_mutex_unlock(&vcpus->lock);
 }
 
-void vcpus_open_gate(struct vcpus *vcpus)
+void vcpus_unpark(struct vcpus *vcpus)
 {
     pthread_mutex_lock(&vcpus->lock);
-    atomic_store(&vcpus->closed, false);
+    atomic_store(&vcpus->must_park, false);
     pthread_cond_broadcast(&vcpus->changed);
     pthread_mutex_unlock(&vcpus->lock);
 }
@@ -470,7 +470,7 @@ static bool is_asleep(void *opaque)
 static bool must_leave(void *opaque)
 {
     const struct vcpu *v = opaque;
-    return atomic_load(&v->all->closed);
+    return atomic_load(&v->all->must_park);
 }
 
 const struct slicer_ops vcpu_slicer_ops = {is_asleep, must_leave, KICK_SIGNAL};
@@ -554,7 +554,7 @@ int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
     if (count > kvm->abilities.vcpus)
         return error_set(err, EINVAL, "this host's KVM allows %u vCPUs, not %u",
                          kvm->abilities.vcpus, count);
-    atomic_init(&vcpus->closed, true);
+    atomic_init(&vcpus->must_park, true);
     pthread_mutex_init(&vcpus->lock, NULL);
     pthread_cond_init(&vcpus->changed, NULL);
     vcpus->list = calloc(count, sizeof(vcpus->list[0]));
@@ -627,7 +627,7 @@ void vcpus_destroy(struct vcpus *vcpus)
 {
     if (!vcpus->list)
         return;
-    vcpus_close_gate(vcpus);
+    vcpus_request_park(vcpus);
     pthread_mutex_lock(&vcpus->lock);
     atomic_store(&vcpus->ending, true);
     pthread_cond_broadcast(&vcpus->changed);

@@ -1,19 +1,19 @@
-// vCPUs: each has one thread. Its run loop serves exits by a table. The gate parks all of them.
+// vCPUs: each has one thread. Its run loop serves exits by a table. All of them park together.
 //
-// The gate: vcpus_close_gate() makes every vCPU leave the guest soon. A vCPU is parked when its
-// pending exit is completed and it waits at the gate. A vCPU checks the gate only after KVM_RUN
-// returned EINTR, so the run loop itself has no extra cost. The thread that closes the gate first
-// sets each vCPU's immediate_exit and then sends the kick signal. The next KVM_RUN therefore
+// Parking: vcpus_request_park() makes every vCPU leave the guest soon. A vCPU is parked when its
+// pending exit is completed and it waits for vcpus_unpark(). A vCPU checks for a request only after
+// KVM_RUN returned EINTR, so the run loop itself has no extra cost. The thread that requests it
+// first sets each vCPU's immediate_exit and then sends the kick signal. The next KVM_RUN therefore
 // completes the pending port or MMIO access and returns EINTR, whenever it comes.
 //
 // The lease: each vCPU checks its deadline before KVM_RUN. Between that check and the entry into
 // the guest, the thread can be stopped for any length of time. So each thread has its own timer for
 // the deadline. The kernel delivers the timer's signal before the thread continues in user space.
 // The handler sets immediate_exit, and KVM_RUN returns without entering the guest. A vCPU whose
-// lease is lost waits at the gate without completing its pending exit, because even that runs part
+// lease is lost parks without completing its pending exit, because even that runs part
 // of an instruction.
 //
-// Threads: create, start, park, open and destroy run on the main thread. close_gate runs on any
+// Threads: create, start, park, unpark and destroy run on the main thread. request_park runs on any
 // thread, also inside an exit's handler. vcpus.lock guards `parked` and is never held across a
 // call.
 #pragma once
@@ -85,7 +85,7 @@ struct vcpu {
 enum vcpu_system_event { VCPU_SYSTEM_SHUTDOWN, VCPU_SYSTEM_RESET, VCPU_SYSTEM_CRASH };
 
 struct vcpus_listener {
-    // Called on the vCPU's thread after it has closed the gate. The vCPU parks afterwards.
+    // Called on the vCPU's thread after it has asked all vCPUs to park. It parks afterwards.
     void (*failed)(void *opaque, struct vcpu *vcpu);
     void (*system_event)(void *opaque, enum vcpu_system_event event);
     void (*lease_lost)(void *opaque);
@@ -99,10 +99,10 @@ struct vcpus {
     struct vcpus_listener listener;
     struct vcpu *list;
     unsigned count;
-    atomic_bool closed;   // the gate
+    atomic_bool must_park;
     atomic_bool ending;   // threads end instead of waiting
     pthread_mutex_t lock; // guards parked, unfinished, and the lease timers against each other
-    // Signalled when `closed`, `ending` or `parked` changes, or the lease is reinstated.
+    // Signalled when `must_park`, `ending` or `parked` changes, or the lease is reinstated.
     pthread_cond_t changed;
     unsigned parked, unfinished;
     uint64_t timers_deadline_ns; // of the last vcpus_set_deadline(), or 0
@@ -111,18 +111,18 @@ struct vcpus {
     _Atomic(struct slicer *) slicer;
 };
 
-// Creates the vCPUs with their CPUID, saves their power-on state, and leaves the gate closed.
+// Creates the vCPUs with their CPUID, saves their power-on state, and sets `must_park`.
 // Changes the APIC IDs in `cpuid`.
 int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
                  struct cpuid_table *cpuid, struct bus *ports, struct bus *mmio,
                  const struct vcpus_listener *listener, struct error *err);
-// Starts the threads, which then wait at the gate.
+// Starts the threads, which then park.
 int vcpus_start(struct vcpus *vcpus, struct error *err);
-// Closes the gate and returns at once. Any thread may call it.
-void vcpus_close_gate(struct vcpus *vcpus);
-// Closes the gate and waits until every vCPU is parked.
+// Asks all vCPUs to park, and returns at once. Any thread may call it.
+void vcpus_request_park(struct vcpus *vcpus);
+// Asks all vCPUs to park, and waits until each is parked.
 void vcpus_park(struct vcpus *vcpus);
-void vcpus_open_gate(struct vcpus *vcpus);
+void vcpus_unpark(struct vcpus *vcpus);
 // Sets the timers to a deadline that the lease is about to get. Call it before the lease is
 // renewed: a thread that sees the later deadline must already have a timer for it.
 void vcpus_set_deadline(struct vcpus *vcpus, uint64_t deadline_ns);

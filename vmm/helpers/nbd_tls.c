@@ -12,7 +12,7 @@
 
 #include "base/bytes.h"
 #include "base/clock.h"
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "base/text/hex.h"
 #include "base/tls/gnutls_library.h"
 #include "devices/block/disk_right.h"
@@ -292,7 +292,7 @@ int nbd_tls_start_owned(struct nbd_tls **out, const struct block_nbd_endpoint *e
 
 void nbd_tls_run(struct nbd_tls *t, int control)
 {
-    const struct byte_relay_end ends[2] = {
+    const struct byte_pump_end ends[2] = {
         {.in = t->server.fd, .out = t->server.fd, .session = t->server.session},
         {.in = t->machine,
          .out = t->machine,
@@ -301,8 +301,8 @@ void nbd_tls_run(struct nbd_tls *t, int control)
          .skip = CLIENT_FLAGS},
     };
     if (t->right.stream)
-        tls_stream_relay(t->right.stream, t->machine, control);
+        tls_stream_pump(t->right.stream, t->machine, control);
     else
-        byte_relay_run(ends, control);
+        byte_pump_run(ends, control);
     nbd_tls_end(t);
 }

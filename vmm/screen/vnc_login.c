@@ -11,7 +11,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/ids.h"
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "base/net/tcp.h"
 #include "base/tls/tls_stream.h"
 
@@ -237,13 +237,13 @@ static int vnc_login_serve(void *arguments, struct error *err)
             vnc_peer_write(&viewer, err->message, strlen(err->message));
         return server;
     }
-    const struct byte_relay_end ends[2] = {{.in = fd,
-                                            .out = fd,
-                                            .session = viewer.stream.session,
-                                            .first = "\0\0\0",
-                                            .first_length = 4},
-                                           {.in = server, .out = server}};
-    byte_relay_run(ends, -1);
+    const struct byte_pump_end ends[2] = {{.in = fd,
+                                           .out = fd,
+                                           .session = viewer.stream.session,
+                                           .first = "\0\0\0",
+                                           .first_length = 4},
+                                          {.in = server, .out = server}};
+    byte_pump_run(ends, -1);
     return 0;
 }
 

@@ -78,9 +78,9 @@ class Impostor:
     def serve(self):
         with contextlib.suppress(OSError):
             while True:
-                threading.Thread(target=self.relay, args=self.listener.accept()[:1], daemon=True).start()
+                threading.Thread(target=self.proxy, args=self.listener.accept()[:1], daemon=True).start()
 
-    def relay(self, client):
+    def proxy(self, client):
         methods, rest = {}, {}
         with client, socket.socket(socket.AF_UNIX) as machine, contextlib.suppress(OSError):
             machine.connect(str(self.real))

@@ -10,7 +10,7 @@ start_guest_programs "$work/a" "$work/b"
 has_more_than() { [ "$(stat -c %s "$work/output")" -gt "$1" ]; }
 flows() { await has_more_than $(($(stat -c %s "$work/output") + 300000)); }
 machines_on() { at "$1" ferry ps -a --format json | jq length; }
-has_relay() {
+has_forwarder() {
     for pid in $(grep -lsx ferry-commands /proc/[0-9]*/comm | cut -d/ -f3); do
         ! is_ours "$pid" || return 0
     done
@@ -29,14 +29,14 @@ for there in b a b; do
     here=$there
 done
 check "data still flows" flows
-check "through relays" has_relay
+check "through forwarders" has_forwarder
 says "the new host runs commands, too" 0 "hello" at b ferry exec job echo hello
 : >"$work/enough"
 wait $client
 says "the status and the files arrive" 0 "7 done" echo $? "$(cat "$work/result")"
 check "no byte is lost or repeated" cmp "$work/input" "$work/output"
 says "neither host has the machine any more" 0 "0 0" echo "$(machines_on a)" "$(machines_on b)"
-check "and the relays have ended" await not has_relay
+check "and the forwarders have ended" await not has_forwarder
 
 ferry run $command_image --name plain -- sh -c ': >waits; until [ -e go ]; do sleep 0.1; done; echo late; sleep 1000' >"$work/output" &
 client=$!

@@ -13,9 +13,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "ferry-bench"))
 
-import gate
 import page
 import plan
+import regression
 import results
 from measuring import stats
 from scipy.stats import binom
@@ -50,7 +50,7 @@ def count_findings(verdicts, factor=1, alpha=0.05, **shape):
 def count_answers(answer, factor, **shape):
     """With a limit of 3 %."""
     comparisons = (results.compare(benchmark(**shape), benchmark(factor=factor, **shape), [], 0.05) for _ in range(TRIALS))
-    return sum(gate.decide(each, 0.03)["answer"] == answer for each in comparisons)
+    return sum(regression.decide(each, 0.03)["answer"] == answer for each in comparisons)
 
 
 def check_level(what, count, alpha=0.05):
@@ -83,15 +83,15 @@ check("the critical values of U are those of the textbooks",
       [stats.critical_u(*counts, 0.05) for counts in ((3, 3), (4, 4), (10, 10), (5, 20), (20, 20))] == [-1, 0, 23, 20, 127])
 check("and the approximation for many runs is close to them", 0 <= stats.critical_u(50, 50, 0.05) * 51 / 50 - stats.critical_u(50, 51, 0.05) + 3 < 6)
 
-# ---- the gate ----
+# ---- the regression check ----
 SHAPES = {**NOISES, "quiet": lambda: chance.gauss(100, 1), "noisy": lambda: chance.lognormvariate(4.6, 0.25),
           "two modes": lambda: chance.gauss(chance.choice((90, 110)), 1)}
 for name, noise in SHAPES.items():
-    check_level(f"the gate passes 3.1 %, {name}", count_answers(gate.PASSED, 1.031, noise=noise))
-    check_level(f"the gate fails 2.9 %, {name}", count_answers(gate.WORSE, 1.029, noise=noise))
-check_level("the gate passes 3.1 % less of a rate", count_answers(gate.PASSED, 0.969, better="higher"))
-check_level("the gate fails one of 4 combinations at 2.9 %", count_answers(gate.WORSE, 1.029, combinations=4))
-for factor, answer in ((1, gate.PASSED), (1.1, gate.WORSE)):
+    check_level(f"the regression check passes 3.1 %, {name}", count_answers(regression.PASSED, 1.031, noise=noise))
+    check_level(f"the regression check fails 2.9 %, {name}", count_answers(regression.WORSE, 1.029, noise=noise))
+check_level("the regression check passes 3.1 % less of a rate", count_answers(regression.PASSED, 0.969, better="higher"))
+check_level("the regression check fails one of 4 combinations at 2.9 %", count_answers(regression.WORSE, 1.029, combinations=4))
+for factor, answer in ((1, regression.PASSED), (1.1, regression.WORSE)):
     count = count_answers(answer, factor, noise=SHAPES["quiet"])
     check(f"with 1 % of noise, a factor of {factor} is '{answer}': {count} of {TRIALS}", count >= 0.9 * TRIALS)
 
@@ -113,7 +113,7 @@ spread = iter([70, 76, 84, 92, 98, 102, 110, 122, 138, 160] * 2)
 check_command("noise that hides a regression doesn't pass", benchmark(spread.__next__), benchmark(spread.__next__, 1.25), 125,
               "runs on each side would tell")
 undirected = benchmark(better=None), benchmark(factor=2, better=None)
-check_command("a metric without a direction can't be gated", *undirected, 2, "--metric m:higher or m:lower")
+check_command("a metric without a direction can't be checked", *undirected, 2, "--metric m:higher or m:lower")
 check_command("until it gets one", *undirected, 1, "worse by more than 3%", options=["--metric", "m:lower"])
 check_command("errors where there were none are worse", benchmark(lambda: 0), benchmark(lambda: 2), 1, "worse by more than 3%")
 check_command("and none are not", benchmark(lambda: 0), benchmark(lambda: 0), 0, "nothing is worse")

@@ -109,20 +109,20 @@ done
 kill "$receiver"
 
 # ---- on the way ----
-# carry SCHEME: a machine migrates from a to b through a relay that keeps what came by.
+# carry SCHEME: a machine migrates from a to b through a proxy that keeps what came by.
 carry() {
-    run_name=relayed$1
+    run_name=proxied$1
     at a run "$run_name" idle >/dev/null || return
     if [ "$1" = tls ]; then receive_tls b; else receive b; fi
-    relay=$(mktemp -u "$work/relay.XXXXXX")
-    socat -d -d -r "$relay" "TCP-LISTEN:0,bind=127.0.0.1,reuseaddr" "TCP:${place#*://}" 2>"$relay.log" &
+    proxy=$(mktemp -u "$work/proxy.XXXXXX")
+    socat -d -d -r "$proxy" "TCP-LISTEN:0,bind=127.0.0.1,reuseaddr" "TCP:${place#*://}" 2>"$proxy.log" &
     echo $! >>"$work/receivers"
-    await grep -q 'listening on' "$relay.log"
-    port=$(sed -n 's/.*listening on .*:\([0-9]*\)$/\1/p' "$relay.log" | head -1)
+    await grep -q 'listening on' "$proxy.log"
+    port=$(sed -n 's/.*listening on .*:\([0-9]*\)$/\1/p' "$proxy.log" | head -1)
     # shellcheck disable=SC2046
     at a ferry migrate "$run_name" "$1://127.0.0.1:$port" --downtime 3s $([ "$1" = tcp ] || tls hosta) >"$work/output" 2>&1 ||
         { cat "$work/output" "$heard"; return 1; }
-    found=$(grep -ac "$run_name" "$relay")
+    found=$(grep -ac "$run_name" "$proxy")
 }
 carry tcp
 check "plain, everybody on the way reads along" [ "$found" -gt 0 ]

@@ -6,14 +6,14 @@
 if ! command -v python3 >/dev/null; then
     skip_all "sources of other hosts and versions" "no python3 here"
 fi
-# between CHANGE: $place is the relay's before a new receiver on b.
+# between CHANGE: $place is the proxy's before a new receiver on b.
 between() {
     receive b
-    relay=$(mktemp "$work/relay.XXXXXX")
-    python3 tests/machine/migrate/relay.py "${place##*:}" "$1" >"$relay" 2>&1 &
+    proxy=$(mktemp "$work/proxy.XXXXXX")
+    python3 tests/machine/migrate/meddler.py "${place##*:}" "$1" >"$proxy" 2>&1 &
     echo $! >>"$work/receivers"
-    await test -s "$relay"
-    place=tcp://127.0.0.1:$(head -1 "$relay")
+    await test -s "$proxy"
+    place=tcp://127.0.0.1:$(head -1 "$proxy")
 }
 go() { at a ferry migrate p "$place" --downtime 3s; }
 no_page() { [ "$(at a ferry migrate p --status --format json | jq .bytes)" = 0 ]; }

@@ -1,4 +1,4 @@
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -25,15 +25,15 @@ struct flow {
 // What a step has done. WAITS: nothing now.
 enum step { WAITS, MOVED, ENDED };
 
-static bool byte_relay_is_ready(int fd, short events)
+static bool byte_pump_is_ready(int fd, short events)
 {
     struct pollfd state = {.fd = fd, .events = events};
     return poll(&state, 1, 0) > 0;
 }
 
 // Pipes and terminals may block, and a pipe that is ready takes at least PIPE_BUF bytes.
-static ssize_t byte_relay_transfer(const struct byte_relay_end *end, void *in, const void *out,
-                                   size_t length)
+static ssize_t byte_pump_transfer(const struct byte_pump_end *end, void *in, const void *out,
+                                  size_t length)
 {
     if (end->session)
         return in ? gnutls_record_recv(end->session, in, length)
@@ -43,13 +43,13 @@ static ssize_t byte_relay_transfer(const struct byte_relay_end *end, void *in, c
     if (n >= 0 || errno != ENOTSOCK)
         return n;
     errno = EAGAIN;
-    if (!byte_relay_is_ready(in ? end->in : end->out, in ? POLLIN : POLLOUT))
+    if (!byte_pump_is_ready(in ? end->in : end->out, in ? POLLIN : POLLOUT))
         return -1;
     return in ? read(end->in, in, length)
               : write(end->out, out, length < PIPE_BUF ? length : PIPE_BUF);
 }
 
-static enum step step_of(const struct byte_relay_end *end, ssize_t n)
+static enum step step_of(const struct byte_pump_end *end, ssize_t n)
 {
     if (n >= 0)
         return n ? MOVED : ENDED;
@@ -63,23 +63,23 @@ static bool flow_is_empty(const struct flow *f)
 }
 
 // At the end of data, a socket may be closed, or its other side only sends no more.
-static enum step byte_relay_finish(const struct byte_relay_end *end, struct flow *f,
-                                   const struct flow *back)
+static enum step byte_pump_finish(const struct byte_pump_end *end, struct flow *f,
+                                  const struct flow *back)
 {
     f->over = true;
-    bool is_closed = end->in == end->out ? byte_relay_is_ready(end->in, 0) : flow_is_empty(back);
+    bool is_closed = end->in == end->out ? byte_pump_is_ready(end->in, 0) : flow_is_empty(back);
     return is_closed ? ENDED : WAITS;
 }
 
 // `back` is what goes to this end.
-static enum step byte_relay_read(const struct byte_relay_end *end, struct flow *f,
-                                 const struct flow *back)
+static enum step byte_pump_read(const struct byte_pump_end *end, struct flow *f,
+                                const struct flow *back)
 {
     if (f->over)
-        return byte_relay_finish(end, f, back);
-    ssize_t n = byte_relay_transfer(end, f->bytes, NULL, f->skip ? f->skip : BUFFER);
+        return byte_pump_finish(end, f, back);
+    ssize_t n = byte_pump_transfer(end, f->bytes, NULL, f->skip ? f->skip : BUFFER);
     if (n == 0 && !end->session)
-        return byte_relay_finish(end, f, back);
+        return byte_pump_finish(end, f, back);
     f->start = 0;
     f->end = n > 0 && !f->skip ? (size_t)n : 0;
     if (n > 0 && f->skip)
@@ -87,17 +87,16 @@ static enum step byte_relay_read(const struct byte_relay_end *end, struct flow *
     return step_of(end, n);
 }
 
-static enum step byte_relay_write(const struct byte_relay_end *end, struct flow *f)
+static enum step byte_pump_write(const struct byte_pump_end *end, struct flow *f)
 {
-    ssize_t n = byte_relay_transfer(end, NULL, f->bytes + f->start, f->end - f->start);
+    ssize_t n = byte_pump_transfer(end, NULL, f->bytes + f->start, f->end - f->start);
     if (n > 0)
         f->start += (size_t)n;
     return step_of(end, n);
 }
 
 // Returns false at `stop`, or if an end is gone while the other one takes nothing.
-static bool byte_relay_wait(const struct byte_relay_end ends[2], const struct flow flows[2],
-                            int stop)
+static bool byte_pump_wait(const struct byte_pump_end ends[2], const struct flow flows[2], int stop)
 {
     struct pollfd fds[5] = {{.fd = stop, .events = POLLIN | POLLRDHUP}};
     bool goes_on = false;
@@ -117,7 +116,7 @@ static bool byte_relay_wait(const struct byte_relay_end ends[2], const struct fl
     return goes_on && !fds[0].revents;
 }
 
-void byte_relay_run(const struct byte_relay_end ends[2], int stop)
+void byte_pump_run(const struct byte_pump_end ends[2], int stop)
 {
     auto_free struct flow *flows = calloc(2, sizeof(*flows));
     if (!flows)
@@ -130,19 +129,19 @@ void byte_relay_run(const struct byte_relay_end ends[2], int stop)
         flows[i].skip = ends[i].skip;
     }
     enum step steps[2] = {MOVED, MOVED};
-    while (!byte_relay_is_ready(stop, POLLIN | POLLRDHUP)) {
+    while (!byte_pump_is_ready(stop, POLLIN | POLLRDHUP)) {
         for (int i = 0; i < 2; i++)
-            steps[i] = flow_is_empty(&flows[i]) ? byte_relay_read(&ends[i], &flows[i], &flows[!i])
-                                                : byte_relay_write(&ends[!i], &flows[i]);
+            steps[i] = flow_is_empty(&flows[i]) ? byte_pump_read(&ends[i], &flows[i], &flows[!i])
+                                                : byte_pump_write(&ends[!i], &flows[i]);
         if (steps[0] == ENDED || steps[1] == ENDED ||
-            (steps[0] == WAITS && steps[1] == WAITS && !byte_relay_wait(ends, flows, stop)))
+            (steps[0] == WAITS && steps[1] == WAITS && !byte_pump_wait(ends, flows, stop)))
             break;
     }
 }
 
-void byte_relay_stdio(int fd)
+void byte_pump_stdio(int fd)
 {
-    const struct byte_relay_end ends[2] = {{.in = STDIN_FILENO, .out = STDOUT_FILENO},
-                                           {.in = fd, .out = fd}};
-    byte_relay_run(ends, -1);
+    const struct byte_pump_end ends[2] = {{.in = STDIN_FILENO, .out = STDOUT_FILENO},
+                                          {.in = fd, .out = fd}};
+    byte_pump_run(ends, -1);
 }

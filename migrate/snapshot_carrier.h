@@ -31,7 +31,7 @@ enum snapshot_message {
     SNAPSHOT_OFFER_END = 25, // the snapshot has no other files. The answer is STORED
 };
 
-struct snapshot_relay {
+struct snapshot_carrier {
     struct channel *channel;
     int helper;             // SOCK_SEQPACKET
     const char *peer;       // for messages: "the target"
@@ -42,10 +42,10 @@ struct snapshot_relay {
 };
 
 // Passes messages on until both helpers have sent END. Returns 0 or -errno with a message.
-int snapshot_relay_run(struct snapshot_relay *relay, struct error *err);
+int snapshot_carrier_run(struct snapshot_carrier *carrier, struct error *err);
 // Sends a message without contents to a helper. A dead helper is noticed at the next read.
-void snapshot_relay_tell(int helper, enum snapshot_message message);
+void snapshot_carrier_tell(int helper, enum snapshot_message message);
 // Tells a helper the outcome, waits a while for its end, and closes *helper, unless that is 0.
-void snapshot_relay_finish(int *helper, bool has_migrated);
+void snapshot_carrier_finish(int *helper, bool has_migrated);
 // Closes *helper without an outcome, unless it is 0. Snapshots that are complete stay.
-void snapshot_relay_close(int *helper);
+void snapshot_carrier_close(int *helper);

@@ -1,4 +1,4 @@
-// base/net/byte_relay.h, without TLS: tests/machine/devices/nbd_tls.sh and
+// base/net/byte_pump.h, without TLS: tests/machine/devices/nbd_tls.sh and
 // tests/cluster/test_web_live.sh have that.
 #include <check.h>
 #include <fcntl.h>
@@ -8,24 +8,24 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "base/net/byte_relay.h"
+#include "base/net/byte_pump.h"
 #include "tests/unit/await.h"
 #include "tests/unit/run_suite.h"
 
 enum { MUCH = 3 << 20 };
 
-// A relay between the inner ends of two pairs, whose outer ends the test has.
-struct relayed {
-    struct byte_relay_end ends[2];
+// A pump between the inner ends of two pairs, whose outer ends the test has.
+struct pumped {
+    struct byte_pump_end ends[2];
     int left[2], right; // what the test writes to and reads from
     int stop[2];
     pthread_t thread;
 };
 
-static void *relay_main(void *opaque)
+static void *pump_main(void *opaque)
 {
-    struct relayed *r = opaque;
-    byte_relay_run(r->ends, r->stop[0]);
+    struct pumped *r = opaque;
+    byte_pump_run(r->ends, r->stop[0]);
     for (int i = 0; i < 2; i++) {
         close(r->ends[i].in);
         if (r->ends[i].out != r->ends[i].in)
@@ -35,7 +35,7 @@ static void *relay_main(void *opaque)
 }
 
 // The left end has two pipes, as standard input and output can be, or one socket.
-static void relay_start(struct relayed *r, bool has_pipes)
+static void pump_start(struct pumped *r, bool has_pipes)
 {
     int a[2], b[2], in[2], out[2];
     ck_assert_int_eq(socketpair(AF_UNIX, SOCK_STREAM, 0, a), 0);
@@ -47,7 +47,7 @@ static void relay_start(struct relayed *r, bool has_pipes)
     r->left[0] = has_pipes ? in[1] : a[1];
     r->left[1] = has_pipes ? out[0] : a[1];
     r->right = b[1];
-    ck_assert_int_eq(pthread_create(&r->thread, NULL, relay_main, r), 0);
+    ck_assert_int_eq(pthread_create(&r->thread, NULL, pump_main, r), 0);
 }
 
 static size_t read_to_end(int fd)
@@ -70,9 +70,9 @@ static void *write_much(void *opaque)
 
 START_TEST(all_arrives_before_the_end)
 {
-    struct relayed r = {0};
+    struct pumped r = {0};
     pthread_t writer;
-    relay_start(&r, _i);
+    pump_start(&r, _i);
     ck_assert_int_eq(pthread_create(&writer, NULL, write_much, &r.right), 0);
     ck_assert_uint_eq(read_to_end(r.left[1]), MUCH);
     AWAIT_CALL(pthread_join(writer, NULL));
@@ -82,9 +82,9 @@ END_TEST
 
 START_TEST(socket_that_sends_no_more_still_reads)
 {
-    struct relayed r = {0};
+    struct pumped r = {0};
     char text[8] = "";
-    relay_start(&r, false);
+    pump_start(&r, false);
     ck_assert_int_eq(write(r.left[0], "question", 8), 8);
     shutdown(r.left[0], SHUT_WR);
     ck_assert_int_eq(recv(r.right, text, 8, MSG_WAITALL), 8);
@@ -98,9 +98,9 @@ END_TEST
 
 START_TEST(first_bytes_come_first_and_others_are_skipped)
 {
-    struct relayed r = {.ends = {{.first = "hello ", .first_length = 6}, {.skip = 3}}};
+    struct pumped r = {.ends = {{.first = "hello ", .first_length = 6}, {.skip = 3}}};
     char text[11];
-    relay_start(&r, false);
+    pump_start(&r, false);
     ck_assert_int_eq(write(r.right, "the world", 9), 9);
     ck_assert_int_eq(recv(r.left[1], text, 11, MSG_WAITALL), 11);
     ck_assert_int_eq(memcmp(text, "hello  worl", 11), 0);
@@ -110,11 +110,11 @@ START_TEST(first_bytes_come_first_and_others_are_skipped)
 END_TEST
 
 // The caller leaves, while the other end takes no more.
-START_TEST(relay_ends_with_its_caller)
+START_TEST(pump_ends_with_its_caller)
 {
-    struct relayed r = {0};
+    struct pumped r = {0};
     char bytes[4096] = "";
-    relay_start(&r, true);
+    pump_start(&r, true);
     fcntl(r.left[0], F_SETFL, O_NONBLOCK);
     AWAIT_WHILE (write(r.left[0], bytes, sizeof(bytes)) > 0)
         ;
@@ -125,12 +125,12 @@ END_TEST
 
 int main(void)
 {
-    Suite *suite = suite_create("byte_relay");
-    TCase *tests = tcase_create("relay");
+    Suite *suite = suite_create("byte_pump");
+    TCase *tests = tcase_create("pump");
     tcase_add_loop_test(tests, all_arrives_before_the_end, 0, 2);
     tcase_add_test(tests, socket_that_sends_no_more_still_reads);
     tcase_add_test(tests, first_bytes_come_first_and_others_are_skipped);
-    tcase_add_test(tests, relay_ends_with_its_caller);
+    tcase_add_test(tests, pump_ends_with_its_caller);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

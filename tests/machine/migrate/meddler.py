@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""relay.py TARGET-PORT CHANGE: stands between a source and its target on the control connection, and changes what passes.
+"""meddler.py TARGET-PORT CHANGE: stands between a source and its target on the control connection, and changes what passes.
 
     cpu      the source's machine has CPU features that the target lacks (one that AMD has never had, one that Intel hasn't)
     kvm      and KVM features

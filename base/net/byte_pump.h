@@ -5,7 +5,7 @@
 
 #include "base/tls/gnutls_library.h"
 
-struct byte_relay_end {
+struct byte_pump_end {
     int in, out;              // the same for a socket; a TLS session's doesn't block
     gnutls_session_t session; // over that socket, after its handshake; NULL: none
     const void *first;        // what this end gets before the other one's data; may be NULL
@@ -14,8 +14,8 @@ struct byte_relay_end {
 };
 
 // Returns when one end has ended its stream, and the other one has all of it, or when `stop` can be
-// read or is closed (-1: never). From a socket that only sends no more, the relay goes on in the
+// read or is closed (-1: never). From a socket that only sends no more, the pump goes on in the
 // other direction. The descriptors and sessions stay the caller's.
-void byte_relay_run(const struct byte_relay_end ends[2], int stop);
+void byte_pump_run(const struct byte_pump_end ends[2], int stop);
 // Connects standard input and output to a socket.
-void byte_relay_stdio(int fd);
+void byte_pump_stdio(int fd);
