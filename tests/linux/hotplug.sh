@@ -1,5 +1,6 @@
 #!/bin/sh
 # test: check linux network boot=devices
+# test[many]: check linux network slow-in-lab -- many
 # Stock Linux takes and gives up disks and a network card by ACPI hot plug, through two machines' lives.
 . tests/lib/linux.sh
 tap=ferryh$$
@@ -39,6 +40,11 @@ type_line plug 'for slot in /sys/bus/pci/slots/*; do [ -e /sys/bus/pci/devices/$
 check "the guest ejects it by itself" wait_line plug '^ejected'
 without() { ferry device list plug --format json | jq -e '[.[] | select(.id == "disk0")] == []' >/dev/null; }
 check "and the machine has it no more" without
+
+if [ "${1:-}" != many ]; then
+    ip link delete "$tap"
+    finish
+fi
 
 # As many as a machine may have, all of them at work.
 add_disks() {
