@@ -15,7 +15,7 @@ $(GUEST_PROGRAM): $(GUEST_PROGRAM_OBJS)
 	$(Q)gcc -static -s -Wl,--gc-sections -o $@ $^
 
 $(B)/obj/host/images/seed_program.o: $(GUEST_PROGRAM) ferry-guest/start.sh
-$(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(dir $(GUEST_PROGRAM))
+$(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(BUILD_ROOT)
 $(B)/obj/host/guest/guest_identity.o: ferry-guest/identity.sh
 $(B)/obj/host/guest/guest_login.o: ferry-guest/check_login.sh
 

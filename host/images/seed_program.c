@@ -1,7 +1,7 @@
 #include "host/images/file_symbol.h"
 #include "host/images/seed.h"
 
-FILE_SYMBOL("ferry_guest_program", "ferry-guest");
+FILE_SYMBOL("ferry_guest_program", "guest/ferry-guest");
 FILE_SYMBOL("ferry_guest_start", "ferry-guest/start.sh");
 extern const char ferry_guest_program[], ferry_guest_program_end[], ferry_guest_start[];
 
