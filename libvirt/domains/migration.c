@@ -1,7 +1,7 @@
 // `virsh migrate`. The client calls Begin on the source, Prepare on the target, Perform on the
 // source, Finish on the target and Confirm on the source, and passes a cookie from each to the
 // next. The cookies carry what `ferry migrate` exchanges through SSH
-// (docs/internals/migration-by-ssh.md).
+// (docs/internals/migration.md).
 #include <errno.h>
 #include <sys/mman.h>
 #include <sys/param.h>

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm namespaces leases
-# Hosts that aren't fenced, but can't do their work (docs/internals/health.md): one lacks its mount, one doesn't reach the leader,
+# Hosts that aren't fenced, but can't do their work (docs/internals/heartbeat.md): one lacks its mount, one doesn't reach the leader,
 # and one reaches no member of the store.
 . tests/lib/hosts.sh
 lease_times="--lease 6s --deadline 5s --stop 500ms --renew 500ms"

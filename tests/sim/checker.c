@@ -4,7 +4,7 @@
 //
 // What it knows: every entry that any log ever held (variants), the agreed log, who led each term,
 // who durably voted for whom, what every member has on its disk. Rules are named in sim_fail() as
-// in docs/internals/raft-simulator.md.
+// in docs/internals/raft.md.
 #include "cluster.h"
 
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-# The deterministic simulator of the cluster: docs/internals/raft-simulator.md.
+# The deterministic simulator of the cluster: docs/internals/raft.md.
 
 SIM_SRCS := $(filter-out tests/sim/raft_sim.c tests/sim/raft_mutants.c tests/sim/raft_adversary.c \
               tests/sim/wal_crashes.c tests/sim/wal_model.c tests/sim/disk_files.c,\

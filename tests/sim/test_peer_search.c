@@ -1,7 +1,7 @@
 // test: quick background
 
 // Compares ways to find the host that has an image, and ways to choose its pieces. It prints the
-// tables of docs/internals/finding-peers.md, and checks what that page concludes from them.
+// tables of docs/internals/images.md, and checks what that page concludes from them.
 //
 // These are models, and none of ferry's code. Hosts don't fail, and all messages cost the same.
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-// The qcow2 disks of a description (docs/internals/qcow2.md).
+// The qcow2 disks of a description (docs/internals/disks.md).
 #include <stdlib.h>
 #include <string.h>
 

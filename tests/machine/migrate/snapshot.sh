@@ -7,7 +7,7 @@ disk=$work/disk.img
 snap=$work/snap
 truncate -s 4M "$disk"
 
-# The VM generation ID: 16 bytes of guest memory (docs/internals/platform.md).
+# The VM generation ID: 16 bytes of guest memory (docs/internals/boot.md).
 generation() {
     echo "{\"id\":1,\"method\":\"memory.read\",\"params\":{\"gpa\":$((0xe0810)),\"length\":16}}" |
         socat -t 60 - "UNIX-CONNECT:$work/$1/$2/control.sock" | jq -r 'select(.id == 1) | .result.data'
