@@ -557,7 +557,7 @@ static const struct api_field disk_file_fields[] = {
     {"name", API_STRING, "such as `web/disk0`, or its path if no machine has the disk"},
     {"machine", API_STRING, "the machine that has or last had the disk, or \"\""},
     {"uuid", API_STRING, "the disk's UUID, or \"\""},
-    {"branch", API_INTEGER, "the branch of [the disk's history](../internals/cluster-disks.md)"},
+    {"branch", API_INTEGER, "the branch of [the disk's history](../internals/inventory.md)"},
     {"epoch", API_INTEGER, "the epoch in which the disk was last used; 0: unknown"},
     {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|unknown"},
     {"path", API_STRING, "the path as written in machine descriptions"},

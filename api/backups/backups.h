@@ -1,4 +1,4 @@
-// What the files about a cluster's backups share (docs/internals/backup-schedules.md).
+// What the files about a cluster's backups share (docs/internals/backups.md).
 //
 // Functions return 0, or -errno with the message in call->err. Those that return a new JSON object
 // return NULL instead.

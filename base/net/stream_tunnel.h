@@ -1,5 +1,5 @@
 // Carries several connections over one byte stream, such as the standard input and output of an SSH
-// login (docs/internals/migration-by-ssh.md has the frames). One end accepts connections, and the
+// login (docs/internals/migration.md has the frames). One end accepts connections, and the
 // other end opens a connection to a fixed address for each of them.
 //
 // Each connection has its own window, so a reader that stalls doesn't delay the other connections.

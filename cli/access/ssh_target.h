@@ -1,5 +1,5 @@
 // The target of `ferry migrate NAME HOST`. ssh starts `ferry receive --stdio` on HOST, and carries
-// one line of JSON in each direction (docs/internals/migration-by-ssh.md).
+// one line of JSON in each direction (docs/internals/migration.md).
 //
 // Then the machine connects to the target by TLS, with certificates that are only good for this
 // migration. If the target's port can't be reached, the connections go through a tunnel in the

@@ -1,4 +1,4 @@
-// Prints the plan of a migration by SSH (docs/internals/migration-by-ssh.md).
+// Prints the plan of a migration by SSH (docs/internals/migration.md).
 #pragma once
 
 #include <jansson.h>

@@ -102,7 +102,7 @@ static struct lease_target renewer_find_unverified(const struct heartbeat *heart
 
 // The store client may wait for a slow leader until after the deadline, but the leader may be dead,
 // so reconnect. Each new connection costs a slow leader a handshake, so this happens at most once
-// per successful renewal. docs/internals/leases.md has the timing.
+// per successful renewal. docs/internals/heartbeat.md has the timing.
 static void renewer_leave_silent_proxy(struct heartbeat *heartbeat)
 {
     const struct renewal *renewal = &heartbeat->state.renewal;

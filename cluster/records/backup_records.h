@@ -1,4 +1,4 @@
-// The records about backups, which views don't hold (docs/internals/backup-schedules.md).
+// The records about backups, which views don't hold (docs/internals/backups.md).
 //
 //   RECORD_REPOSITORY  ID               the ID is derived from the location
 //   RECORD_SCHEDULE    ID.UUID, ID.all  for one machine, and for all others

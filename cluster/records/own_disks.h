@@ -1,6 +1,6 @@
 // Own disks: the disks of a machine in a `local` pool, which only one host reaches. Migrations copy
 // them, so several hosts can have a copy. Only the copy on one host, the holder, is current
-// (docs/internals/leases.md, "Copies of disks").
+// (docs/internals/inventory.md, "Copies of disks").
 //
 // This code is pure.
 #pragma once

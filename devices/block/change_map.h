@@ -1,4 +1,4 @@
-// Says in which generation each part of a disk last changed (docs/internals/change-map.md).
+// Says in which generation each part of a disk last changed (docs/internals/snapshots.md).
 //
 // A point names the beginning of a generation. It has a random part, so that no other map knows it,
 // not even a copy of this map that has continued elsewhere.

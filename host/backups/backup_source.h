@@ -1,4 +1,4 @@
-// The disks of a running or stopped machine, as of one moment (docs/internals/change-map.md).
+// The disks of a running or stopped machine, as of one moment (docs/internals/backups.md).
 //
 // The caller's process reads a running machine's files in rounds, while the guest writes to them.
 // The machine copies only the last changes, to a local buffer file. So the sink may block for any

@@ -1,4 +1,4 @@
-// Finds and makes the templates of this host's clones (docs/internals/clones.md).
+// Finds and makes the templates of this host's clones (docs/internals/snapshots.md).
 // host/disks/inventory_templates.h has their records, and deletes them.
 //
 // Functions return 0 or -errno with a message. Call template_close() even after a failure.

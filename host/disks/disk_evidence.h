@@ -1,6 +1,6 @@
 // Compares an epoch file with the cluster's record, to decide whether the machine may start from an
 // image, and to classify copies on hosts other than the disks' holder
-// (docs/internals/cluster-disks.md).
+// (docs/internals/inventory.md).
 //
 // This code is pure, and the simulator runs it.
 #pragma once

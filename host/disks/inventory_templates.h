@@ -1,5 +1,5 @@
 // The templates of clones in the inventory of disks: who needs them, and when they are deleted
-// (docs/internals/clones.md). host/clones/ makes them.
+// (docs/internals/snapshots.md). host/clones/ makes them.
 //
 //   ROOT/.templates/ID/template.json   a machine's description, and the facts below as "template"
 //   ROOT/.templates/ID/...             host/clones/template_files.h

@@ -1,4 +1,4 @@
-// Reads and replaces what the guest sees of a qcow2 disk (docs/internals/qcow2.md). The disk's
+// Reads and replaces what the guest sees of a qcow2 disk (docs/internals/disks.md). The disk's
 // server does that, so the file keeps its backing file and its internal snapshots.
 //
 // Functions return 0, or -errno with a message.

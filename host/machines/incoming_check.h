@@ -1,5 +1,5 @@
 // Checks whether this host can receive a machine from another host, and changes nothing
-// (docs/internals/migration-by-ssh.md). Functions that return an int return 0, or -errno with a
+// (docs/internals/migration.md). Functions that return an int return 0, or -errno with a
 // message.
 #pragma once
 

@@ -1,6 +1,6 @@
 // Transfers a machine's saved settings when it migrates by SSH. The saved description can differ
 // from the running machine: `ferry set` only takes effect at the next start, and some changes only
-// last until the machine ends (docs/internals/migration-by-ssh.md).
+// last until the machine ends (docs/internals/migration.md).
 //
 // `running` and `saved` are the two descriptions of the source.
 #pragma once

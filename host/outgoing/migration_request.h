@@ -1,5 +1,5 @@
 // What `ferry migrate NAME HOST` asks of the target. All paths, ports and settings come from this
-// host's records and from the user's options (docs/internals/migration-by-ssh.md).
+// host's records and from the user's options (docs/internals/migration.md).
 #pragma once
 
 #include "host/machines/running_machine.h"

@@ -1,6 +1,6 @@
 // The writable disks of a cluster's machine that migrates to this host. They arrive in the same
 // ways as on a single host (host/disks/incoming_disks.h), and epoch files record each step
-// (docs/internals/cluster-disks.md).
+// (docs/internals/inventory.md).
 //
 //   choose, for all disks -> begin, for each -> the copy -> commit, or abort
 //

@@ -1,4 +1,4 @@
-// The cache of booted images for `ferry run IMAGE -- COMMAND` (docs/internals/clones.md). The
+// The cache of booted images for `ferry run IMAGE -- COMMAND` (docs/internals/snapshots.md). The
 // machine is made as always. If the cache has a template for it, the machine continues from that
 // template instead of booting.
 //

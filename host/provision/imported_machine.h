@@ -1,5 +1,5 @@
 // Applies the settings that the import of an image has recorded (machine->imported) to a new
-// machine (docs/internals/imports.md). The user's options take precedence.
+// machine (docs/internals/images.md). The user's options take precedence.
 //
 // The functions return 0, or -errno with a message.
 #pragma once

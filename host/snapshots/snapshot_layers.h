@@ -1,5 +1,5 @@
 // The contents of a file in a snapshot: a whole copy, or a layer over the parent snapshot's
-// contents (docs/internals/disks.md).
+// contents (docs/internals/snapshots.md).
 //
 //   N                  a whole copy. If it exists, the other two are ignored
 //   N.layer, N.map     the blocks that are set in the map, each at its offset. A hole there is zero

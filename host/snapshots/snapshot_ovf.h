@@ -1,5 +1,5 @@
 // Writes the OVF description of an exported snapshot. Other systems read the standard sections.
-// <FerrySection> has the rest of the machine (docs/internals/imports.md).
+// <FerrySection> has the rest of the machine (docs/internals/images.md).
 #pragma once
 
 #include <stdio.h>

@@ -1,5 +1,5 @@
 // Decides which files of a new snapshot become layers over its parent, and creates those layers
-// (docs/internals/disks.md).
+// (docs/internals/snapshots.md).
 #pragma once
 
 #include "host/snapshots/snapshots.h"

@@ -16,7 +16,7 @@
 //   DIR/NAME/restoring.partial                  files that a restore has begun to copy
 //
 // DIR/NAME is the machine's data directory (saved_machine.h). The machine's disks never depend on a
-// snapshot (docs/internals/disks.md).
+// snapshot (docs/internals/snapshots.md).
 #pragma once
 
 #include <jansson.h>

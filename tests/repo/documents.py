@@ -2,7 +2,8 @@
 # test: quick
 """check.py: the documents say what is so. Prints TAP.
 
-Links lead to files and headings that exist, each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
+Links lead to files and headings that exist, and so do the sources' mentions of pages.
+Each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
 in the guide is one that --help has, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
 the functions that architecture.md follows, each promise of the threat model names a test, and the reference of methods is up to date.
 """
@@ -53,6 +54,19 @@ def check_links():
             elif anchor and anchor not in anchors_of(target):
                 faults.append(f"{page.relative_to(ROOT)}: {path} has no heading #{anchor}")
     return report("links lead somewhere")
+
+
+def check_mentions():
+    """Comments and messages name pages by their paths."""
+    for folder in ROOT.iterdir():
+        if folder.name in ("build", "page") or folder.name.startswith("."):
+            continue
+        for path in folder.rglob("*"):
+            if path.suffix in (".c", ".h", ".py", ".sh", ".mk", ".1"):
+                for page in set(re.findall(r"docs/(?:guide|internals|reference)/[\w/-]+\.md", path.read_text(errors="replace"))):
+                    if not (ROOT / page).exists():
+                        faults.append(f"{path.relative_to(ROOT)}: there is no {page}")
+    return report("the sources name pages that exist")
 
 
 def check_index():
@@ -195,5 +209,5 @@ def check_figures():
 
 
 os.chdir(ROOT)
-sys.exit(any([check_links(), check_index(), check_width(), check_options(), check_messages(), check_examples(), check_walks(),
-              check_promises(), check_methods(), check_figures()]))
+sys.exit(any([check_links(), check_mentions(), check_index(), check_width(), check_options(), check_messages(), check_examples(),
+              check_walks(), check_promises(), check_methods(), check_figures()]))

@@ -1,4 +1,4 @@
-// The maps of changes of a running machine's disks (docs/internals/change-map.md). A disk has none
+// The maps of changes of a running machine's disks (docs/internals/snapshots.md). A disk has none
 // until a snapshot or a backup asks for one. `index` is a disk's position in the description.
 //
 // Threads: the main thread.

@@ -1,6 +1,6 @@
 // FILE.ferry-owner lies beside a file of UEFI variables that a user has named for a cluster's
 // machine. A migration overwrites the target's file only with this evidence
-// (docs/internals/cluster-disks.md).
+// (docs/internals/inventory.md).
 //
 // The owner file has "ferryVO1", the UUID of the machine that has locked the variables last, and
 // their stamp from when the machine unlocked them (u64 size, mtime and ctime, little-endian). The

@@ -1,4 +1,4 @@
-// Opens and locks a qcow2 disk with its backing files (docs/internals/qcow2.md). A header only
+// Opens and locks a qcow2 disk with its backing files (docs/internals/disks.md). A header only
 // chooses among the files that the disk's description allows.
 //
 // Functions return 0, or -errno with a message, unless they say otherwise.

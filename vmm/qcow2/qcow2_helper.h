@@ -1,5 +1,5 @@
 // Runs qemu-nbd and qemu-img on a qcow2 disk, in a sandbox that has nothing but the descriptors of
-// the disk's files (docs/internals/qcow2.md).
+// the disk's files (docs/internals/disks.md).
 //
 // Each function locks the files, and returns 0 or -errno with a message: -EAGAIN if the disk is in
 // use, -ENOENT if the program is not installed.

@@ -1,5 +1,5 @@
 // Imports a machine by its description. Each disk becomes an image. The boot disk's image gets the
-// name, and the rest of the machine is recorded with that name (docs/internals/imports.md).
+// name, and the rest of the machine is recorded with that name (docs/internals/images.md).
 #pragma once
 
 #include "host/images/import/appliance.h"
