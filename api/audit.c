@@ -156,7 +156,10 @@ void api_audit_end(struct api_call *call, int r)
     // The entry was already written, in the same transaction as the change.
     if (!r && call->audit_written && !call->method->several_steps)
         return;
-    set_result(call, !r ? "done" : err.code == EPERM ? "refused" : "failed", r ? err.message : "");
+    if (r)
+        set_result(call, err.code == EPERM ? "refused" : "failed", err.message);
+    else
+        set_result(call, "done", "");
     bool changes = !r || call->audit_written;
     if ((changes || may_note_refusal(call->api->audit, call->caller)) &&
         write_entry(call, changes ? RECORD_AUDIT : RECORD_REFUSAL))
@@ -186,7 +189,8 @@ int api_audit_write(struct api_call *call)
     audit_copy_text(audit->tenant, sizeof(audit->tenant), entry->machine.tenant);
     audit_copy_text(audit->method, sizeof(audit->method), method);
     audit_copy_text(audit->target, sizeof(audit->target), entry->machine.name);
-    set_result(call, !id ? "begun" : fault ? "failed" : "done", fault ? fault : "");
+    const char *outcome = fault ? "failed" : "done";
+    set_result(call, id ? outcome : "begun", fault ? fault : "");
     int r = write_entry(call, RECORD_AUDIT);
     if (!r)
         call->result = json_pack("{s:s}", "id", call->audit_id);

@@ -12,9 +12,12 @@ static int open_stream(struct api_call *call, const char *host, json_t *question
     struct control_client *client = NULL;
     const struct host_entry *entry = record_view_host(&call->view, host);
     int fd = -1, r = control_client_connect(&client, call->api->socket, CALL_MS, &call->err);
-    if (!r && (r = daemon_client_open_stream(client, host, entry ? entry->host.address : "",
-                                             question, &fd, &call->err)))
-        error_prefix(&call->err, "host '%s'", host);
+    if (!r) {
+        r = daemon_client_open_stream(client, host, entry ? entry->host.address : "", question, &fd,
+                                      &call->err);
+        if (r)
+            error_prefix(&call->err, "host '%s'", host);
+    }
     control_client_close(client);
     json_decref(question);
     return r ? r : fd;

@@ -64,7 +64,9 @@ int tenant_budget_check(struct tenant_budgets *budgets, const char *tenant, uint
         return 0;
     pthread_mutex_lock(&budgets->lock);
     struct tenant_budget *budget = tenant_budget_find(budgets, tenant);
-    if (!budget && !(budget = tenant_budget_add(budgets, tenant, now_ns)))
+    if (!budget)
+        budget = tenant_budget_add(budgets, tenant, now_ns);
+    if (!budget)
         r = error_set(err, ENOMEM, "out of memory");
     else if (!token_bucket_allows(&budget->bytes, now_ns))
         r = tenant_budget_refuse(tenant, "written too many bytes", &budget->bytes, err);

@@ -113,7 +113,9 @@ int byte_writer_stream(struct byte_writer *w, FILE *in)
     size_t got;
     while ((got = fread(buffer, 1, sizeof(buffer), in)) > 0)
         byte_writer_bytes(w, buffer, got);
-    return ferror(in) ? -EIO : w->failed ? -ENOMEM : 0;
+    if (ferror(in))
+        return -EIO;
+    return w->failed ? -ENOMEM : 0;
 }
 
 void byte_writer_patch_u32(struct byte_writer *w, size_t offset, uint32_t v)

@@ -66,8 +66,11 @@ bool json_set_change(json_t *set, const char *member, bool add)
 bool json_sets_change(json_t *sets, const char *name, const char *member, bool add)
 {
     json_t *set = json_object_get(sets, name);
-    if (!set && add && json_object_set_new_nocheck(sets, name, set = json_object()))
-        return false;
+    if (!set && add) {
+        set = json_object();
+        if (json_object_set_new_nocheck(sets, name, set))
+            return false;
+    }
     bool done = json_set_change(set, member, add);
     if (!json_object_size(set))
         json_object_del(sets, name);

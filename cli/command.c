@@ -79,10 +79,14 @@ int command_execute(const struct subcommand *command, int argc, char **argv)
         options_parse_given(command, argc, argv, options, &options->arguments, options->given);
     if (status == OPTIONS_GO && command->calls)
         status = method_options_read(&made, options);
-    if (status == OPTIONS_GO)
-        status = command->act        ? command->act(command, options, &err)
-                 : command->machines ? command_run_on_machines(command, options)
-                                     : command_call_method(command, options, &err);
+    if (status == OPTIONS_GO) {
+        if (command->act)
+            status = command->act(command, options, &err);
+        else if (command->machines)
+            status = command_run_on_machines(command, options);
+        else
+            status = command_call_method(command, options, &err);
+    }
     json_decref(options->params);
     free(options);
     if (status >= 0)

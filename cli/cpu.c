@@ -20,8 +20,11 @@ static int cpu_here(const struct runtime_dir *dir, const char *name, void *opaqu
     struct control_client *client = NULL;
     json_t *result = NULL;
     int r = machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, &client, err);
-    if (!r && (r = machine_client_cpu(dir, client, o->changes, &result, err)))
-        error_prefix(err, "'%s'", name);
+    if (!r) {
+        r = machine_client_cpu(dir, client, o->changes, &result, err);
+        if (r)
+            error_prefix(err, "'%s'", name);
+    }
     if (!r)
         output_answer(result, o->common.format, NULL);
     control_client_close(client);

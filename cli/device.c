@@ -57,10 +57,12 @@ static int device_add_here(const struct runtime_dir *dir, const char *name, void
         created = device_create_disks(o->common.runtime_dir, &o->config, err);
     const bool has_id = created >= 0 && o->config.disk_count &&
                         device_choose_former_id(client, o->common.runtime_dir, &o->config);
-    r = created < 0 ? created
-        : o->config.disk_count
-            ? device_call_add_disk(client, &o->config, 0, has_id, false, &result, err)
-            : device_call_add_net(client, &o->config, 0, false, &result, err);
+    if (created < 0)
+        r = created;
+    else if (o->config.disk_count)
+        r = device_call_add_disk(client, &o->config, 0, has_id, false, &result, err);
+    else
+        r = device_call_add_net(client, &o->config, 0, false, &result, err);
     control_client_close(client);
     if (r && created >= 0)
         machine_files_undo_disks(&o->config, (unsigned)created);

@@ -264,11 +264,15 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
         error_prefix(&err, "QEMU's agent has only --interactive and --timeout: use `ferry ssh`");
     if (!r)
         r = guest_access_confine(&o->common, o->command.report ? CALLS_FILES : 0, &err);
-    if (!r && (r = guest_client_await_program(access.client, PROGRAM_START_MS, &err)) == -ETIMEDOUT)
-        error_set(&err, ENOTCONN,
-                  "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
-                  "%s), or has no cloud-init",
-                  name, name);
+    if (!r) {
+        r = guest_client_await_program(access.client, PROGRAM_START_MS, &err);
+        if (r == -ETIMEDOUT)
+            error_set(
+                &err, ENOTCONN,
+                "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
+                "%s), or has no cloud-init",
+                name, name);
+    }
     const bool kills = !r && o->kill;
     if (kills)
         guest_client_own_machine(access.client);

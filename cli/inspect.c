@@ -107,10 +107,14 @@ static int inspect_in_cluster(const char *name, void *opaque, struct error *err)
     const struct inspect_options *o = opaque;
     json_auto_t *machine = NULL;
     int r = daemon_call(&o->common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
+    if (r)
+        return r;
     const json_t *next = json_object_get(machine, "next");
-    if (!r)
-        output_json(!o->next ? machine : next ? next : json_object_get(machine, "description"));
-    return r;
+    if (o->next)
+        output_json(next ? next : json_object_get(machine, "description"));
+    else
+        output_json(machine);
+    return 0;
 }
 
 static const struct option_hint hints[] = {

@@ -155,7 +155,9 @@ static void top_compare(struct sample *now, const struct sample *before)
 
 static double sort_value(const struct row *row, int key)
 {
-    return key == SORT_CPU ? row->cpu : key == SORT_STEAL ? row->steal : row->exits_a_second;
+    if (key == SORT_CPU)
+        return row->cpu;
+    return key == SORT_STEAL ? row->steal : row->exits_a_second;
 }
 
 // Sorts machines by the key. Each is followed by its vCPUs.
@@ -164,7 +166,9 @@ static int top_compare_machines(const void *a, const void *b, void *key)
     const struct row *x = *(const struct row *const *)a, *y = *(const struct row *const *)b;
     double difference =
         *(int *)key == SORT_NAME ? 0 : sort_value(y, *(int *)key) - sort_value(x, *(int *)key);
-    return difference > 0 ? 1 : difference < 0 ? -1 : strcmp(x->name, y->name);
+    if (difference > 0)
+        return 1;
+    return difference < 0 ? -1 : strcmp(x->name, y->name);
 }
 
 // ---- printing ----

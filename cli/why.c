@@ -31,7 +31,11 @@ static void print_answer(const json_t *answer)
     size_t i;
     json_array_foreach (json_object_get(answer, "findings"), i, finding) {
         double weight = json_number_value(json_object_get(finding, "weight"));
-        enum style style = weight >= 0.3 ? STYLE_BAD : weight > 0 ? STYLE_WARNING : STYLE_GOOD;
+        enum style style = STYLE_GOOD;
+        if (weight >= 0.3)
+            style = STYLE_BAD;
+        else if (weight > 0)
+            style = STYLE_WARNING;
         const char *action = output_text_of(finding, "action");
         printf("%s%s%s\n", style_begin(style, stdout), output_text_of(finding, "text"),
                style_end(style, stdout));

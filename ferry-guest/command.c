@@ -124,8 +124,10 @@ static int command_start(struct command *c, struct error *err)
     sigaddset(&child, SIGCHLD);
     sigprocmask(SIG_BLOCK, &child, NULL);
     c->child_signal = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK);
-    if (c->child_signal < 0 || !command_open_streams(c) || pipe2(failure, O_CLOEXEC) != 0 ||
-        (c->pid = fork()) < 0)
+    if (c->child_signal < 0 || !command_open_streams(c) || pipe2(failure, O_CLOEXEC) != 0)
+        return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
+    c->pid = fork();
+    if (c->pid < 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
     if (c->pid == 0)
         command_execute(c, failure[1]);

@@ -66,7 +66,8 @@ static struct session *server_open_session(struct server *s, const struct guest_
     session->patience_ms = frame->number;
     session->stream.session = frame->session;
     session->stream.fd = ends[0];
-    return s->sessions[s->count++] = session;
+    s->sessions[s->count++] = session;
+    return session;
 }
 
 // The session's process notices the end of its socket, and undoes what it was doing.
@@ -173,7 +174,10 @@ static void server_wait(const struct server *s)
         fds[1 + i] = guest_stream_poll(&s->sessions[i]->stream);
         end = MIN(end, s->sessions[i]->expiry_ns);
     }
-    poll(fds, 1 + s->count, end == UINT64_MAX ? -1 : end > now ? clock_poll_ms(end - now) : 0);
+    int timeout_ms = -1;
+    if (end != UINT64_MAX)
+        timeout_ms = end > now ? clock_poll_ms(end - now) : 0;
+    poll(fds, 1 + s->count, timeout_ms);
 }
 
 // Not every guest has the udev rule for /dev/virtio-ports.

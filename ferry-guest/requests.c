@@ -109,9 +109,11 @@ static int request_files(struct guest_channel *channel, struct error *err)
         !byte_reader_string(&channel->body, source, sizeof(source)))
         return error_set(err, ENAMETOOLONG, "the path is too long");
     const struct file_tree_target target = {.path = path, .source = *source ? source : NULL};
-    return channel->type == GUEST_MESSAGE_PUT   ? file_tree_receive(channel, &target, err)
-           : channel->type == GUEST_MESSAGE_GET ? file_tree_send(channel, path, true, err)
-                                                : file_tree_make_parents(path, err);
+    if (channel->type == GUEST_MESSAGE_PUT)
+        return file_tree_receive(channel, &target, err);
+    if (channel->type == GUEST_MESSAGE_GET)
+        return file_tree_send(channel, path, true, err);
+    return file_tree_make_parents(path, err);
 }
 
 // ---- the system ----

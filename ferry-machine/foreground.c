@@ -158,7 +158,11 @@ static bool pass_input(struct foreground *f, size_t length)
             f->input_done++;
             continue;
         }
-        size_t wanted = f->in_menu ? 1 : escape ? (size_t)(escape - at) : left;
+        size_t wanted = left;
+        if (f->in_menu)
+            wanted = 1;
+        else if (escape)
+            wanted = (size_t)(escape - at);
         size_t taken = console_hub_foreground_input(f->hub, at, wanted);
         f->input_done += taken;
         if (taken < wanted)

@@ -424,10 +424,13 @@ static int obtain_member(struct daemon *daemon, struct member_options *o, struct
         r = ferryd_check_address("client", o->listen_client[0], o->advertise_client, err);
     if (r)
         return r;
-    if (daemon->store_only || o->bootstrap || o->join)
+    if (daemon->store_only || o->bootstrap || o->join) {
         r = prepare_member(o, err);
-    else if (!(r = check_ports(daemon, o, err)))
-        r = waiting_run(&waiting, err);
+    } else {
+        r = check_ports(daemon, o, err);
+        if (!r)
+            r = waiting_run(&waiting, err);
+    }
     if (!r)
         r = host_file_write(o->directory, HOST_NAME_FILE, o->name, err);
     return r ? r : host_copy_check(o->directory, err);

@@ -175,8 +175,11 @@ static int read_hello(struct pending *pending)
             return 1;
         ssize_t n = channel_receive_some(&pending->channel, pending->frame + pending->length,
                                          wanted - pending->length);
-        if (n <= 0)
-            return n == -EAGAIN ? 0 : n < 0 ? (int)n : -ECONNRESET;
+        if (n <= 0) {
+            if (n == -EAGAIN)
+                return 0;
+            return n < 0 ? (int)n : -ECONNRESET;
+        }
         pending->length += (size_t)n;
     }
 }

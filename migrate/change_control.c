@@ -207,8 +207,11 @@ static void change_control_limit(void *opaque, struct control_request *request, 
         control_request_fail(request, "invalid-params", "\"bytes_per_second\" is out of range");
         return;
     }
-    if (!changes->limit_timer && (changes->limit_timer = malloc(sizeof(uv_timer_t))))
-        uv_timer_init(changes->loop, changes->limit_timer);
+    if (!changes->limit_timer) {
+        changes->limit_timer = malloc(sizeof(uv_timer_t));
+        if (changes->limit_timer)
+            uv_timer_init(changes->loop, changes->limit_timer);
+    }
     if (changes->limit_timer) {
         changes->limit_timer->data = changes->machine;
         uv_timer_start(changes->limit_timer, change_control_end_limit, LIMIT_MS, 0);

@@ -53,5 +53,7 @@ size_t send_rate_piece(const struct send_rate *rate, size_t most)
     if (!rate->limit || !rate->capped)
         return most;
     uint64_t bytes = rate->limit / 1000 * PIECE_MS / PIECE_LEAST * PIECE_LEAST;
-    return bytes > most ? most : bytes < PIECE_LEAST ? PIECE_LEAST : (size_t)bytes;
+    if (bytes > most)
+        return most;
+    return bytes < PIECE_LEAST ? PIECE_LEAST : (size_t)bytes;
 }

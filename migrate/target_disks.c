@@ -22,9 +22,11 @@ static uint8_t find_state(struct migration_target *t, unsigned index, uint64_t p
 {
     const struct arriving_disk *disk = &t->disks.disks[index];
     bool is_similar = disk->is_filled || disk->old.count > 0;
-    return disk->fd >= 0 ? (is_similar ? MIGRATE_DISK_SIMILAR : MIGRATE_DISK_NEW)
-           : machine_disk_reply_to_probe(t->machine, index, probe) ? MIGRATE_DISK_SAME
-                                                                   : MIGRATE_DISK_UNMARKED;
+    if (disk->fd >= 0)
+        return is_similar ? MIGRATE_DISK_SIMILAR : MIGRATE_DISK_NEW;
+    if (machine_disk_reply_to_probe(t->machine, index, probe))
+        return MIGRATE_DISK_SAME;
+    return MIGRATE_DISK_UNMARKED;
 }
 
 static void check_probes(void *opaque)

@@ -171,7 +171,9 @@ static uint8_t user_links_distance(struct user_relay *r, uint64_t origin)
 {
     const struct user_route *route =
         user_links_best(&r->links, origin, !user_links_find(&r->links, USER_LINK_UP));
-    return origin == r->id ? 0 : route ? route->distance + 1 : USER_ROUTE_NONE;
+    if (origin == r->id)
+        return 0;
+    return route ? route->distance + 1 : USER_ROUTE_NONE;
 }
 
 static void user_links_announce(struct user_relay *r, struct user_link *link, uint64_t origin)

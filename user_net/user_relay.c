@@ -32,7 +32,9 @@ void user_relay_tell_helper(struct user_relay *r, enum user_request_kind kind, c
 
 static uint8_t user_relay_closed_by(const struct user_frame *f, uint8_t sender)
 {
-    return f->resets ? USER_FLOW_CLOSED : f->finishes ? sender : 0;
+    if (f->resets)
+        return USER_FLOW_CLOSED;
+    return f->finishes ? sender : 0;
 }
 
 static void user_relay_update(struct user_relay *r, struct user_flow *flow, uint64_t origin,

@@ -239,13 +239,16 @@ static int create_backend(struct machine *m, unsigned index, struct block_backen
                                      .reconnect_delay = disk->reconnect_delay};
     struct block_files *files = &m->files.disks[index];
     int fd = files->fds[BLOCK_IN_IMAGE];
-    int rc = disk_config_is_served(disk)
-                 ? block_nbd_create(backend, files->fds[disk_config_socket_role(disk)], disk->path,
-                                    &file, NULL, err)
-             : disk->base ? block_overlay_create(backend, files, disk->path, &file, err)
-             : files->fds[BLOCK_IN_BASE] >= 0
-                 ? block_incomplete_create(backend, files, disk->path, &file, err)
-                 : block_file_create(backend, fd, disk->path, &file, err);
+    int rc;
+    if (disk_config_is_served(disk))
+        rc = block_nbd_create(backend, files->fds[disk_config_socket_role(disk)], disk->path, &file,
+                              NULL, err);
+    else if (disk->base)
+        rc = block_overlay_create(backend, files, disk->path, &file, err);
+    else if (files->fds[BLOCK_IN_BASE] >= 0)
+        rc = block_incomplete_create(backend, files, disk->path, &file, err);
+    else
+        rc = block_file_create(backend, fd, disk->path, &file, err);
     if (rc == 0 && disk->is_qcow2)
         close(fd);
     if (rc == 0)

@@ -234,7 +234,9 @@ static int copy_bios(struct machine *m)
                              (off_t)(m->firmware.code_size - BIOS_COPY_SIZE))
                      : 0;
     guest_memory_written(&m->ram.memory, gpa, BIOS_COPY_SIZE);
-    return n == BIOS_COPY_SIZE ? 0 : n < 0 ? -errno : -EIO;
+    if (n == BIOS_COPY_SIZE)
+        return 0;
+    return n < 0 ? -errno : -EIO;
 }
 
 int machine_firmware_boot(struct machine *m, struct error *err)

@@ -181,10 +181,11 @@ static int backup_schedule_locate(struct api_call *call, struct change *change,
     struct record repository;
     if (backup_repository_use(call, change, &repository))
         return -call->err.code;
-    if (api_text(call, "name") &&
-        (!(entry = api_find_machine(call)) ||
-         backup_repository_check_machine(call, &repository, &entry->machine)))
-        return -call->err.code;
+    if (api_text(call, "name")) {
+        entry = api_find_machine(call);
+        if (!entry || backup_repository_check_machine(call, &repository, &entry->machine))
+            return -call->err.code;
+    }
     schedule_name(repository.key.name, entry ? entry->uuid : SCHEDULE_ALL, name);
     return 0;
 }

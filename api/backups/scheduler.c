@@ -258,9 +258,9 @@ static void *backup_scheduler_main(void *opaque)
         json_decref(round.call.result);
         api_call_close(&round.call);
         const uint64_t now = clock_boottime_ns();
+        const uint64_t round_ns = (round.is_hurried ? 1 : ROUND_SECONDS) * NSEC_PER_SEC;
         backup_scheduler_sleep(scheduler, now + REST_FACTOR * (backup_scheduler_cpu_ns() - cpu_ns),
-                               repeats ? now + (round.is_hurried ? 1 : ROUND_SECONDS) * NSEC_PER_SEC
-                                       : INT64_MAX);
+                               repeats ? now + round_ns : INT64_MAX);
     }
     shared_view_set_follower(scheduler->api->shared, FOLLOWS_BACKUPS, NULL);
     return NULL;

@@ -41,9 +41,13 @@ int backup_secrets_save(struct api_call *call, const char *repository_id, const 
 {
     auto_free char *text = json_dumps(secrets, JSON_COMPACT);
     auto_close int directory = backup_secrets_open(call->api, true);
-    int r = directory < 0 ? -errno
-            : text        ? replace_file(directory, repository_id, text, 0600)
-                          : -ENOMEM;
+    int r;
+    if (directory < 0)
+        r = -errno;
+    else if (!text)
+        r = -ENOMEM;
+    else
+        r = replace_file(directory, repository_id, text, 0600);
     return r ? error_set_errno(&call->err, -r, "saving the repository's password in '%s'",
                                call->api->data)
              : 0;

@@ -588,10 +588,15 @@ static int api_vm_ask_placement(struct api_call *call, const struct machine_entr
     struct placement_decision decision = {0};
     struct placement_verdict verdict = {0};
     char summary[RECORD_TEXT_SIZE];
-    int r = !placement ? -ENOMEM
-            : to       ? placement_explain_host(placement, entry->uuid, to, &verdict)
-                       : placement_decide(placement, entry->uuid, &decision);
-    snprintf(chosen, NAME_LIMIT + 1, "%s", to ? to : decision.host ? decision.host : "");
+    int r;
+    if (!placement)
+        r = -ENOMEM;
+    else if (to)
+        r = placement_explain_host(placement, entry->uuid, to, &verdict);
+    else
+        r = placement_decide(placement, entry->uuid, &decision);
+    const char *target = to ? to : decision.host;
+    snprintf(chosen, NAME_LIMIT + 1, "%s", target ? target : "");
     if (r) {
         error_set_errno(&call->err, -r, "placement");
     } else if (to && verdict.reason != PLACEMENT_FITS) {
@@ -735,10 +740,12 @@ int api_vm_explain(struct api_call *call)
     struct placement *placement = api_placement(call, NULL);
     json_t *hosts = json_array();
     struct verdicts verdicts = {.view = &call->view, .list = hosts};
-    r = !placement ? -ENOMEM
-        : call->caller->tenant[0]
-            ? 0
-            : placement_explain(placement, entry->uuid, add_verdict, &verdicts);
+    if (!placement)
+        r = -ENOMEM;
+    else if (call->caller->tenant[0])
+        r = 0;
+    else
+        r = placement_explain(placement, entry->uuid, add_verdict, &verdicts);
     if (!r)
         r = placement_decide(placement, entry->uuid, &decision);
     if (r) {

@@ -69,7 +69,9 @@ static bool history_has_head(int fd, unsigned width)
 static int history_write(int fd, const uint8_t *bytes, size_t length, off_t offset)
 {
     ssize_t n = pwrite(fd, bytes, length, offset);
-    return n < 0 ? -errno : (size_t)n < length ? -ENOSPC : 0;
+    if (n < 0)
+        return -errno;
+    return (size_t)n < length ? -ENOSPC : 0;
 }
 
 // Graphs aren't worth an error, so a damaged file or one of another version is reset.

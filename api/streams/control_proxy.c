@@ -287,9 +287,13 @@ static void serve_line(struct control_proxy *proxy, const char *line, size_t len
     const struct api_method_entry *method = control_proxy_find_method(proxy, name, params, &err);
     bool audited =
         method && proxy->caller.name && !method->is_frequent && makes_change(method, params);
-    int r = !method   ? -EPERM
-            : audited ? carry_out_audited(proxy, name, request, &result, &err)
-                      : control_proxy_carry_out(proxy, name, request, &result, &err);
+    int r;
+    if (!method)
+        r = -EPERM;
+    else if (audited)
+        r = carry_out_audited(proxy, name, request, &result, &err);
+    else
+        r = control_proxy_carry_out(proxy, name, request, &result, &err);
     if (r == -ECONNRESET)
         proxy->over = true; // the machine closed its connection, so close the caller's too
     else if (r || !find_special(name)->take_over)

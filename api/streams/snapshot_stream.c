@@ -35,7 +35,11 @@ int snapshot_stream_send(int fd, FILE *out)
 {
     struct stat st;
     char *buffer = malloc(CHUNK);
-    int r = !buffer ? -ENOMEM : fstat(fd, &st) < 0 ? -errno : 0;
+    int r = 0;
+    if (!buffer)
+        r = -ENOMEM;
+    else if (fstat(fd, &st) < 0)
+        r = -errno;
     for (off_t at = 0; !r && (at = lseek(fd, at, SEEK_DATA)) >= 0;) {
         off_t end = lseek(fd, at, SEEK_HOLE);
         r = end < 0 ? -errno : send_part(fd, at, end, buffer, out);

@@ -381,8 +381,25 @@ static bool has_free_slot(const struct stream *stream, const char *machine)
     return share_allows(STREAMS_MAX, streams->count - 1, own, 1);
 }
 
-// Handles a complete request line. It is called again after the admission.
 // NOLINTBEGIN(clang-analyzer-core.NonNullParamChecker): a valid question has "machine" and "what"
+static void stream_begin(struct stream *stream, const char *machine, const char *what,
+                         json_t *question)
+{
+    int r = strcmp(what, "migration") == 0 ? 0 : stream_open_source(stream, machine, question);
+    if (r) {
+        char text[160];
+        snprintf(text, sizeof(text), "%s", r == -ENOENT || r == -ESRCH ? gone : strerror(-r));
+        api_stream_refuse(stream, r == -ENOENT ? "not-found" : "failed", text);
+        return;
+    }
+    snprintf(stream->machine, sizeof(stream->machine), "%s", machine);
+    log_info("%s '%s' at %s: %s of %s", stream->subject.client ? "client" : "host",
+             stream->subject.name, connection_peer_address(stream->connection), what, machine);
+    if (!stream->process)
+        connect_source(stream);
+}
+
+// Handles a complete request line. It is called again after the admission.
 static void stream_serve(struct stream *stream)
 {
     json_auto_t *question = json_loads(stream->line, 0, NULL);
@@ -391,8 +408,6 @@ static void stream_serve(struct stream *stream)
     const char *ticket = json_string_value(json_object_get(question, "ticket"));
     const struct api_method_entry *method = stream_find_method(question);
     bool migrates = what && strcmp(what, "migration") == 0;
-    char text[160];
-    int r;
     if (what && strcmp(what, "image") == 0)
         stream_serve_image(stream, question);
     else if (!method)
@@ -405,16 +420,8 @@ static void stream_serve(struct stream *stream)
         api_stream_refuse(stream, "not-allowed", "a migration needs a tenant, and its ticket");
     else if (stream_needs_admission(stream, method))
         stream_admit(stream, method->name, machine, migrates ? ticket : NULL);
-    else if (!migrates && (r = stream_open_source(stream, machine, question))) {
-        snprintf(text, sizeof(text), "%s", r == -ENOENT || r == -ESRCH ? gone : strerror(-r));
-        api_stream_refuse(stream, r == -ENOENT ? "not-found" : "failed", text);
-    } else {
-        snprintf(stream->machine, sizeof(stream->machine), "%s", machine);
-        log_info("%s '%s' at %s: %s of %s", stream->subject.client ? "client" : "host",
-                 stream->subject.name, connection_peer_address(stream->connection), what, machine);
-        if (!stream->process)
-            connect_source(stream);
-    }
+    else
+        stream_begin(stream, machine, what, question);
 }
 // NOLINTEND(clang-analyzer-core.NonNullParamChecker)
 

@@ -65,11 +65,13 @@ int stream_program_run(const char *what, const char *machine, const char *reques
     if (!request || runtime_dir_open(&dir, json_field_text(request, "runtime_dir"), &err))
         return STATUS_FAILED;
     const bool is_disk = strcmp(what, "disk") == 0;
-    int r = is_disk || strcmp(what, "control") == 0
-                ? stream_program_control(&dir, machine, is_disk, request, &err)
-            : strcmp(what, "why") == 0
-                ? stream_program_why(&dir, machine, request, &err)
-                : stream_program_log(&dir, machine, strcmp(what, "vmm-log") == 0, request, &err);
+    int r;
+    if (is_disk || strcmp(what, "control") == 0)
+        r = stream_program_control(&dir, machine, is_disk, request, &err);
+    else if (strcmp(what, "why") == 0)
+        r = stream_program_why(&dir, machine, request, &err);
+    else
+        r = stream_program_log(&dir, machine, strcmp(what, "vmm-log") == 0, request, &err);
     runtime_dir_close(&dir);
     return r ? STATUS_FAILED : STATUS_OK;
 }

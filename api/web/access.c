@@ -46,9 +46,12 @@ static struct web_share *join_share(struct web *web, const struct web_identity *
     LIST_FOREACH (share, &web->shares, link)
         if (strcmp(share->name, name) == 0)
             break;
-    if (!share && (share = calloc(1, sizeof(*share)))) {
-        snprintf(share->name, sizeof(share->name), "%s", name);
-        LIST_INSERT_HEAD(&web->shares, share, link);
+    if (!share) {
+        share = calloc(1, sizeof(*share));
+        if (share) {
+            snprintf(share->name, sizeof(share->name), "%s", name);
+            LIST_INSERT_HEAD(&web->shares, share, link);
+        }
     }
     if (share)
         share->users++;
@@ -199,8 +202,11 @@ static struct web_identity *access_identify(struct web_request *request,
     else if (r == -EKEYREJECTED)
         r = error_set(err, EDQUOT, "this address was refused too often: try again in a minute");
     pthread_mutex_lock(&web->access_lock);
-    if (!r && !(identity->share = join_share(web, identity)))
-        r = error_set(err, ENOMEM, "out of memory");
+    if (!r) {
+        identity->share = join_share(web, identity);
+        if (!identity->share)
+            r = error_set(err, ENOMEM, "out of memory");
+    }
     if (r) {
         drop(identity);
         identity = NULL;

@@ -198,7 +198,11 @@ static int console_connect_machine(const struct web_request *request, bool is_sc
     byte_writer_u8(&call.request, is_screen);
     byte_writer_string(&call.request, web_request_part(request));
     int r = backend_call_run(&request->web->backend, &call, err);
-    return r ? r : call.fd >= 0 ? call.fd : error_set_errno(err, EMFILE, "opening the console");
+    if (r)
+        return r;
+    if (call.fd >= 0)
+        return call.fd;
+    return error_set_errno(err, EMFILE, "opening the console");
 }
 
 static int console_begin(struct web_stream *stream, const struct web_request *request,

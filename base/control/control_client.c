@@ -48,7 +48,9 @@ static int receive_more(struct control_client *client, uint64_t limit)
         ssize_t n = tls_stream_read(client->stream, client->input + client->length,
                                     client->capacity - client->length, limit);
         client->length += n > 0 ? (size_t)n : 0;
-        return n > 0 ? 0 : n == 0 ? -ECONNRESET : (int)n;
+        if (n > 0)
+            return 0;
+        return n == 0 ? -ECONNRESET : (int)n;
     }
     int r = wait_ready(client->fd, POLLIN, limit);
     if (r)

@@ -42,7 +42,11 @@ int bounded_read(int fd, size_t limit, char **text, size_t *length)
         n = bounded_read_at(fd, bytes + used, capacity - used - 1, used);
         used += n > 0 ? (size_t)n : 0;
     }
-    int r = n < 0 ? (int)n : used > limit ? -EFBIG : 0;
+    int r = 0;
+    if (n < 0)
+        r = (int)n;
+    else if (used > limit)
+        r = -EFBIG;
     if (r) {
         free(bytes);
         *text = NULL;

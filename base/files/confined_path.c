@@ -129,7 +129,9 @@ int path_remove(const char *path)
 {
     const char *name;
     auto_close int parent = path_open_parent(path, &name);
-    return parent < 0 ? parent : unlinkat(parent, name, 0) != 0 ? -errno : 0;
+    if (parent < 0)
+        return parent;
+    return unlinkat(parent, name, 0) != 0 ? -errno : 0;
 }
 
 // With two lookups, a guest could put a symbolic link in the directory's place between them.

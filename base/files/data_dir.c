@@ -91,7 +91,13 @@ static int data_dir_choose_part(const char *top, char part[CLAIM_SIZE])
     auto_close int dir = open(top, O_PATH | O_DIRECTORY | O_CLOEXEC);
     auto_close int fd = dir < 0 ? -errno : regular_file_open(dir, "host");
     data_dir_read_host_id(id);
-    int claim = fd == -ENOENT ? CLAIM_NONE : fd < 0 ? fd : data_dir_read_claim(fd, id);
+    int claim;
+    if (fd == -ENOENT)
+        claim = CLAIM_NONE;
+    else if (fd < 0)
+        claim = fd;
+    else
+        claim = data_dir_read_claim(fd, id);
     snprintf(part, CLAIM_SIZE, "hosts/%s/", id);
     if (claim == CLAIM_NONE && faccessat(dir, part, F_OK, 0) == 0)
         return 0;

@@ -14,7 +14,12 @@ static bool digest_is_hole(int fd, uint64_t offset, size_t length, uint64_t *dat
 {
     if (*data <= offset) {
         off_t next = lseek(fd, (off_t)offset, SEEK_DATA);
-        *data = next >= 0 ? (uint64_t)next : errno == ENXIO ? UINT64_MAX : offset;
+        if (next >= 0)
+            *data = (uint64_t)next;
+        else if (errno == ENXIO)
+            *data = UINT64_MAX;
+        else
+            *data = offset;
     }
     return offset + length <= *data;
 }

@@ -22,7 +22,9 @@ ssize_t file_range_read(int fd, void *bytes, size_t length, uint64_t offset)
 int file_range_read_all(int fd, void *bytes, size_t length, uint64_t offset)
 {
     ssize_t n = file_range_read(fd, bytes, length, offset);
-    return n < 0 ? (int)n : (size_t)n < length ? -EIO : 0;
+    if (n < 0)
+        return (int)n;
+    return (size_t)n < length ? -EIO : 0;
 }
 
 int file_range_write(int fd, const void *bytes, size_t length, uint64_t offset)

@@ -144,5 +144,9 @@ int whole_file_end(struct whole_file *file, int error, struct error *err)
     fclose(file->stream);
     if (!error && !r)
         r = sync_directory_of(file->path);
-    return error ? error : r ? error_set_errno(err, -r, "'%s' can't be written", file->path) : 0;
+    if (error)
+        return error;
+    if (r)
+        return error_set_errno(err, -r, "'%s' can't be written", file->path);
+    return 0;
 }

@@ -222,9 +222,11 @@ static int tree_receive_entry(struct tree_receiver *t, int dir, const struct tre
     int r = tree_charge(t, ENTRY_COST, 1);
     if (r)
         return r;
-    return S_ISDIR(entry->mode)   ? tree_receive_directory(t, dir, entry, depth)
-           : S_ISREG(entry->mode) ? tree_receive_file(t, dir, entry)
-                                  : tree_receive_other(t, dir, entry, depth);
+    if (S_ISDIR(entry->mode))
+        return tree_receive_directory(t, dir, entry, depth);
+    if (S_ISREG(entry->mode))
+        return tree_receive_file(t, dir, entry);
+    return tree_receive_other(t, dir, entry, depth);
 }
 
 // ---- the top ----

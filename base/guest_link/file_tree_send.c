@@ -49,7 +49,9 @@ static int tree_open_source(struct tree_source *source, int dir, const char *nam
     if (is_directory && depth == FILE_TREE_DEPTH_LIMIT)
         return error_set(err, ELOOP, "'%s' is below too many directories", name);
     source->fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK | (follows ? 0 : O_NOFOLLOW));
-    if (source->fd < 0 || (is_directory && !(source->children = directory_names(source->fd, "."))))
+    if (source->fd >= 0 && is_directory)
+        source->children = directory_names(source->fd, ".");
+    if (source->fd < 0 || (is_directory && !source->children))
         return error_set_errno(err, errno, "opening '%s'", name);
     struct stat opened;
     if (fstat(source->fd, &opened) != 0 || (opened.st_mode ^ source->st.st_mode) & S_IFMT)

@@ -144,8 +144,11 @@ int connector_connect(int socket, uint16_t port, uint64_t limit_ns, const atomic
         if (poll(&answered, 1, CANCEL_POLL_MS) <= 0)
             continue;
         ssize_t n = descriptor_message_receive(socket, &answer, sizeof(answer), &fd, MSG_DONTWAIT);
-        if (n == (ssize_t)sizeof(answer) && answer.number == request.number)
-            return answer.result < 0 ? answer.result : fd < 0 ? -EIO : fd;
+        if (n == (ssize_t)sizeof(answer) && answer.number == request.number) {
+            if (answer.result < 0)
+                return answer.result;
+            return fd < 0 ? -EIO : fd;
+        }
         if (fd >= 0) // the answer to a request that was given up
             close(fd);
         if (n == 0 || (n < 0 && n != -EAGAIN))

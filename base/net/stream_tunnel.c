@@ -189,7 +189,11 @@ static int tunnel_handle_header(struct tunnel *t)
 static int tunnel_read(const struct tunnel *t, void *buffer, size_t size)
 {
     ssize_t n = read(t->input, buffer, size);
-    return n > 0 ? (int)n : n == 0 ? -EPIPE : tunnel_must_wait(n) ? 0 : -errno;
+    if (n > 0)
+        return (int)n;
+    if (n == 0)
+        return -EPIPE;
+    return tunnel_must_wait(n) ? 0 : -errno;
 }
 
 static int tunnel_receive_header(struct tunnel *t)

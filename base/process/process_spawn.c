@@ -75,7 +75,9 @@ pid_t process_fork(const struct process_spawn *spawn)
         return -code;
     if (!spawn->death_signal)
         program_wait(child, &status);
-    return status == 0 ? child : WIFEXITED(status) ? -WEXITSTATUS(status) : -ECANCELED;
+    if (status == 0)
+        return child;
+    return WIFEXITED(status) ? -WEXITSTATUS(status) : -ECANCELED;
 }
 
 pid_t process_spawn(const struct process_spawn *spawn)

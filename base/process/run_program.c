@@ -80,8 +80,10 @@ static void program_strip_formatting(char *text)
             from += 2 + strspn(from + 2, "0123456789;? ");
         else if (from[0] == '\033' && from[1] == ']')
             from += strcspn(from, "\a\\\n");
+        else if (*from == '\r')
+            *text++ = '\n';
         else
-            *text++ = (char)(*from == '\r' ? '\n' : *from == '\t' ? ' ' : *from);
+            *text++ = (char)(*from == '\t' ? ' ' : *from);
         from += *from != 0;
     }
     *text = 0;

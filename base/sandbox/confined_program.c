@@ -114,17 +114,25 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     int r = sandbox_shut(&allowed, &err);
     if (!r && fchdir(p->directory) != 0)
         r = error_set_errno(&err, errno, "entering the directory");
-    if (!r && (r = connect_files(p, pipes)) != 0)
-        error_set_errno(&err, -r, "setting up its file descriptors");
-    if (!r && (r = confined_program_set_limits(p)) != 0)
-        error_set_errno(&err, -r, "limiting its resources");
+    if (!r) {
+        r = connect_files(p, pipes);
+        if (r)
+            error_set_errno(&err, -r, "setting up its file descriptors");
+    }
+    if (!r) {
+        r = confined_program_set_limits(p);
+        if (r)
+            error_set_errno(&err, -r, "limiting its resources");
+    }
     // Ends with the caller. Becoming another user would have reset this.
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != caller)
         _exit(127);
-    if (!r && (r = refused_calls_enter(CALLS_FILES | CALLS_EXEC |
-                                       (p->has_network ? CALLS_INTERNET : 0))) != 0)
-        error_set_errno(&err, -r, "filtering its system calls");
+    if (!r) {
+        r = refused_calls_enter(CALLS_FILES | CALLS_EXEC | (p->has_network ? CALLS_INTERNET : 0));
+        if (r)
+            error_set_errno(&err, -r, "filtering its system calls");
+    }
     // Also what the caller's caller left open. The failure's pipe closes when the program starts.
     close_range(STDERR_FILENO + 1, ~0U, CLOSE_RANGE_CLOEXEC);
     if (!r) {

@@ -507,7 +507,8 @@ bool tls_subject_is(const struct tls_subject *subject, const char *text)
 void tls_subject_describe(const struct tls_subject *subject, bool by_id, char *text, size_t size)
 {
     const char *value = by_id ? subject->id : subject->digest;
-    snprintf(text, size, "%s%s", !value[0] ? "" : by_id ? "id:" : "sha256:", value);
+    const char *prefix = by_id ? "id:" : "sha256:";
+    snprintf(text, size, "%s%s", value[0] ? prefix : "", value);
 }
 
 int tls_file_subject(struct tls_source certificate, struct tls_subject *subject, struct error *err)

@@ -219,8 +219,11 @@ int tls_signer_start_thread(const struct tls_files *files, enum tls_signer_role 
         return error_set(err, ENOMEM, "out of memory");
     *signer = (struct signer_thread){.role = role};
     int r = tls_signer_load(&signer->credentials, files, err);
-    if (r == 0 && (r = make_sockets(ends, err)) < 0)
-        tls_credentials_free(signer->credentials);
+    if (r == 0) {
+        r = make_sockets(ends, err);
+        if (r < 0)
+            tls_credentials_free(signer->credentials);
+    }
     if (r < 0) {
         free(signer);
         return r;

@@ -22,15 +22,19 @@ static int screen_link_proxied(struct machine_link *link, const char *method, st
 int screen_link_vnc(struct machine_link *link, struct error *err)
 {
     int r = screen_client_check(link->client, err);
-    return r                  ? r
-           : link->is_proxied ? screen_link_proxied(link, "screen.connect", err)
-                              : screen_client_vnc(link->client, link->name, err);
+    if (r)
+        return r;
+    if (link->is_proxied)
+        return screen_link_proxied(link, "screen.connect", err);
+    return screen_client_vnc(link->client, link->name, err);
 }
 
 int screen_link_picture(struct machine_link *link, struct error *err)
 {
     int r = screen_client_check(link->client, err);
-    return r                  ? r
-           : link->is_proxied ? screen_link_proxied(link, "screenshot", err)
-                              : screen_client_picture(link->client, err);
+    if (r)
+        return r;
+    if (link->is_proxied)
+        return screen_link_proxied(link, "screenshot", err);
+    return screen_client_picture(link->client, err);
 }

@@ -106,7 +106,11 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
     if (*line && line[strlen(line) - 1] == '.')
         line[strlen(line) - 1] = 0;
     const char *prefix = strstr(line, own);
-    const char *reason = prefix ? prefix + strlen(own) : *line ? line : "no reason was given";
+    const char *reason = "no reason was given";
+    if (prefix)
+        reason = prefix + strlen(own);
+    else if (*line)
+        reason = line;
     if (status == STATUS_NO_PROGRAM)
         return error_set(err, ENOENT,
                          "'%s' has no ferry, or a command over SSH doesn't find it (ssh %s %s "
@@ -166,7 +170,10 @@ static int ssh_target_exchange(struct ssh_target *t, const json_t *request, stru
             return ssh_target_report_timeout(&t->login, err);
         poll(&ready, 1, CANCEL_POLL_MS);
         ssize_t n = send(t->stream, line + sent, size - sent, MSG_DONTWAIT | MSG_NOSIGNAL);
-        sent = n >= 0 ? sent + (size_t)n : errno == EAGAIN ? sent : size;
+        if (n >= 0)
+            sent += (size_t)n;
+        else if (errno != EAGAIN)
+            sent = size;
         n = recv(t->stream, text + length, ANSWER_LIMIT - length, MSG_DONTWAIT);
         if (n == 0 || (n < 0 && errno != EAGAIN))
             return ssh_target_explain(t, err);

@@ -63,7 +63,10 @@ static int backups_reach_machine(const struct snapshot_home *home, struct backup
     struct unknown_devices unknown = {0};
     struct runtime_dir dir;
     int r = backups_check_machine(home->runtime_dir, home->machine, err);
-    if (r || (r = runtime_dir_open(&dir, home->runtime_dir, err)))
+    if (r)
+        return r;
+    r = runtime_dir_open(&dir, home->runtime_dir, err);
+    if (r)
         return r;
     r = machine_client_connect(&dir, home->machine, ACCESS_TIMEOUT_MS, &machine->client, err);
     runtime_dir_close(&dir);

@@ -40,7 +40,10 @@ static int backups_inspect(const struct subcommand *command, void *values, struc
     auto_claims struct claimed_settings claims = {0};
     r = backups_open(o, false, &target, &display, &backup, err);
     json_t *description = json_object_get(backup.record, "description");
-    if (r || (r = claimed_settings_read(&claims, description, err)))
+    if (r)
+        return r;
+    r = claimed_settings_read(&claims, description, err);
+    if (r)
         return r;
     auto_free char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
     if (json_object_update_new(backup.summary,

@@ -13,10 +13,13 @@
 // Returns a new array with --from, or else with the known locations; or NULL with a message.
 static json_t *backups_list_locations(const struct backup_options *o, struct error *err)
 {
-    json_auto_t *locations = o->location ? json_pack("[o]", json_string_nocheck(o->location))
-                             : cluster_access_is_elsewhere(&o->common)
-                                 ? json_array()
-                                 : backup_target_list_known(o->common.runtime_dir);
+    json_auto_t *locations;
+    if (o->location)
+        locations = json_pack("[o]", json_string_nocheck(o->location));
+    else if (cluster_access_is_elsewhere(&o->common))
+        locations = json_array();
+    else
+        locations = backup_target_list_known(o->common.runtime_dir);
     // This host's own backups must not depend on its ferryd.
     if (!o->location && backups_cluster_add_locations(&o->common, locations, err) &&
         cluster_access_is_elsewhere(&o->common))

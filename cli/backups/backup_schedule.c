@@ -247,7 +247,8 @@ static int schedule_list_here(const char *runtime_dir, json_t *all, struct error
         json_object_update_new(walk.schedule,
                                json_pack("{s:s, s:i, s:s}", "scope", "host", "due", 0, "failure",
                                          json_field_text(history, "failure")));
-        r = r ? r : schedule_walk(&walk, err);
+        if (!r)
+            r = schedule_walk(&walk, err);
     }
     json_array_extend(all, schedules);
     return r;
@@ -404,7 +405,10 @@ static int schedule_rm(const struct subcommand *command, void *values, struct er
     const struct common_options *common = &o->backup.common;
     struct backup_target target;
     int r = schedule_find(command, o, err);
-    if (r || (r = backup_target_parse(&target, o->backup.location, err)))
+    if (r)
+        return r;
+    r = backup_target_parse(&target, o->backup.location, err);
+    if (r)
         return r;
     r = common->in_cluster
             ? daemon_call_patiently(common, "backup.schedule_remove",

@@ -115,7 +115,10 @@ static int backups_verify_boot(const struct backup_options *o, struct backup *ba
     int r = seed ? backup_extract(
                        backup, backup_disk_file((unsigned)json_integer_value(seed), file), -1, err)
                  : 0;
-    if (r || (r = runtime_dir_open(&trial.dir, restore.runtime_dir, err)))
+    if (r)
+        return r;
+    r = runtime_dir_open(&trial.dir, restore.runtime_dir, err);
+    if (r)
         return r;
     r = backup_restore_machine(backup, &restore, err);
     if (r == -EEXIST)

@@ -126,7 +126,10 @@ int backups_prepare_target(const struct backup_options *o, struct backup_target 
 {
     char created[PATH_MAX];
     int r = backups_find_target(o, o->location, target, err);
-    if (r || (r = backup_target_prepare(target, o->common.runtime_dir, created, err)))
+    if (r)
+        return r;
+    r = backup_target_prepare(target, o->common.runtime_dir, created, err);
+    if (r)
         return r;
     if (*created)
         fprintf(stderr,

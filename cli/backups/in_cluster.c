@@ -70,7 +70,9 @@ static int backups_cluster_add(const struct backup_options *o, const char *tenan
     if (!r)
         r = may_create ? backups_prepare_target(o, target, err)
                        : backups_find_target(o, o->location, target, err);
-    if (r || (!may_create && (r = backup_target_try(target, err))))
+    if (!r && !may_create)
+        r = backup_target_try(target, err);
+    if (r)
         return r;
     if (json_object_update_new(params,
                                json_pack("{s:s, s:s, s:s}", "password", target->password, "key",

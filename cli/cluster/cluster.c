@@ -315,7 +315,9 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     error_set(err, EBUSY, "%u machine%s on '%s' %s", emptying->left,
               emptying->left == 1 ? " is still" : "s are still", emptying->host,
               emptying->still < STUCK_POLLS ? "after the timeout" : "and can't leave");
-    return !emptying->still ? 1 : emptying->still < STUCK_POLLS ? DAEMON_POLL : -EBUSY;
+    if (!emptying->still)
+        return 1;
+    return emptying->still < STUCK_POLLS ? DAEMON_POLL : -EBUSY;
 }
 
 static void print_rest(const struct emptying *emptying)

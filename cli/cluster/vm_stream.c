@@ -29,11 +29,13 @@ static int open_elsewhere(struct vm_stream *stream, const struct common_options 
     if (!r)
         r = cluster_access_dial(&stream->access, address, PROTOCOL_STREAM, BEGIN_MS, &stream->tls,
                                 err);
-    if (!r && (r = stream_request(stream->tls, question,
-                                  clock_monotonic_ns() + BEGIN_MS * NSEC_PER_MSEC, err)))
-        error_prefix(err, "%s", address);
     if (r)
         return r;
+    r = stream_request(stream->tls, question, clock_monotonic_ns() + BEGIN_MS * NSEC_PER_MSEC, err);
+    if (r) {
+        error_prefix(err, "%s", address);
+        return r;
+    }
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0)
         return error_set_errno(err, errno, "a socket");
     stream->inner = pair[1];

@@ -44,9 +44,12 @@ int guest_access_open(struct guest_access *access, const struct common_options *
     snprintf(access->machine, sizeof(access->machine), "%s", name);
     if (common->in_cluster) {
         r = guest_client_open_dialing(&access->client, guest_access_dial, access, err);
-    } else if (!(r = runtime_dir_open(&dir, common->runtime_dir, err))) {
-        r = guest_client_open(&access->client, &dir, name, err);
-        runtime_dir_close(&dir);
+    } else {
+        r = runtime_dir_open(&dir, common->runtime_dir, err);
+        if (!r) {
+            r = guest_client_open(&access->client, &dir, name, err);
+            runtime_dir_close(&dir);
+        }
     }
     if (r)
         guest_access_close(access);

@@ -217,9 +217,11 @@ static int carry_out(struct client *c, struct error *err)
     int r = disk_server_open_disk(c, err);
     if (r < 0)
         return r;
-    return c->request.action == DISK_RIGHT_CLAIM     ? disk_server_claim(c, err)
-           : c->request.action == DISK_RIGHT_RELEASE ? disk_server_release(c, err)
-                                                     : connect_disk(c, err);
+    if (c->request.action == DISK_RIGHT_CLAIM)
+        return disk_server_claim(c, err);
+    if (c->request.action == DISK_RIGHT_RELEASE)
+        return disk_server_release(c, err);
+    return connect_disk(c, err);
 }
 
 void disk_server_connection(int fd, const struct tls_credentials *credentials)

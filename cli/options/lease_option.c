@@ -21,14 +21,16 @@ static int parse_field(struct machine_lease_params *p, const char *key, const ch
         p->new_disks = UINT32_MAX;
         return 0;
     }
+    if (strcmp(key, "new-disks") == 0 && units_parse_number(value, UINT32_MAX, &mask) == 0) {
+        p->new_disks = (unsigned)mask;
+        return mask ? 0 : error_set(err, EINVAL, "the lease's %s can't be '%s'", key, value);
+    }
     if (strcmp(key, "uuid") == 0)
         r = uuid_parse(value, &p->uuid);
     else if (strcmp(key, "name") == 0 && name_is_valid(value))
         r = snprintf(p->name, sizeof(p->name), "%s", value) < 0 ? -EINVAL : 0;
     else if (strcmp(key, "host") == 0 && uuid_parse(value, &host) == 0)
         r = uuid_format(&host, p->host) ? 0 : -EINVAL;
-    else if (strcmp(key, "new-disks") == 0 && units_parse_number(value, UINT32_MAX, &mask) == 0)
-        r = (p->new_disks = (unsigned)mask) ? 0 : -EINVAL;
     else if (strcmp(key, "epoch") == 0)
         r = units_parse_number(value, most, &p->epoch);
     else if (strcmp(key, "deadline") == 0)

@@ -22,7 +22,10 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
     struct inventory_machine *machine;
     struct inventory_disk *disk;
     int r = saved_machine_inventory(runtime_dir, NULL, INVENTORY_EVERYTHING, &inventory, err);
-    if (r || (r = inventory_find(&inventory, reference, &machine, &disk, err)))
+    if (r)
+        return r;
+    r = inventory_find(&inventory, reference, &machine, &disk, err);
+    if (r)
         return r;
     if (disk->state == DISK_STATE_INCOMPLETE)
         return error_set(
@@ -52,11 +55,14 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
     bool in_cluster = is_name && o->common.in_cluster;
     if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))
         return options_usage_error(command, "with --snapshot, name the disk like web/disk0");
-    int r = in_cluster
-                ? vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err)
-            : o->snapshot ? disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot,
-                                        slash + 1, file, err)
-                          : disk_export_listed(o->common.runtime_dir, disk, file, err);
+    int r;
+    if (in_cluster)
+        r = vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err);
+    else if (o->snapshot)
+        r = disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot, slash + 1, file,
+                        err);
+    else
+        r = disk_export_listed(o->common.runtime_dir, disk, file, err);
     if (r)
         return r;
     output_name(file, "written", o->common.format);

@@ -308,11 +308,13 @@ static int snapshots_verify(const struct subcommand *command, void *values, stru
     char **arguments = common->arguments;
     if (machine_access_find(command, values, arguments[0], err))
         return -err->code;
-    json_auto_t *names =
-        arguments[1] ? json_array()
-        : common->in_cluster
-            ? vm_snapshots_list_names(common, arguments[0], err)
-            : snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
+    json_auto_t *names;
+    if (arguments[1])
+        names = json_array();
+    else if (common->in_cluster)
+        names = vm_snapshots_list_names(common, arguments[0], err);
+    else
+        names = snapshot_list_names(SNAPSHOTS_OF(common->runtime_dir, arguments[0]), err);
     if (!names)
         return -err->code;
     int status = STATUS_OK;

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 #include "base/bytes.h"
@@ -117,7 +118,7 @@ static void table_measure(struct table *table)
         const struct table_column *column = &table->columns[i];
         unsigned title = width_of(column->title), width = table->widths[i];
         bool hidden = (column->wide && !table->wide) || (column->optional && !width);
-        table->widths[i] = hidden ? 0 : title > width ? title : width;
+        table->widths[i] = hidden ? 0 : MAX(title, width);
     }
     unsigned limit = style_columns(stdout);
     if (limit && !table->wide)

@@ -340,9 +340,10 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     bool searched = report->searched;
     int runs = 1;
     *report = (struct local_report){0};
-    if (lost_machine_has_directory(machines, uuid)) {
-        lost = lost_machine_check_socket(machines, uuid);
-    } else if (!(lost = lost_machine_confirm(machines, uuid))) {
+    const bool has_directory = lost_machine_has_directory(machines, uuid);
+    lost = has_directory ? lost_machine_check_socket(machines, uuid)
+                         : lost_machine_confirm(machines, uuid);
+    if (!has_directory && !lost) {
         bool starting = start_is_under_way(machines, uuid);
         runs = searched && !starting ? 0 : lost_machine_search(machines, uuid, starting);
         lost = lost_machine_find(machines, uuid);
@@ -552,13 +553,15 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     char snapshot[PATH_MAX];
     json_t *origin = NULL;
     int r = 0;
-    if (!start->restore || !start->restore[0])
+    if (!start->restore || !start->restore[0]) {
         origin = json_object();
-    else if (cluster_restore_is_named(start->restore))
+    } else if (cluster_restore_is_named(start->restore)) {
         origin = json_pack("{s:s}", "restore", start->restore);
-    else if (!(r = path_policy_resolve(machines->facts, start->path_policy, start->restore,
-                                       snapshot, err)))
-        origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
+    } else {
+        r = path_policy_resolve(machines->facts, start->path_policy, start->restore, snapshot, err);
+        if (!r)
+            origin = json_pack("{s:s, s:b}", "snapshot", snapshot, "force", start->force);
+    }
     if (!r)
         r = request_start(machines, spawn, start, origin, err);
     if (r)

@@ -114,9 +114,12 @@ int other_cluster_pump(struct other_cluster *other, const char *uuid,
                                 &stream, err);
     json_auto_t *question = json_pack("{s:s, s:s, s:s}", "machine", uuid, "what", "migration",
                                       "ticket", migration->ticket);
-    if (!r && (r = stream_request(stream, question,
-                                  clock_monotonic_ns() + TIMEOUT_MS * NSEC_PER_MSEC, err)))
-        other_cluster_clean(err->message);
+    if (!r) {
+        r = stream_request(stream, question, clock_monotonic_ns() + TIMEOUT_MS * NSEC_PER_MSEC,
+                           err);
+        if (r)
+            other_cluster_clean(err->message);
+    }
     if (!r)
         tls_stream_pump(stream, fd, stop);
     tls_stream_close(stream);

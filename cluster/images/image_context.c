@@ -89,7 +89,9 @@ int image_records_write(struct record_client *records, enum record_kind kind, co
     enum change_outcome outcome = record_client_commit(records, &change, &revision, err);
     if (outcome == CHANGE_REFUSED)
         return error_set(err, ESTALE, "another host has just changed the records of the image");
-    return outcome == CHANGE_COMMITTED ? 0 : err->code ? -err->code : -EAGAIN;
+    if (outcome == CHANGE_COMMITTED)
+        return 0;
+    return err->code ? -err->code : -EAGAIN;
 }
 
 struct forgetting {

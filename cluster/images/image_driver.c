@@ -152,7 +152,9 @@ static bool image_driver_watch(struct image_driver *driver, bool *changed)
 
 static int image_driver_note_job(void *opaque, const struct record *record, struct error *err)
 {
-    return *(bool *)opaque = !record->value.image_job.reason[0];
+    bool *found = opaque;
+    *found = !record->value.image_job.reason[0];
+    return *found;
 }
 
 // Most hosts have no image job most of the time, so check without starting a worker.

@@ -172,7 +172,8 @@ static int fetch_link_get_list(struct fetch_link *link, struct error *err)
     size_t size = (size_t)list.count * PIECE_ENTRY_SIZE, length = 0;
     list.entries = malloc(size + 1);
     int r = list.entries ? image_wire_send(link->stream, IMAGE_LIST, NULL, 0) : -ENOMEM;
-    r = r ? r : image_wire_receive(link->stream, list.entries, size, &length);
+    if (!r)
+        r = image_wire_receive(link->stream, list.entries, size, &length);
     if (r != IMAGE_LIST)
         r = fetch_link_fail(r, err);
     else if (length != size || !piece_list_is_valid(&list, fetch->request->about->list))
@@ -201,7 +202,8 @@ static int fetch_link_get_boot(struct fetch_link *link, struct error *err)
     if (!asks)
         return 0;
     int r = image_wire_send(link->stream, IMAGE_BOOT, NULL, 0);
-    r = r ? r : image_wire_receive(link->stream, link->buffer, PIECE_SIZE, &length);
+    if (!r)
+        r = image_wire_receive(link->stream, link->buffer, PIECE_SIZE, &length);
     if (r != IMAGE_BOOT)
         return fetch_link_fail(r, err);
     pthread_mutex_lock(&fetch->lock);
@@ -234,7 +236,8 @@ static int fetch_link_take(struct fetch_link *link, uint32_t index, struct error
     size_t length = 0;
     bytes_put_u32(request, index);
     int r = image_wire_send(link->stream, IMAGE_TAKE, request, sizeof(request));
-    r = r ? r : image_wire_receive(link->stream, link->buffer, PIECE_SIZE, &length);
+    if (!r)
+        r = image_wire_receive(link->stream, link->buffer, PIECE_SIZE, &length);
     if (r != IMAGE_PIECE)
         r = fetch_link_fail(r, err);
     else if (!piece_list_verify(&fetch->arriving.list, index, link->buffer, length))
@@ -283,7 +286,8 @@ static int fetch_link_receive(struct fetch_link *link, struct error *err)
 {
     unsigned empty = 0; // consecutive empty answers
     int r = fetch_link_get_boot(link, err);
-    r = r ? r : fetch_link_get_list(link, err);
+    if (!r)
+        r = fetch_link_get_list(link, err);
     for (bool continues = true; continues && !r && fetch_link_prepare(link);) {
         uint8_t offer[4 * IMAGE_OFFER_LIMIT];
         size_t length = 0;
@@ -335,8 +339,10 @@ static void fetch_link_use(struct fetch_link *link, struct fetch_peer *peer)
     peer->retry_ns = clock_monotonic_ns() + (r && r != -ENOENT ? 2 * NSEC_PER_SEC : 2 * TICK_NS);
     if (peer->state == PEER_DROPPED || (fetch->ends && r != -EBADMSG))
         return;
-    if (r == -EBADMSG || !peer->links)
-        peer->state = r == -EBADMSG ? PEER_DROPPED : r ? PEER_FAILED : PEER_IDLE;
+    if (r == -EBADMSG)
+        peer->state = PEER_DROPPED;
+    else if (!peer->links)
+        peer->state = r ? PEER_FAILED : PEER_IDLE;
     if (r && (r == -EBADMSG || fetch->refusal.code != EBADMSG))
         error_set(&fetch->refusal, -r, "host '%s': %.400s", peer->host, err.message);
 }

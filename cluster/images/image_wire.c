@@ -36,8 +36,11 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
         r = error_set(err, EPERM, "another computer answers at %s", address);
     json_auto_t *question = json_pack("{s:s, s:i, s:s}", "what", "image", "version",
                                       IMAGE_WIRE_VERSION, "digest", digest);
-    if (!r && (r = stream_request(*stream, question, deadline, err)) == -ECONNREFUSED)
-        error_prefix(err, "the request was refused");
+    if (!r) {
+        r = stream_request(*stream, question, deadline, err);
+        if (r == -ECONNREFUSED)
+            error_prefix(err, "the request was refused");
+    }
     if (r) {
         tls_stream_close(*stream);
         *stream = NULL;

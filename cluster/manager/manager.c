@@ -323,9 +323,10 @@ static void manager_follow_settings(struct manager *manager, const struct record
                                     uint64_t now, struct manager_changes *changes)
 {
     struct settings_record next;
-    struct change *change;
-    if (lease_upkeep_step(&manager->upkeep, view, now, &next) &&
-        (change = next_change(changes, view))) {
+    if (!lease_upkeep_step(&manager->upkeep, view, now, &next))
+        return;
+    struct change *change = next_change(changes, view);
+    if (change) {
         change_compare(change, RECORD_SETTINGS, "", view->settings.mod);
         change_put(change, RECORD_SETTINGS, "")->settings = next;
     }

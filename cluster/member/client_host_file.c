@@ -36,8 +36,10 @@ static bool take_cluster(struct client_host_file *file, const char *digits)
 static bool client_host_file_take_line(struct client_host_file *file, char *line, bool *cluster)
 {
     line[strcspn(line, "\n")] = 0;
-    if (strncmp(line, "cluster ", 8) == 0)
-        return *cluster = take_cluster(file, line + 8);
+    if (strncmp(line, "cluster ", 8) == 0) {
+        *cluster = take_cluster(file, line + 8);
+        return *cluster;
+    }
     if (strncmp(line, "member ", 7) == 0) {
         client_host_file_add(file, line + 7);
         return true;

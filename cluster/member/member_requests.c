@@ -59,11 +59,13 @@ enum store_status member_request_txn(struct member *member, const struct request
     if (status != STORE_OK)
         return status;
     bool is_past = reads_past(member->txn->txn.then, member->txn->txn.then_count);
-    if (store_txn_is_read_only(&member->txn->txn))
-        return flags & PROTOCOL_STALE ? member_answer_read(member, request, bytes, length)
-               : of_client_host && reads_ranges(&member->txn->txn)
-                   ? member_read_bulk(member, request, member_answer_read, is_past, bytes, length)
-                   : member_read(member, request, member_answer_read, bytes, length);
+    if (store_txn_is_read_only(&member->txn->txn)) {
+        if (flags & PROTOCOL_STALE)
+            return member_answer_read(member, request, bytes, length);
+        if (of_client_host && reads_ranges(&member->txn->txn))
+            return member_read_bulk(member, request, member_answer_read, is_past, bytes, length);
+        return member_read(member, request, member_answer_read, bytes, length);
+    }
     // A transaction that writes must not read an earlier revision. If etcd has compacted that
     // revision, only the etcd member that was asked refuses the transaction. The other etcd members
     // carry it out, and their copies diverge.

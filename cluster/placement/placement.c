@@ -289,7 +289,11 @@ static void free_host(struct known_host *h)
 
 static uint64_t scale(uint64_t amount, uint32_t own, uint32_t policy)
 {
-    uint32_t ratio = own ? own : policy ? policy : 1000;
+    uint32_t ratio = 1000;
+    if (own)
+        ratio = own;
+    else if (policy)
+        ratio = policy;
     return (uint64_t)((unsigned __int128)amount * ratio / 1000);
 }
 

@@ -75,11 +75,17 @@ int quota_check_limits(const json_t *limits, struct error *err)
         bool known = false;
         for (int i = 0; i < NUMBERS; i++)
             known = known || strcmp(key, numbers[i]) == 0;
-        int r = strcmp(key, "labels") == 0         ? check_labels(value, err)
-                : strcmp(key, QUOTA_NETWORKS) == 0 ? check_networks(value, err)
-                : quota_is_agreement(key)          ? quota_check_agreement(key, value, err)
-                : known                            ? quota_check_number(key, value, err)
-                        : error_set(err, EINVAL, "there is no limit \"%.60s\"", key);
+        int r;
+        if (strcmp(key, "labels") == 0)
+            r = check_labels(value, err);
+        else if (strcmp(key, QUOTA_NETWORKS) == 0)
+            r = check_networks(value, err);
+        else if (quota_is_agreement(key))
+            r = quota_check_agreement(key, value, err);
+        else if (known)
+            r = quota_check_number(key, value, err);
+        else
+            r = error_set(err, EINVAL, "there is no limit \"%.60s\"", key);
         if (r)
             return r;
     }

@@ -668,8 +668,11 @@ static void shared_view_update(struct shared_view *shared)
     int r = 0;
     if (shared->successor)
         successor_continue(shared);
-    if (!shared->watch && !(r = shared_view_connect(shared, &err)) && shared->watch)
-        sleeper_add(&shared->thread.sleeper, store_client_descriptor(shared->watch));
+    if (!shared->watch) {
+        r = shared_view_connect(shared, &err);
+        if (!r && shared->watch)
+            sleeper_add(&shared->thread.sleeper, store_client_descriptor(shared->watch));
+    }
     ask_for_wanted(shared);
     pthread_rwlock_wrlock(&shared->lock);
     if (!r && shared->watch)
@@ -711,10 +714,10 @@ static void *follow_store(void *opaque)
             clock_boottime_ns() >= shared->successor_after)
             successor_begin(shared);
         bool asks = shared->watch && shared->view.revision < shared->asked;
-        sleeper_sleep(&shared->thread.sleeper,
-                      asks ? shared->silent_since + ANSWER_NS
-                           : clock_boottime_ns() +
-                                 (right ? CHECK_NS : shared_view_retry_ns(shared)));
+        uint64_t until = shared->silent_since + ANSWER_NS;
+        if (!asks)
+            until = clock_boottime_ns() + (right ? CHECK_NS : shared_view_retry_ns(shared));
+        sleeper_sleep(&shared->thread.sleeper, until);
     }
     if (shared->successor)
         successor_end(shared);

@@ -246,7 +246,8 @@ int cluster_backups_read(json_t *request, json_t **result, struct error *err)
     const char *file;
     json_t *size;
     json_object_foreach (backup.files, file, size)
-        r = r ? r : backup_check_file(&backup, file, err);
+        if (!r)
+            r = backup_check_file(&backup, file, err);
     if (!r)
         *result = json_pack("{s:O, s:O, s:O, s:O*}", "summary", backup.summary, "newest",
                             backup_choose(backup.list, NULL, NULL), "files", backup.files, "record",

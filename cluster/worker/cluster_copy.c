@@ -75,7 +75,11 @@ static int cluster_copy_from_path(const char *path, int to, struct error *err)
         return error_set(
             err, ENOENT,
             "the clone's template is gone, perhaps with the original: delete the clone");
-    int r = from < 0 ? from : fstat(from, &st) != 0 || !S_ISREG(st.st_mode) ? -EINVAL : 0;
+    int r = 0;
+    if (from < 0)
+        r = from;
+    else if (fstat(from, &st) != 0 || !S_ISREG(st.st_mode))
+        r = -EINVAL;
     if (!r)
         r = sparse_copy(from, &(struct sparse_writer){
                                   .fd = to, .limit = (uint64_t)st.st_size, .will_sync = true});

@@ -270,7 +270,8 @@ static int pull_and_make(struct preparation *p, struct error *err)
     r = early_start_run(&start, &image, err);
     if (r > 0) {
         r = cluster_disk_prepare(p, &image, &size, err);
-        r = r ? r : make_disk(p, &image, size, err);
+        if (!r)
+            r = make_disk(p, &image, size, err);
         image_release(&image);
         disk_filler_tidy(start.path);
     }

@@ -605,8 +605,11 @@ int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
     int r = survey_collect(&survey, err);
     if (r)
         return r;
-    return strcmp(action, "remove") == 0    ? survey_remove(&survey, result, err)
-           : strcmp(action, "outdate") == 0 ? survey_outdate(&survey, result, err)
-           : strcmp(action, "prune") == 0   ? survey_prune(&survey, result, err)
-                                            : survey_list(&survey, result, err);
+    if (strcmp(action, "remove") == 0)
+        return survey_remove(&survey, result, err);
+    if (strcmp(action, "outdate") == 0)
+        return survey_outdate(&survey, result, err);
+    if (strcmp(action, "prune") == 0)
+        return survey_prune(&survey, result, err);
+    return survey_list(&survey, result, err);
 }

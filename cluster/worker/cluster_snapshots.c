@@ -134,7 +134,9 @@ static int job_write(int job, const char *kind, const char *text)
     char line[sizeof(((struct error *)0)->message) + 16] = {0};
     snprintf(line, sizeof(line), "%s %s", kind, text);
     ssize_t n = pwrite(job, line, sizeof(line), 0);
-    return n == (ssize_t)sizeof(line) ? 0 : n < 0 ? -errno : -ENOSPC;
+    if (n == (ssize_t)sizeof(line))
+        return 0;
+    return n < 0 ? -errno : -ENOSPC;
 }
 
 // Returns the locked file, or -errno with a message. Unlike flock() of a directory, this lock also
@@ -195,7 +197,11 @@ json_t *snapshot_op_describe_job(const struct snapshot_dir *location)
         snprintf(failure, sizeof(failure), "%s was interrupted", line + 5);
     else if (!runs && strncmp(line, "failed ", 7) == 0)
         snprintf(failure, sizeof(failure), "%s", line + 7);
-    const char *busy = !runs ? "" : is_unfinished ? line + 5 : "working on the snapshots";
+    const char *busy = "working on the snapshots";
+    if (!runs)
+        busy = "";
+    else if (is_unfinished)
+        busy = line + 5;
     return json_pack("{s:s, s:s}", "busy", busy, "failure", failure);
 }
 
@@ -234,8 +240,10 @@ int snapshot_op_freeze(void *opaque, struct error *err)
 int snapshot_op_connect(struct snapshot_op *op, struct error *err)
 {
     int r = runtime_dir_open(&op->dir, json_field_text(op->request, "runtime_dir"), err);
-    if (!r && (r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client,
-                                          err)))
+    if (r)
+        return r;
+    r = machine_client_connect(&op->dir, op->config.name, ACCESS_TIMEOUT_MS, &op->client, err);
+    if (r)
         runtime_dir_close(&op->dir);
     return r;
 }

@@ -106,8 +106,11 @@ static int cluster_template_make(struct snapshot_op *op, struct error *err)
     if (directory < 0)
         return error_set_errno(err, -directory, "making '%s'", path);
     r = cluster_template_fill(op, path, directory, err);
-    if (!r && (r = replace_file(directory, COMPLETE_FILE, "", 0600)))
-        error_set_errno(err, -r, "completing '%s'", path);
+    if (!r) {
+        r = replace_file(directory, COMPLETE_FILE, "", 0600);
+        if (r)
+            error_set_errno(err, -r, "completing '%s'", path);
+    }
     if (r)
         cluster_templates_prune(op, false);
     return r;

@@ -85,8 +85,11 @@ int disk_filler_open(struct disk_filler *filler, struct error *err)
     if (r)
         return r;
     r = block_incomplete_read_header(filler->chunks, &filler->header);
-    if (!r && !(filler->chunk_flags = malloc(filler->header.chunks)))
-        r = -ENOMEM;
+    if (!r) {
+        filler->chunk_flags = malloc(filler->header.chunks);
+        if (!filler->chunk_flags)
+            r = -ENOMEM;
+    }
     if (!r)
         r = file_range_read_all(filler->chunks, filler->chunk_flags, filler->header.chunks,
                                 BLOCK_INCOMPLETE_HEADER);
@@ -113,16 +116,20 @@ static int disk_filler_write_files(struct disk_filler *filler, uint64_t size)
     piece_list_digest(&filler->list, header->list);
     int r = ftruncate(filler->chunks, 0) ? -errno
                                          : block_incomplete_write_header(filler->chunks, header);
-    if (r || !(filler->chunk_flags = malloc(header->chunks)))
-        return r ? r : -ENOMEM;
-    memset(filler->chunk_flags, 1,
-           header->chunks); // the all-zero chunks between the pieces need no copy
+    if (r)
+        return r;
+    filler->chunk_flags = malloc(header->chunks);
+    if (!filler->chunk_flags)
+        return -ENOMEM;
+    // The all-zero chunks between the pieces need no copy.
+    memset(filler->chunk_flags, 1, header->chunks);
     for (uint32_t i = 0; i < filler->list.count; i++)
         filler->chunk_flags[disk_filler_chunk_of(filler, i)] = 0;
     disk_filler_count(filler);
     r = file_range_write(filler->chunks, filler->chunk_flags, header->chunks,
                          BLOCK_INCOMPLETE_HEADER);
-    r = r ? r : disk_filler_open_file(filler->path, BLOCK_INCOMPLETE_DATA, O_CREAT);
+    if (!r)
+        r = disk_filler_open_file(filler->path, BLOCK_INCOMPLETE_DATA, O_CREAT);
     if (r < 0)
         return r;
     disk_filler_take_disk(filler, r);

@@ -136,7 +136,8 @@ static int early_run_open_image(struct early_run *run, uint64_t now, struct erro
         return r;
     r = piece_list_obtain(&image, &list, err);
     free(list.entries);
-    r = r ? r : disk_filler_set_image(&run->filler, image.digest, err);
+    if (!r)
+        r = disk_filler_set_image(&run->filler, image.digest, err);
     image_release(&image);
     return r;
 }
@@ -207,7 +208,8 @@ static int early_run_loop(struct early_run *run, struct image *image, struct err
         r = early_run_collect(run, WNOHANG, err);
         if (!r && !run->pid && filler->disk < 0)
             return image_store_find(filler->store, run->child->digest, image, err) ? -err->code : 1;
-        r = r ? r : early_run_step(run, err);
+        if (!r)
+            r = early_run_step(run, err);
         if (!r)
             early_run_await(run);
     }

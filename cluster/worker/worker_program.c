@@ -39,8 +39,10 @@ static int worker_add_keys(struct login_keys *keys, const json_t *lines, struct 
     int r = 0;
     json_array_foreach (lines, i, line) {
         char path[PATH_SIZE];
-        r = r ? r : worker_store_text(json_string_value(line), path, err);
-        r = r ? r : login_keys_add(keys, path, err);
+        if (!r)
+            r = worker_store_text(json_string_value(line), path, err);
+        if (!r)
+            r = login_keys_add(keys, path, err);
     }
     return r;
 }

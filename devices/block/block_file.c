@@ -274,7 +274,9 @@ int block_file_fallocate_mode(const struct block_request *request)
         return PUNCH;
     // File systems support one or the other. The space is only freed with may_unmap.
     unsigned step = request->attempt + (request->may_unmap ? 0 : 1); // see BLOCK_FILE_WRITE_THEM
-    return step == 0 ? PUNCH : step == 1 ? ZERO : -1;
+    if (step == 0)
+        return PUNCH;
+    return step == 1 ? ZERO : -1;
 }
 
 static int write_zeroes(struct block_file *f, struct block_request *request)

@@ -253,8 +253,9 @@ static void incomplete_on_timer(void *opaque)
     if (block_incomplete_read_header(d->chunks_fd, &header) == 0 && header.complete)
         atomic_store(&d->complete, true);
     bool passed = !d->drained && incomplete_release(d);
+    const uint64_t retry_ns = passed ? SOON_NS : d->interval_ns * 9 / 8;
     if (!atomic_load(&d->complete))
-        incomplete_set_timer(d, !d->held ? IDLE_NS : passed ? SOON_NS : d->interval_ns * 9 / 8);
+        incomplete_set_timer(d, d->held ? retry_ns : IDLE_NS);
     if (passed) {
         d->file->ops->kick(d->file);
         d->backend.settled(d->backend.opaque);

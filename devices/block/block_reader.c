@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/array.h"
@@ -107,7 +108,7 @@ struct block_reader block_reader_below(const struct block_reader *reader)
 // Zeroes the part of a range that lies behind `size`, and returns the length of the rest.
 static size_t block_reader_clip(uint64_t size, uint8_t *buffer, size_t length, uint64_t offset)
 {
-    size_t inside = offset >= size ? 0 : length > size - offset ? (size_t)(size - offset) : length;
+    size_t inside = offset >= size ? 0 : (size_t)MIN(length, size - offset);
     memset(buffer + inside, 0, length - inside);
     return inside;
 }

@@ -136,7 +136,8 @@ int disk_right_ask(struct disk_right_connection *c, const struct disk_right_serv
                         DISK_RIGHT_PROTOCOL, deadline, err);
     if (r < 0) {
         c->stream = NULL;
-        r = -(err->code = EAGAIN);
+        err->code = EAGAIN;
+        r = -EAGAIN;
     } else {
         r = exchange(c, request, deadline, err);
     }

@@ -48,7 +48,9 @@ static const uint8_t later_scancodes[KEYS_LIMIT] = {
 
 uint8_t keys_to_scancode(unsigned key)
 {
-    return key <= KEY_KPDOT ? (uint8_t)key : key < KEYS_LIMIT ? later_scancodes[key] : 0;
+    if (key <= KEY_KPDOT)
+        return (uint8_t)key;
+    return key < KEYS_LIMIT ? later_scancodes[key] : 0;
 }
 
 unsigned keys_from_scancode(unsigned scancode)

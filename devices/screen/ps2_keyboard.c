@@ -437,8 +437,11 @@ int ps2_keyboard_create(struct device **device, struct machine_bus *machine, str
     const struct bus_range data = {config->data_port, 1, &data_handler, k, k->device.id};
     const struct bus_range command = {config->command_port, 1, &command_handler, k, k->device.id};
     int r = bus_add(ports, &data);
-    if (r == 0 && (r = bus_add(ports, &command)) < 0)
-        bus_remove(ports, data.start);
+    if (r == 0) {
+        r = bus_add(ports, &command);
+        if (r < 0)
+            bus_remove(ports, data.start);
+    }
     if (r < 0) {
         free(k);
         return error_set_errno(err, -r, "keyboard: ports 0x%x and 0x%x", config->data_port,

@@ -76,7 +76,9 @@ static int gpu_check_rectangle(struct virtio_gpu *gpu, uint32_t id, struct virti
 
 static int gpu_check_shown(struct virtio_gpu *gpu, uint32_t id, struct virtio_gpu_rect r)
 {
-    return !id ? 0 : r.width && r.height ? gpu_check_rectangle(gpu, id, r) : -EINVAL;
+    if (!id)
+        return 0;
+    return r.width && r.height ? gpu_check_rectangle(gpu, id, r) : -EINVAL;
 }
 
 static int gpu_check_cursor(struct virtio_gpu *gpu, uint32_t id)

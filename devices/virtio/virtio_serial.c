@@ -331,7 +331,12 @@ static void virtio_serial_connect_client(void *opaque)
 {
     struct serial_call *call = opaque;
     struct virtio_serial *s = call->serial;
-    call->result = !atomic_load(&s->open) ? -ENOTCONN : s->client_fd >= 0 ? -EBUSY : 0;
+    if (!atomic_load(&s->open))
+        call->result = -ENOTCONN;
+    else if (s->client_fd >= 0)
+        call->result = -EBUSY;
+    else
+        call->result = 0;
     if (call->result < 0)
         return;
     s->client_fd = call->fd;

@@ -152,8 +152,10 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
     int r = backup_source_plan(&m->source, index, why ? NULL : since, err);
     disk->why_everything = why ? why : source->why_everything;
     disk->suspect_count = 0;
-    if (r || (r = repository_create(m->last.repository, disk->file, source->size,
-                                    !disk->why_everything, err)))
+    if (r)
+        return r;
+    r = repository_create(m->last.repository, disk->file, source->size, !disk->why_everything, err);
+    if (r)
         return r;
     if (!disk->why_everything)
         return making_check_spots(m, index, err);

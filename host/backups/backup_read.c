@@ -236,8 +236,10 @@ int backup_open_choice(struct backup *backup, const struct backup_target *target
     struct error damage = {0};
     *backup = (struct backup){.observer = choice->observer};
     int r = backup_check_at(choice->at, err);
-    if (r ||
-        (r = repository_open(&backup->repository, target, REPOSITORY_READ, &backup->observer, err)))
+    if (r)
+        return r;
+    r = repository_open(&backup->repository, target, REPOSITORY_READ, &backup->observer, err);
+    if (r)
         return r;
     r = backup_list_choice(backup, choice, &damage, err);
     json_t *summary = r ? NULL : backup_choose(backup->list, choice->at, NULL);

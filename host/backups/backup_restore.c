@@ -421,9 +421,11 @@ static int restoring_save(struct restoring *s, struct error *err)
                                     err);
     if (!r)
         r = restoring_check_unique(s, err);
-    if (!r && restore->keeps_identity &&
-        (r = removal_proof_watch(restore->runtime_dir, &s->config.uuid)))
-        error_set_errno(err, -r, "recording that the machine exists again");
+    if (!r && restore->keeps_identity) {
+        r = removal_proof_watch(restore->runtime_dir, &s->config.uuid);
+        if (r)
+            error_set_errno(err, -r, "recording that the machine exists again");
+    }
     return r ? r : saved_machine_write(restore->runtime_dir, &s->config, err);
 }
 
@@ -623,9 +625,12 @@ static int restoring_to_spare(const struct disk_restoring *s, bool needs_consent
 {
     s->spare->identity.needs_consent = needs_consent;
     int r = restoring_write_disk(s->backup, s->number, s->runtime_dir, s->name, s->spare, err);
-    if (r)
+    if (r) {
         restoring_drop_file(s, s->spare);
-    if (r || (r = restoring_attach(s, s->spare, err)))
+        return r;
+    }
+    r = restoring_attach(s, s->spare, err);
+    if (r)
         return r;
     backup_observer_note(&s->backup->observer,
                          "disk%u is now '%s'. A disk that it replaces is detached, and keeps "
@@ -676,9 +681,12 @@ static int restoring_put_in_place(const struct disk_restoring *s, const char *st
     auto_free char *target = disk_files_link_target(path);
     auto_close int fd = open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC);
     int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
-    if (!r && disk_stamp_compare(kept, path) != DISK_UNCHANGED)
-        r = error_set(err, ESTALE, "'%s' was changed during the restore: try again", path);
-    if (r || (r = disk_files_check_restore(staged, path, err)))
+    if (r)
+        return r;
+    if (disk_stamp_compare(kept, path) != DISK_UNCHANGED)
+        return error_set(err, ESTALE, "'%s' was changed during the restore: try again", path);
+    r = disk_files_check_restore(staged, path, err);
+    if (r)
         return r;
     r = disk_files_copy_access(path, staged) ?: disk_files_delete_map(path);
     return r ? error_set_errno(err, -r, "replacing '%s'", path)
@@ -721,7 +729,10 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
         (!s->now->base || block_overlay_has_map(s->now->path)))
         restoring_drop_file(s, s->spare);
     restored.path = s->now->path;
-    if (r || (r = restoring_attach(s, &restored, err)))
+    if (r)
+        return r;
+    r = restoring_attach(s, &restored, err);
+    if (r)
         return r;
     if (kept->size)
         backup_observer_note(&s->backup->observer,
@@ -746,7 +757,10 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err)
                 ?: saved_machine_read(runtime_dir, name, &config, err);
-    if (r || (r = restoring_describe_one(backup, number, runtime_dir, name, &added, err)))
+    if (r)
+        return r;
+    r = restoring_describe_one(backup, number, runtime_dir, name, &added, err);
+    if (r)
         return r;
     // A disk that was detached and attached again may have another ID than in the backup.
     const struct disk_identity identity = restoring_read_identity(backup, number);

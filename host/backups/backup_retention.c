@@ -164,7 +164,8 @@ static int retention_check_newest(struct backup *backup, json_t *newest, const j
     const json_t *size;
     int r = backup_select(backup, newest, err);
     json_object_foreach (backup->files, file, size)
-        r = r ? r : backup_check_file(backup, file, err);
+        if (!r)
+            r = backup_check_file(backup, file, err);
     if (r == -EBADMSG)
         return error_set(err, EBADMSG,
                          "the newest backup (%.8s) is damaged, so the older ones stay: make a new "

@@ -52,7 +52,12 @@ int backup_schedules_read(const char *runtime_dir, json_t **schedules, struct er
         directory < 0 ? -1 : openat(directory, SCHEDULES_FILE, O_RDONLY | O_CLOEXEC);
     if (fd < 0 && directory >= 0)
         error_set_errno(&why, errno, SCHEDULES_FILE);
-    *schedules = why.code == ENOENT ? json_array() : fd < 0 ? NULL : json_file_read(fd, 0, NULL);
+    if (why.code == ENOENT)
+        *schedules = json_array();
+    else if (fd < 0)
+        *schedules = NULL;
+    else
+        *schedules = json_file_read(fd, 0, NULL);
     if (json_is_array(*schedules))
         return 0;
     return error_set(
@@ -88,9 +93,11 @@ int backup_schedules_change(const char *runtime_dir, const char *machine, const 
         return error_set(err, ENOENT, "there is no such schedule (`ferry backup schedule ls`)");
     if (schedule && json_array_append(schedules, schedule))
         return error_set(err, ENOMEM, "out of memory");
-    int r = !json_array_size(schedules) ? backup_timer_remove(runtime_dir, err)
-            : has_timer                 ? backup_timer_install(runtime_dir, err)
-                                        : 0;
+    int r = 0;
+    if (!json_array_size(schedules))
+        r = backup_timer_remove(runtime_dir, err);
+    else if (has_timer)
+        r = backup_timer_install(runtime_dir, err);
     return r ? r : backup_schedules_save(directory, SCHEDULES_FILE, schedules, err);
 }
 

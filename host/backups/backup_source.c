@@ -209,8 +209,11 @@ static int backup_source_plan_stopped(struct backup_source *source, unsigned ind
 {
     struct backup_source_disk *result = &source->disks[index];
     struct tracked_disk *saved = &source->reading->saved[index];
-    if (!saved->map && !(saved->map = change_map_create(result->size)))
-        return error_set_errno(err, errno, "making a map of changes");
+    if (!saved->map) {
+        saved->map = change_map_create(result->size);
+        if (!saved->map)
+            return error_set_errno(err, errno, "making a map of changes");
+    }
     const uint32_t generation = change_map_find(saved->map, since);
     if (!generation)
         result->why_everything = change_loss_text(saved->loss);

@@ -200,7 +200,10 @@ int backup_target_find_secrets(struct backup_target *target, const char *runtime
     const char *file = getenv("RESTIC_PASSWORD_FILE"), *password = getenv("RESTIC_PASSWORD");
     char directory[PATH_MAX];
     int r = target_find_directory(target, runtime_dir, directory, err);
-    if (r || (r = target_load_password(target, directory, err)))
+    if (r)
+        return r;
+    r = target_load_password(target, directory, err);
+    if (r)
         return r;
     target_find_login(target, directory);
     if (password_file || *target->key)
@@ -273,7 +276,12 @@ static int target_lock_directory(const char *directory, struct error *err)
     if (!r) {
         auto_free char *root = strndup(directory, (size_t)(basename(directory) - directory - 1));
         private_directory_mark(directory);
-        r = !root ? -ENOMEM : sync_directory_of(root) ? -EIO : sync_directory_of(directory);
+        if (!root)
+            r = -ENOMEM;
+        else if (sync_directory_of(root))
+            r = -EIO;
+        else
+            r = sync_directory_of(directory);
     }
     int fd = r < 0 ? r : path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
     if (fd < 0)
@@ -291,8 +299,11 @@ int backup_target_prepare(struct backup_target *target, const char *runtime_dir,
     auto_close int lock = r ? r : target_lock_directory(directory, err);
     if (lock < 0)
         return lock;
-    if (!*target->password && (r = target_load_password(target, directory, err)))
-        return r;
+    if (!*target->password) {
+        r = target_load_password(target, directory, err);
+        if (r)
+            return r;
+    }
     const bool has_existed = faccessat(lock, "key", F_OK, 0) == 0;
     r = backup_target_try(target, err);
     // A new repository in an empty mount point would be on the very disk that it is to protect.

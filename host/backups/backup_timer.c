@@ -74,7 +74,9 @@ static void backup_timer_escape(FILE *out, const char *text)
 static void backup_timer_put_path(FILE *out, const char *variable, const char *path)
 {
     char real[PATH_MAX];
-    if (!path && !(path = backup_timer_variable(variable)))
+    if (!path)
+        path = backup_timer_variable(variable);
+    if (!path)
         return;
     fprintf(out, "Environment=\"%s=", variable);
     backup_timer_escape(out, path[0] != '/' && realpath(path, real) ? real : path);

@@ -53,8 +53,10 @@ static int repository_await(struct repository *repository, struct error *err)
 {
     const struct backup_observer *observer = repository->observer;
     unsigned activity = repository->shared->activity;
-    if (repository->lost.code)
-        return -(*err = repository->lost).code;
+    if (repository->lost.code) {
+        *err = repository->lost;
+        return -err->code;
+    }
     for (unsigned silent = 0; silent < SILENCE_SECONDS * 1000 / POLL_MS; silent++) {
         if (observer->is_cancelled && observer->is_cancelled(observer->opaque))
             return repository_lose(repository, EINTR, "interrupted", err);
@@ -97,7 +99,11 @@ static int repository_drain(struct repository *repository, struct error *err)
 {
     struct restic_answer answer;
     struct error later;
-    int first = repository->lost.code ? -(*err = repository->lost).code : 0;
+    if (repository->lost.code) {
+        *err = repository->lost;
+        return -err->code;
+    }
+    int first = 0;
     while (repository->busy && !repository->lost.code) {
         int r = repository_receive(repository, &answer, first ? &later : err);
         first = first ? first : r;
@@ -133,9 +139,11 @@ static int repository_call(struct repository *repository, enum restic_operation 
     repository_send(repository, (struct restic_request){.operation = operation}, "", text,
                     strlen(text) + 1);
     r = repository_drain(repository, err);
-    if (!r && out &&
-        !(*out = json_loadb(shared->text, strnlen(shared->text, sizeof(shared->text)), 0, NULL)))
-        r = repository_lose(repository, EPROTO, "the helper's answer is invalid", err);
+    if (!r && out) {
+        *out = json_loadb(shared->text, strnlen(shared->text, sizeof(shared->text)), 0, NULL);
+        if (!*out)
+            r = repository_lose(repository, EPROTO, "the helper's answer is invalid", err);
+    }
     return r;
 }
 
@@ -368,7 +376,10 @@ int repository_select(struct repository *repository, const json_t *summary, json
     const char *name;
     const json_t *file;
     int r = repository_load_index(repository, err);
-    if (r || (r = repository_call(repository, RESTIC_SELECT, summary, files, err)))
+    if (r)
+        return r;
+    r = repository_call(repository, RESTIC_SELECT, summary, files, err);
+    if (r)
         return r;
     json_object_foreach (*files, name, file)
         if (!name_is_valid(name) || json_field_number(file, "size") > RESTIC_SIZE_LIMIT)
@@ -461,7 +472,10 @@ int repository_create(struct repository *repository, const char *file, uint64_t 
                       struct error *err)
 {
     int r = repository_load_index(repository, err);
-    if (r || (r = repository_drain(repository, err)))
+    if (r)
+        return r;
+    r = repository_drain(repository, err);
+    if (r)
         return r;
     repository_send(
         repository,

@@ -85,7 +85,10 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
             r = template_files_disk_path(from->directory, disk->number, path, err)
                     ?: machine_config_set_text(&disk->base, path, err);
     }
-    if (r || (r = machine_files_create_disks(config, UINT32_MAX, true, err)) < 0)
+    if (r)
+        return r;
+    r = machine_files_create_disks(config, UINT32_MAX, true, err);
+    if (r < 0)
         return r;
     r = template_files_path(from->directory, TEMPLATE_VARIABLES, path, err);
     return r || !config->firmware_vars || access(path, F_OK) != 0
@@ -142,7 +145,10 @@ int clone_introduce(const struct clone_template *from, const struct machine_conf
     struct runtime_dir dir;
     auto_config struct machine_config original = {0};
     int r = template_describe(from, &original, err);
-    if (r || (r = runtime_dir_open(&dir, from->runtime_dir, err)))
+    if (r)
+        return r;
+    r = runtime_dir_open(&dir, from->runtime_dir, err);
+    if (r)
         return r;
     r = clone_identity_give(&dir, config->name, config, &original, login, err);
     runtime_dir_close(&dir);

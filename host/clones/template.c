@@ -285,7 +285,10 @@ static int template_of_snapshot(struct clone_template *t, const struct template_
         .runtime_dir = t->runtime_dir, .machine = request->machine, .is_running = true};
     auto_source struct snapshot_source source;
     int r = snapshot_source_open(&source, &home, request->snapshot, err);
-    if (r || (r = clone_identity_check(&source.present, err)))
+    if (r)
+        return r;
+    r = clone_identity_check(&source.present, err);
+    if (r)
         return r;
     const bool has_memory = source.has_memory && !request->disks_only;
     json_auto_t *key = template_key_of_snapshot(&source, has_memory);

@@ -92,9 +92,11 @@ int template_files_write(const struct snapshot_source *source, const char *direc
     for (unsigned i = 0; i < source->then.disk_count && !r; i++)
         if (!source->then.disks[i].read_only)
             r = template_files_write_disk(source, &source->then.disks[i], directory, flags, err);
-    if (!r && snapshot_source_has_variables(source) &&
-        !(r = template_files_path(directory, TEMPLATE_VARIABLES, path, err)))
-        r = snapshot_source_copy_file(source, source->then.firmware_vars, path, err);
+    if (!r && snapshot_source_has_variables(source)) {
+        r = template_files_path(directory, TEMPLATE_VARIABLES, path, err);
+        if (!r)
+            r = snapshot_source_copy_file(source, source->then.firmware_vars, path, err);
+    }
     if (r || !(flags & TEMPLATE_WITH_MEMORY))
         return r;
     r = template_files_path(directory, TEMPLATE_STATE, path, err);

@@ -29,7 +29,11 @@ int disk_files_delete_managed(const char *path, const struct disk_facts *facts, 
 int disk_files_publish(const char *unfinished, const char *path, struct error *err)
 {
     int fd = path_open(unfinished, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
-    int r = fd < 0 ? fd : fsync(fd) != 0 ? -errno : 0;
+    int r = 0;
+    if (fd < 0)
+        r = fd;
+    else if (fsync(fd) != 0)
+        r = -errno;
     if (fd >= 0)
         close(fd);
     const char *from = "", *to = strrchr(path, '/') + 1;

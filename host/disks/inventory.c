@@ -479,7 +479,9 @@ static enum saved_migration inventory_read_migration(int dir, struct outgoing_re
 {
     auto_close int fd = regular_file_open(dir, MIGRATION_RECORD);
     int r = fd < 0 ? fd : migration_record_read(fd, outgoing);
-    return r == -ENOENT ? SAVED_AT_HOME : r < 0 ? SAVED_DAMAGED : (enum saved_migration)r;
+    if (r == -ENOENT)
+        return SAVED_AT_HOME;
+    return r < 0 ? SAVED_DAMAGED : (enum saved_migration)r;
 }
 
 static int inventory_read_machine(struct inventory *inventory, int root, const char *name,
@@ -533,8 +535,11 @@ static int inventory_read_machines(struct inventory *inventory, const char *name
     auto_close int root = open(inventory->root, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (root < 0)
         return errno == ENOENT ? 0 : -errno;
-    if (flags & INVENTORY_LOCK && (inventory->lock = inventory_lock_root(root)) < 0)
-        return inventory->lock;
+    if (flags & INVENTORY_LOCK) {
+        inventory->lock = inventory_lock_root(root);
+        if (inventory->lock < 0)
+            return inventory->lock;
+    }
     if (!(flags & (INVENTORY_AWAY | INVENTORY_EVERYTHING)))
         return inventory_read_machine(inventory, root, name, flags, true);
     auto_free char **names = directory_names(root, ".");

@@ -106,8 +106,11 @@ static int templates_open(struct stored_templates *templates, const char *root, 
     templates->all = calloc(count + 1, sizeof(*templates->all));
     if (!templates->all)
         return error_set(err, ENOMEM, "out of memory");
-    if (lock && (templates->lock = inventory_lock_root(dir)) < 0)
-        return error_set_errno(err, -templates->lock, "locking '%s'", root);
+    if (lock) {
+        templates->lock = inventory_lock_root(dir);
+        if (templates->lock < 0)
+            return error_set_errno(err, -templates->lock, "locking '%s'", root);
+    }
     for (size_t i = 0; i < count; i++)
         templates->count +=
             templates_open_one(&templates->all[templates->count], root, ids[i], lock);
@@ -346,7 +349,10 @@ int inventory_templates_remove(const char *root, const char *id, struct error *e
     auto_templates struct stored_templates templates = {0};
     auto_inventory struct inventory inventory = {0};
     int r = templates_open(&templates, root, true, err);
-    if (r || (r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING, err)))
+    if (r)
+        return r;
+    r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING, err);
+    if (r)
         return r;
     json_auto_t *needs = inventory_list_needs(&inventory, NULL);
     for (size_t i = 0; i < templates.count; i++)
@@ -365,7 +371,10 @@ int inventory_templates_collect(const char *root, bool everything, json_t *remov
     if (r || !templates.count)
         return r;
     r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING, err);
-    if (r || (r = inventory_check_readable(&inventory, NULL, err)))
+    if (r)
+        return r;
+    r = inventory_check_readable(&inventory, NULL, err);
+    if (r)
         return r;
     inventory_templates_cache_limit(&capacity, NULL);
     json_auto_t *needs = inventory_list_needs(&inventory, NULL);

@@ -88,5 +88,7 @@ int migration_record_read(int fd, struct outgoing_record **outgoing)
         state++;
     if (outgoing)
         *outgoing = state == SAVED_MIGRATED ? migration_record_read_outgoing(fd) : NULL;
-    return n < 0 ? (int)n : n ? state : SAVED_AT_HOME;
+    if (n < 0)
+        return (int)n;
+    return n ? state : SAVED_AT_HOME;
 }

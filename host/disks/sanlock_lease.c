@@ -163,9 +163,12 @@ int sanlock_lease_register(struct error *err)
     if (!r && socket < 0)
         return sanlock_lease_fail(socket, "registering this process for", "its disks", err);
     // Make sanlock send SIGKILL at once: a machine treats SIGTERM as a press of its power button.
-    if (socket >= 0 && (r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM)) < 0) {
-        close(socket);
-        return sanlock_lease_fail(r, "registering this process for", "its disks", err);
+    if (socket >= 0) {
+        r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM);
+        if (r < 0) {
+            close(socket);
+            return sanlock_lease_fail(r, "registering this process for", "its disks", err);
+        }
     }
     return socket;
 }

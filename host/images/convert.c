@@ -114,7 +114,9 @@ static int take_unpacked(const void *bytes, size_t length, void *opaque)
 {
     struct conversion *c = opaque;
     int r = sparse_write(&c->writer, bytes, length);
-    return r ? r : c->writer.stored > c->allowed ? -EOVERFLOW : 0;
+    if (r)
+        return r;
+    return c->writer.stored > c->allowed ? -EOVERFLOW : 0;
 }
 
 // The program reads from the same open file, so its position is the progress.
@@ -159,8 +161,11 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
                       (unsigned long long)limit >> 20);
     else
         r = convert_explain(&program, unpacker->package, r, err);
-    if (!r && (r = sparse_end(&c->writer)) != 0)
-        error_set_errno(err, -r, "unpacking");
+    if (!r) {
+        r = sparse_end(&c->writer);
+        if (r)
+            error_set_errno(err, -r, "unpacking");
+    }
     if (!r && renameat(work->fd, "unpacked", work->fd, "source") != 0)
         r = error_set_errno(err, errno, "unpacking");
     if (fd >= 0)

@@ -137,7 +137,11 @@ static int piece_list_compute(int disk, struct piece_list *list)
     byte_writer_u8(&entries, 0); // allocate even for an empty list
     list->entries = entries.data;
     list->count = (uint32_t)count;
-    return r ? r : entries.failed ? -ENOMEM : count > PIECES_LIMIT ? -EFBIG : 0;
+    if (r)
+        return r;
+    if (entries.failed)
+        return -ENOMEM;
+    return count > PIECES_LIMIT ? -EFBIG : 0;
 }
 
 int piece_list_obtain(const struct image *image, struct piece_list *list, struct error *err)

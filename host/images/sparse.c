@@ -64,10 +64,12 @@ int sparse_copy(int from, struct sparse_writer *w)
         while (!r && data < hole) {
             size_t wanted = hole - data < PIECE ? (size_t)(hole - data) : PIECE;
             ssize_t n = pread(from, piece, wanted, data);
-            if (n <= 0) // the file became shorter meanwhile
-                r = n < 0 && errno == EINTR ? 0 : n < 0 ? -errno : -EIO;
-            else
+            if (n > 0)
                 r = sparse_write(w, piece, (size_t)n);
+            else if (n == 0) // the file became shorter meanwhile
+                r = -EIO;
+            else
+                r = errno == EINTR ? 0 : -errno;
             if (n > 0 && w->will_sync) // the later sync reports errors
                 sync_file_range(w->fd, data, n, SYNC_FILE_RANGE_WRITE);
             data += n > 0 ? n : 0;

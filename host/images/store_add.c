@@ -225,8 +225,11 @@ int image_store_adopt(const struct image_store *store, const struct image_record
     if (image_store_each(store->fd, "images", check_image, &search) != 1)
         return -ENOENT;
     int r = image_store_upgrade_machine(store, image, err);
-    if (!r && (r = store_add_describe(record, image)) != 0)
-        error_set_errno(err, -r, "writing the record of image '%.12s'", image->digest);
+    if (!r) {
+        r = store_add_describe(record, image);
+        if (r)
+            error_set_errno(err, -r, "writing the record of image '%.12s'", image->digest);
+    }
     if (!r)
         r = store_add_name(store, record, name, image, err);
     if (r)

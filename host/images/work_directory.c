@@ -68,8 +68,14 @@ static int claim_work(const struct image_store *store, struct image_work *work, 
     int r = work->lock < 0 ? -errno : 0;
     if (r == -ENOENT)
         r = -ESTALE;
-    if (!r && flock(work->lock, LOCK_EX | wait) != 0)
-        r = errno == EWOULDBLOCK ? -EAGAIN : errno == EINTR ? -ESTALE : -errno;
+    if (!r && flock(work->lock, LOCK_EX | wait) != 0) {
+        if (errno == EWOULDBLOCK)
+            r = -EAGAIN;
+        else if (errno == EINTR)
+            r = -ESTALE;
+        else
+            r = -errno;
+    }
     strcat(path, "/lock");
     if (!r && (fstat(work->lock, &here) != 0 || fstatat(store->fd, path, &there, 0) != 0 ||
                here.st_ino != there.st_ino))

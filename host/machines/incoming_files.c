@@ -497,7 +497,13 @@ static int incoming_files_create_disk(struct migration_target *target, unsigned 
 static int create_named(const char *path, uint64_t size, struct error *err)
 {
     int fd = path_open(path, O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
-    int r = fd < 0 ? fd : size > INT64_MAX ? -EFBIG : ftruncate(fd, (off_t)size) != 0 ? -errno : 0;
+    int r = 0;
+    if (fd < 0)
+        r = fd;
+    else if (size > INT64_MAX)
+        r = -EFBIG;
+    else if (ftruncate(fd, (off_t)size) != 0)
+        r = -errno;
     if (!r)
         r = sync_directory_of(path);
     if (r && fd >= 0)
@@ -556,9 +562,13 @@ static int incoming_files_create_whole(const struct incoming_files *incoming,
     free(disk->base);
     disk->base = NULL;
     const enum incoming_way way = incoming->disks.ways[index];
-    int fd = way == INCOMING_IN_PLACE ? disk_files_open_in_place(path, size, true, err)
-             : way == INCOMING_STAGED ? create_named(path, size, err)
-                                      : create_in_pool(incoming->lease, path, size, err);
+    int fd;
+    if (way == INCOMING_IN_PLACE)
+        fd = disk_files_open_in_place(path, size, true, err);
+    else if (way == INCOMING_STAGED)
+        fd = create_named(path, size, err);
+    else
+        fd = create_in_pool(incoming->lease, path, size, err);
     if (fd < 0)
         return fd;
     int r = incoming->based_disks & 1u << index

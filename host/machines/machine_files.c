@@ -54,7 +54,11 @@ static int check_shares(const struct machine_config *config, struct error *err)
     struct stat st;
     for (unsigned i = 0; i < config->share_count; i++) {
         const char *path = config->shares[i].path;
-        int r = stat(path, &st) != 0 ? -errno : S_ISDIR(st.st_mode) ? 0 : -ENOTDIR;
+        int r = 0;
+        if (stat(path, &st) != 0)
+            r = -errno;
+        else if (!S_ISDIR(st.st_mode))
+            r = -ENOTDIR;
         if (r)
             return error_set_errno(err, -r, "share '%s'", path);
     }

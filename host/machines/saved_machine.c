@@ -106,7 +106,10 @@ int saved_machine_reserve(const char *runtime_dir, const char *name, struct erro
 {
     char root[PATH_MAX], path[PATH_MAX];
     int r = saved_machine_path(runtime_dir, name, NULL, path, err);
-    if (r || (r = find_dir(runtime_dir, root, err)))
+    if (r)
+        return r;
+    r = find_dir(runtime_dir, root, err);
+    if (r)
         return r;
     r = data_dir_create(root);
     if (!r && mkdir(path, 0700) != 0)
@@ -322,7 +325,10 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
     r = saved_machine_inventory(runtime_dir, name, INVENTORY_LOCK | INVENTORY_EVERYTHING,
                                 &inventory, err);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, name);
-    if (r || !machine || (r = inventory_remove_machine(&inventory, machine, &record, err)))
+    if (r || !machine)
+        return r;
+    r = inventory_remove_machine(&inventory, machine, &record, err);
+    if (r)
         return r;
     inventory_unlock(&inventory);
     saved_machine_collect_templates(runtime_dir);

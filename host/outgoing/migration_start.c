@@ -101,9 +101,11 @@ int migration_start_call(struct control_client *client, const struct migration_s
         r = snapshot_send_start(start->runtime_dir, start->name, &helper, err);
     if (helper >= 0)
         migration_snapshots_add(client, params, helper, fds, &fd_count);
-    if (r == 0 && control_client_has_feature(client, "guest-program") &&
-        (r = command_forwarder_start(&fds[fd_count], err)) == 0)
-        json_object_set_new(params, "commands", json_pack("{s:i}", "fd", (int)fd_count++));
+    if (r == 0 && control_client_has_feature(client, "guest-program")) {
+        r = command_forwarder_start(&fds[fd_count], err);
+        if (r == 0)
+            json_object_set_new(params, "commands", json_pack("{s:i}", "fd", (int)fd_count++));
+    }
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,
                                 ACCESS_TIMEOUT_MS, NULL, err);

@@ -328,7 +328,10 @@ void new_machine_choose_name(struct new_machine *machine, struct machine_config 
 static int create_directory(struct new_machine *machine, const char *name, struct error *err)
 {
     int r = saved_machine_path(machine->runtime_dir, name, NULL, machine->directory, err);
-    if (r || (r = saved_machine_reserve(machine->runtime_dir, name, err)))
+    if (r)
+        return r;
+    r = saved_machine_reserve(machine->runtime_dir, name, err);
+    if (r)
         return r;
     r = saved_migration_open(machine->runtime_dir, name, true, err);
     if (r < 0)

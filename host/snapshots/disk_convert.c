@@ -70,7 +70,10 @@ int disk_convert(const char *runtime_dir, const char *name, json_t *converted, s
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = saved_machine_read(runtime_dir, name, &config, err);
-    if (r || (r = snapshot_restore_recover(SNAPSHOTS_OF(runtime_dir, name), err)))
+    if (r)
+        return r;
+    r = snapshot_restore_recover(SNAPSHOTS_OF(runtime_dir, name), err);
+    if (r)
         return r;
     // This lock keeps the machine from starting with the old disks meanwhile.
     auto_close int record = saved_migration_open(runtime_dir, name, false, err);

@@ -154,7 +154,10 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
     if (machine_config_init(&config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = snapshot_restore_recover(home, err);
-    if (r || (r = snapshots_read_description(home, &config, err)))
+    if (r)
+        return r;
+    r = snapshots_read_description(home, &config, err);
+    if (r)
         return r;
     const struct disk_config *disk = machine_config_find_disk_id(&config, id);
     return disk ? disk_export_open_files(disk, sink, opaque, err)

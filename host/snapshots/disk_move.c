@@ -232,7 +232,10 @@ static int disk_move_locked(struct move *move, struct error *err)
     if (!r)
         r = snapshot_identify_disk(home, disk->path, &disk->identity, NULL, err);
     const bool had_map = block_overlay_has_map(move->to);
-    if (r || (r = disk_move_file(move, err)))
+    if (r)
+        return r;
+    r = disk_move_file(move, err);
+    if (r)
         return r;
     r = move->is_there ? disk_move_check_moved(move, err) : 0;
     if (r && !had_map)

@@ -72,8 +72,11 @@ static int clone_copy_disk(struct clone *c, const struct disk_config *then,
     free(disk->base);
     disk->base = NULL;
     disk_config_make_raw(disk);
-    if (!r && base && !(r = clone_use_image(c, base, err)))
-        r = machine_config_set_text(&disk->base, base, err);
+    if (!r && base) {
+        r = clone_use_image(c, base, err);
+        if (!r)
+            r = machine_config_set_text(&disk->base, base, err);
+    }
     if (!r)
         r = disk_identity_create(&disk->identity, err);
     return r ? r : machine_config_set_text(&disk->path, to, err);

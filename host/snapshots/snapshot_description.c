@@ -296,7 +296,10 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
     int r = snapshot_source_check_state(source, err);
     if (!r)
         r = snapshot_file_path(&source->home, source->name, "state", path, err);
-    if (r || (r = snapshot_open(&state, path, err)))
+    if (r)
+        return r;
+    r = snapshot_open(&state, path, err);
+    if (r)
         return r;
     const struct guest_hardware *seen = &snapshot_offer(state)->hardware;
     r = describe_seen_settings(&plan->config, source, seen, err);

@@ -79,7 +79,9 @@ int snapshot_layers_is_layer(int dir, unsigned number)
     if (whole != -ENOENT)
         return whole < 0 ? whole : 0;
     auto_close int layer = layers_open(dir, number, ".layer", O_PATH);
-    return layer >= 0 ? 1 : layer == -ENOENT ? 0 : layer;
+    if (layer >= 0)
+        return 1;
+    return layer == -ENOENT ? 0 : layer;
 }
 
 int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number, int flags,

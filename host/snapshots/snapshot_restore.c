@@ -247,10 +247,15 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
         return r;
     json_auto_t *record = snapshots_read_record(home, marker, err);
     r = record ? snapshots_is_outdated(home, record, err) : -EINVAL;
-    if (r > 0)
-        remove_copies(home, record);
-    else if (r || (r = snapshots_put_in_place(home, record, err)))
+    if (r < 0)
         return r;
+    if (r > 0) {
+        remove_copies(home, record);
+    } else {
+        r = snapshots_put_in_place(home, record, err);
+        if (r)
+            return r;
+    }
     // If the marker came back after a power failure, it would apply to the next restore's copies.
     r = path_remove(marker);
     if (!r)
@@ -639,8 +644,12 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
         if (fd < 0 && fd != -ENOENT && restore->home.config)
             return error_set_errno(err, -fd, "locking '%s'", path);
         int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
+        if (r == -EAGAIN) {
+            err->code = EBUSY;
+            return -EBUSY;
+        }
         if (r)
-            return r == -EAGAIN ? -(err->code = EBUSY) : r;
+            return r;
     }
     return 0;
 }

@@ -17,7 +17,9 @@ static int seal_sync_map(int dir, unsigned number)
 {
     char name[SNAPSHOT_FILE_NAME_SIZE];
     auto_close int fd = regular_file_open(dir, snapshot_layers_name(number, ".map", name));
-    return fd < 0 ? fd : fsync(fd) != 0 ? -errno : 0;
+    if (fd < 0)
+        return fd;
+    return fsync(fd) != 0 ? -errno : 0;
 }
 
 // Computes file->sums, from those of the parent if possible.
@@ -58,8 +60,11 @@ static int seal_file(int snapshots, int dir, json_t *record, unsigned number, st
         r = snapshot_tree_add_parents(snapshots, record, path, O_RDONLY, &file, err);
     if (r)
         return r;
-    if (file.reader.count > 1 && !(r = seal_sync_map(dir, number)))
-        r = snapshot_layers_add_warning(file.reader.layers);
+    if (file.reader.count > 1) {
+        r = seal_sync_map(dir, number);
+        if (!r)
+            r = snapshot_layers_add_warning(file.reader.layers);
+    }
     if (!r)
         r = seal_compute(snapshots, json_field_text(record, "parent"), path, &file);
     if (!r)

@@ -159,9 +159,11 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     const struct block_file_config config = {.read_only = true};
     struct error why = {0};
     error_set(&why, ESTALE, "the disk is an overlay, and the machine no longer has its base");
-    for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++)
-        if ((overlay->base = bases[i]))
+    for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++) {
+        overlay->base = bases[i];
+        if (bases[i])
             overlay->base_fd = block_overlay_open_base(then->path, bases[i], header, &config, &why);
+    }
     return overlay->base_fd < 0 ? error_set(err, why.code, "%s", why.message) : 0;
 }
 

@@ -62,8 +62,10 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
     int fd = regular_file_open(dir, path);
     FILE *file = fd < 0 ? NULL : fdopen(fd, "r"); // json_loadfd() would read single bytes
     json_t *record = file ? json_loadf(file, 0, &why) : NULL;
-    if (!file || ferror(file))
-        error_set_errno(err, fd < 0 ? -fd : file ? EIO : ENOMEM, "reading '%s'", path);
+    if (fd < 0)
+        error_set_errno(err, -fd, "reading '%s'", path);
+    else if (!file || ferror(file))
+        error_set_errno(err, file ? EIO : ENOMEM, "reading '%s'", path);
     else if (!record)
         error_set(err, EINVAL, "'%s' is damaged: %s", path, why.text);
     if (file)
@@ -349,9 +351,11 @@ static int tree_merge_file(const struct tree_merge *m, unsigned number, const ch
         return r ? error_set_errno(err, -r, "the snapshot '%s'", m->child) : 0;
     struct snapshot_layers layers = {0};
     r = tree_open_layers(m->snapshots, m->child, path ? path : "", O_RDWR, &layers, err);
-    if (!r && layers.reader.count > 1 &&
-        (r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last)))
-        error_set_errno(err, -r, "merging its data into '%s'", m->child);
+    if (!r && layers.reader.count > 1) {
+        r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last);
+        if (r)
+            error_set_errno(err, -r, "merging its data into '%s'", m->child);
+    }
     snapshot_layers_close(&layers);
     return r;
 }
@@ -433,9 +437,10 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
         m.is_last = i + 1 == count;
         r = tree_merge_child(&m, err);
     }
-    if (!r && (r = tree_delete(&m, name)))
-        error_set_errno(err, -r, "deleting the snapshot");
-    return r ? r : 1;
+    if (r)
+        return r;
+    r = tree_delete(&m, name);
+    return r ? error_set_errno(err, -r, "deleting the snapshot") : 1;
 }
 
 // Returns whether a snapshot was deleted.

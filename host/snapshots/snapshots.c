@@ -270,9 +270,12 @@ static int snapshots_open_copy(const struct snapshot_copy *copy, const char *nam
 static void snapshots_pass_file(const struct snapshot_copy *copy, const char *name, json_t *object,
                                 const char *key, int *fds, unsigned *count, struct error *err)
 {
-    if (*count == DESCRIPTORS_IN_MESSAGE)
+    if (*count == DESCRIPTORS_IN_MESSAGE) {
         error_set(err, E2BIG, "the machine has too many disks for a snapshot");
-    else if ((fds[*count] = snapshots_open_copy(copy, name)) < 0)
+        return;
+    }
+    fds[*count] = snapshots_open_copy(copy, name);
+    if (fds[*count] < 0)
         error_set_errno(err, errno, "creating a file in '%s'", copy->partial);
     else
         json_object_set_new(object, key, json_pack("{s:i}", "fd", (int)(*count)++));
@@ -385,7 +388,11 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
     struct stat st;
     bool is_explained = false;
     auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
-    int r = from < 0 ? from : fstat(from, &st) != 0 ? -errno : 0;
+    int r = 0;
+    if (from < 0)
+        r = from;
+    else if (fstat(from, &st) != 0)
+        r = -errno;
     if (!r && !snapshot_plan_is_layer(file)) {
         auto_close int to = snapshots_open_copy(copy, snapshot_layers_name(number, "", name));
         const struct disk_config *qcow2 = snapshot_plan_find_qcow2(copy, file);
@@ -428,8 +435,12 @@ int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
     while (count < json_array_size(copy->files) && !r) {
         const char *path = snapshot_path_of(json_array_get(copy->files, count));
         int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-        r = fd < 0 ? error_set_errno(err, -fd, "copying '%s'", path)
-                   : block_image_claim(locks[count++] = fd, path, true, err);
+        if (fd < 0) {
+            r = error_set_errno(err, -fd, "copying '%s'", path);
+            break;
+        }
+        locks[count++] = fd;
+        r = block_image_claim(fd, path, true, err);
     }
     for (unsigned i = 0; i < copy->config.disk_count && !r; i++)
         r = snapshots_check_overlay(&copy->config.disks[i], err);
@@ -628,8 +639,11 @@ static int snapshots_identify(int snapshots, const char *name, const struct iden
     json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);
     auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     r = lock < 0 ? lock : snapshots_identify_disks(record, which, err);
-    if (r > 0 && (r = snapshot_record_save(dir, "snapshot.json", record)))
-        error_set_errno(err, -r, "writing the record of the snapshot '%s'", name);
+    if (r > 0) {
+        r = snapshot_record_save(dir, "snapshot.json", record);
+        if (r)
+            error_set_errno(err, -r, "writing the record of the snapshot '%s'", name);
+    }
     snapshot_tree_unlock(lock);
     return r;
 }

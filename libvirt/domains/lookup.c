@@ -94,10 +94,13 @@ static int lookup_list_briefly(struct libvirt_call *call)
 static int lookup_match(struct libvirt_call *call, struct domain *domain, void *opaque)
 {
     const struct libvirt_argument *wanted = &call->arguments[0];
-    const bool matches = wanted->text ? strcmp(wanted->text, domain->name) == 0
-                         : *call->procedure->signature == 'U'
-                             ? uuid_equal(&wanted->uuid, &domain->uuid)
-                             : domain->running && wanted->number == (uint64_t)domain->id;
+    bool matches;
+    if (wanted->text)
+        matches = strcmp(wanted->text, domain->name) == 0;
+    else if (*call->procedure->signature == 'U')
+        matches = uuid_equal(&wanted->uuid, &domain->uuid);
+    else
+        matches = domain->running && wanted->number == (uint64_t)domain->id;
     if (matches)
         domain_reply(call, domain);
     return matches;

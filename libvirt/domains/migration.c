@@ -93,7 +93,8 @@ static struct libvirt_migration *transfer_add(const struct libvirt_call *call, c
         return NULL;
     }
     snprintf(migration->machine, sizeof(migration->machine), "%s", machine);
-    return *transfer_find(call, machine) = migration;
+    *transfer_find(call, machine) = migration;
+    return migration;
 }
 
 static int transfer_put_cookie(struct libvirt_call *call, const json_t *cookie)

@@ -85,9 +85,11 @@ static const json_t *domain_snapshots_parent(const json_t *list, const json_t *s
 static bool domain_snapshots_descends(const json_t *list, const json_t *snapshot,
                                       const json_t *ancestor, size_t steps)
 {
-    while (snapshot && steps--)
-        if ((snapshot = domain_snapshots_parent(list, snapshot)) == ancestor)
+    while (snapshot && steps--) {
+        snapshot = domain_snapshots_parent(list, snapshot);
+        if (snapshot == ancestor)
             return true;
+    }
     return false;
 }
 

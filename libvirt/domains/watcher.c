@@ -281,10 +281,12 @@ static int watcher_begin(struct watcher *watcher, struct error *err)
     data_dir_create(watcher->paths[IN_DATA]);
     strcpy(watcher->paths[IN_RUNTIME], watcher->call.dir->path);
     watcher->inotify = inotify_init1(IN_CLOEXEC);
-    for (unsigned i = 0; i < PLACES; i++)
-        if (watcher->inotify < 0 || (watcher->watches[i] = inotify_add_watch(
-                                         watcher->inotify, watcher->paths[i], CHANGES)) < 0)
+    for (unsigned i = 0; i < PLACES; i++) {
+        if (watcher->inotify >= 0)
+            watcher->watches[i] = inotify_add_watch(watcher->inotify, watcher->paths[i], CHANGES);
+        if (watcher->inotify < 0 || watcher->watches[i] < 0)
             return error_set_errno(err, errno, "watching '%s' with inotify", watcher->paths[i]);
+    }
     return watcher_mark_all(watcher) ?: watcher_refresh_stale(watcher);
 }
 

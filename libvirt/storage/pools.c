@@ -25,8 +25,11 @@ int storage_pools_open(struct libvirt_call *call, bool lock, struct storage_pool
     int r = saved_machine_root(call->runtime_dir, root, call->err);
     if (r)
         return r;
-    if (lock && (pools->lock = objects_lock(call)) < 0)
-        return pools->lock;
+    if (lock) {
+        pools->lock = objects_lock(call);
+        if (pools->lock < 0)
+            return pools->lock;
+    }
     snprintf(path, sizeof(path), "%s/" OBJECTS_DIRECTORY "/" POOLS_FILE, root);
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 && errno != ENOENT)

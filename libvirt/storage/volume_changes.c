@@ -208,10 +208,10 @@ static int volume_create(struct libvirt_call *call)
     struct storage_volume source;
     struct new_volume volume = {.storage = &storage, .source = from->owner ? &source : NULL};
     char path[PATH_MAX];
-    const json_t *pool;
-    if (!permissions || storage_open(call, false, &storage) ||
-        !(pool = storage_pools_find_active(call, &storage.pools, call->arguments[0].text)) ||
-        (from->owner && volume_find(&storage, from->owner, from->text, &source)) ||
+    if (!permissions || storage_open(call, false, &storage))
+        return -call->err->code;
+    const json_t *pool = storage_pools_find_active(call, &storage.pools, call->arguments[0].text);
+    if (!pool || (from->owner && volume_find(&storage, from->owner, from->text, &source)) ||
         new_volume_read(&volume, root))
         return -call->err->code;
     volume_path(pool, xml_text(root, "name"), path);

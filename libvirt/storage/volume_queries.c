@@ -16,9 +16,10 @@ static int volume_list(struct libvirt_call *call)
     auto_pools struct storage_pools pools = {0};
     const int form = call->procedure->variant;
     const uint64_t wanted = call->arguments[1].number;
-    const json_t *pool;
-    if (storage_pools_open(call, false, &pools) ||
-        !(pool = storage_pools_find_active(call, &pools, call->arguments[0].text)))
+    if (storage_pools_open(call, false, &pools))
+        return -call->err->code;
+    const json_t *pool = storage_pools_find_active(call, &pools, call->arguments[0].text);
+    if (!pool)
         return -call->err->code;
     // Clients list all pools, and give up if a directory has vanished.
     auto_free char **names = directory_names(AT_FDCWD, json_field_text(pool, "path"));

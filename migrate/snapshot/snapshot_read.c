@@ -106,9 +106,11 @@ int snapshot_open(struct snapshot_file **file, const char *path, struct error *e
         return error_set_errno(err, ENOMEM, "reading the snapshot");
     byte_writer_init(&f->metadata);
     f->fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
-    int rc = f->fd < 0               ? error_set_errno(err, -f->fd, "opening the file")
-             : fstat(f->fd, &st) < 0 ? error_set_errno(err, errno, "opening the file")
-                                     : 0;
+    int rc = 0;
+    if (f->fd < 0)
+        rc = error_set_errno(err, -f->fd, "opening the file");
+    else if (fstat(f->fd, &st) < 0)
+        rc = error_set_errno(err, errno, "opening the file");
     if (rc == 0 && !S_ISREG(st.st_mode))
         rc = error_set(err, EINVAL, "not a file");
     if (rc == 0) {

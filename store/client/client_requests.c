@@ -1,6 +1,7 @@
 // Requests, watches and transactions.
 #include <poll.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/ids.h"
@@ -75,7 +76,7 @@ static void client_pause(const struct store_client *client, uint64_t deadline)
     uint64_t now = clock_monotonic_ns(), left = now < deadline ? deadline - now : 0;
     uint64_t outage = now - client->failing_since, random = 0, pause = left;
     uint64_t most = client->timeout < 2 * NSEC_PER_SEC ? client->timeout : 2 * NSEC_PER_SEC;
-    uint64_t growth = outage < NSEC_PER_SEC ? 0 : outage < most ? outage : most;
+    uint64_t growth = outage < NSEC_PER_SEC ? 0 : MIN(outage, most);
     random_bytes(&random, sizeof(random));
     if (left >= 2 * RETRY_NS) {
         pause = RETRY_NS / 2 + random % (RETRY_NS + growth / 4);

@@ -39,8 +39,11 @@ static int certificates_make_key(gnutls_x509_privkey_t *key, char **text)
     if (code >= 0)
         code = gnutls_x509_privkey_export2_pkcs8(*key, GNUTLS_X509_FMT_PEM, NULL, GNUTLS_PKCS_PLAIN,
                                                  &pem);
-    if (code >= 0 && !(*text = certificates_text_of(&pem)))
-        code = GNUTLS_E_MEMORY_ERROR;
+    if (code >= 0) {
+        *text = certificates_text_of(&pem);
+        if (!*text)
+            code = GNUTLS_E_MEMORY_ERROR;
+    }
     if (code < 0)
         gnutls_x509_privkey_deinit(*key);
     return code;
@@ -91,8 +94,11 @@ static int sign_and_export(gnutls_x509_crt_t certificate, gnutls_x509_crt_t by,
         code = gnutls_x509_crt_sign2(certificate, by, key, GNUTLS_DIG_SHA256, 0);
     if (code >= 0)
         code = gnutls_x509_crt_export2(certificate, GNUTLS_X509_FMT_PEM, &pem);
-    if (code >= 0 && !(*text = certificates_text_of(&pem)))
-        code = GNUTLS_E_MEMORY_ERROR;
+    if (code >= 0) {
+        *text = certificates_text_of(&pem);
+        if (!*text)
+            code = GNUTLS_E_MEMORY_ERROR;
+    }
     return code;
 }
 
@@ -147,8 +153,11 @@ static int make_request(gnutls_x509_privkey_t key, const char *name, char **text
         code = gnutls_x509_crq_sign2(crq, key, GNUTLS_DIG_SHA256, 0);
     if (code >= 0)
         code = gnutls_x509_crq_export2(crq, GNUTLS_X509_FMT_PEM, &pem);
-    if (code >= 0 && !(*text = certificates_text_of(&pem)))
-        code = GNUTLS_E_MEMORY_ERROR;
+    if (code >= 0) {
+        *text = certificates_text_of(&pem);
+        if (!*text)
+            code = GNUTLS_E_MEMORY_ERROR;
+    }
     if (crq)
         gnutls_x509_crq_deinit(crq);
     return code;

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 # test: quick
 """Checks who includes and calls whom: each folder only what LAYERS allows, and no circle between folders; and who starts which
-programs; and who knows the JSON of descriptions. docs/internals/architecture.md explains the order."""
+programs; and who knows the JSON of descriptions; and that no line is too dense. docs/internals/architecture.md explains the order."""
 
 import pathlib
 import re
@@ -394,6 +394,31 @@ def check_forks():
     return works and not faults
 
 
+def dense_faults(path, text):
+    """The worst forms that CONTRIBUTING.md forbids: assignments in `if` and `return`, and nested conditionals on one line."""
+    code = re.sub(r"""//.*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])+'""", "", text)
+    faults = []
+    for assignment in re.finditer(r"\((?!\.)[^;{}(),]* [-+*/|&]?= ", code):
+        statement = code[max(code.rfind(sign, 0, assignment.start()) for sign in ";{}") + 1:assignment.start()]
+        if re.findall(r"\b(?:if|return|for|while)\b", statement)[-1:] in (["if"], ["return"]):
+            faults.append(f"{path}:{code.count(chr(10), 0, assignment.start()) + 1}: make the assignment a statement of its own")
+    for number, line in enumerate(code.splitlines(), 1):
+        if line.count(" ? ") > 1 and re.search(r" \? [^,;()]* \? ", re.sub(r"\([^()?]*\)", "", line)):
+            faults.append(f"{path}:{number}: nested conditionals: use `if`")
+    return faults
+
+
+def check_density():
+    works = (dense_faults("x.c", "if (r ||\n (r = f(a)))") and dense_faults("x.c", "return -(*err = why).code;")
+             and dense_faults("x.c", "r = fd < 0 ? fd : fsync(fd) ? -errno : 0;")
+             and not dense_faults("x.c", 'if (a)\n while ((n = f("(a = ? ? ", b ? 1 : 2, c ? 3 : 4)) > 0)'))
+    faults = [fault for top in sorted({layer.split("/")[0] for layer in LAYERS})
+              for path in sorted((ROOT / top).rglob("*.c"))
+              for fault in dense_faults(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))]
+    print(f"{'ok' if works and not faults else 'not ok'} - no assignment or conditional hides in another expression", *faults, sep="\n# ")
+    return works and not faults
+
+
 def main():
     # The check itself: an include that points up is found, one that points down is not.
     works = (violations("base/log.c", '#include "vmm/machine.h"\n')
@@ -416,7 +441,8 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    return 1 if not all([check_descriptions(), check_removals(), check_forks(), check_symbols()]) or wrong or runners or not works or not counts else 0
+    others = [check_descriptions(), check_removals(), check_forks(), check_density(), check_symbols()]
+    return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":
     sys.exit(main())

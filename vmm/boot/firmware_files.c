@@ -263,7 +263,9 @@ static int open_uefi(const struct machine_config *config, bool lock, int *code_f
     *code_fd = open_firmware(files->code, "ovmf", err);
     if (*code_fd >= 0 && *vars_fd < 0)
         *vars_fd = open_packaged_vars(config, files, err);
-    return *code_fd < 0 ? *code_fd : *vars_fd < 0 ? *vars_fd : 0;
+    if (*code_fd < 0)
+        return *code_fd;
+    return *vars_fd < 0 ? *vars_fd : 0;
 }
 
 int firmware_files_open(const struct machine_config *config, bool lock, int *code_fd, int *vars_fd,

@@ -139,7 +139,9 @@ static int smbios_tables_build(struct tables *t, uint8_t anchor[ANCHOR_SIZE],
     smbios_tables_begin(t, TYPE_END);
     smbios_tables_end(t, NULL, 0);
     build_anchor(anchor, t, address);
-    return t->w.failed ? -ENOMEM : t->w.length > TABLES_LIMIT ? -E2BIG : 0;
+    if (t->w.failed)
+        return -ENOMEM;
+    return t->w.length > TABLES_LIMIT ? -E2BIG : 0;
 }
 
 int smbios_tables_add(struct fw_cfg *fw_cfg, const struct smbios_config *config, struct error *err)

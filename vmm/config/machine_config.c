@@ -256,7 +256,10 @@ static int check_disks(const struct machine_config *config, struct error *err)
                              "disk '%s': only the disk of an NBD server has a reconnect-delay",
                              a->path);
         int r = check_size_and_base(a, err);
-        if (r || (r = disk_config_check_format(a, err)))
+        if (r)
+            return r;
+        r = disk_config_check_format(a, err);
+        if (r)
             return r;
         for (unsigned j = 0; j < i; j++) {
             const struct disk_config *b = &config->disks[j];

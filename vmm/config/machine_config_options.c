@@ -328,14 +328,17 @@ static int parse_net(struct net_config *net, const char *text, struct error *err
         at = text + length;
         net->kind = net_words[i].kind;
         size_t value = strcspn(at, ",");
-        if (!net_words[i].has_value && value > 0)
-            at = NULL; // a longer word
-        else if (net_words[i].has_value && !value)
+        if (!net_words[i].has_value) {
+            if (value > 0)
+                at = NULL; // a longer word
+            continue;
+        }
+        if (!value)
             return error_set(err, EINVAL, "%s", net_words[i].lacks);
-        else if (net_words[i].has_value && !(net->interface = strndup(at, value)))
+        net->interface = strndup(at, value);
+        if (!net->interface)
             return error_set(err, ENOMEM, "out of memory");
-        else
-            at += value;
+        at += value;
     }
     int r = 0;
     if (!at) {

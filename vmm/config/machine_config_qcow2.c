@@ -15,7 +15,9 @@ int disk_config_allow_backing(struct disk_config *disk, const char *path, struct
     if (!path || !*path)
         return error_set(err, EINVAL, "backing: must name a file");
     for (unsigned i = 0; i < DISK_BACKING_LIMIT; i++) {
-        if (!disk->backing[i] && !(disk->backing[i] = strdup(path)))
+        if (!disk->backing[i])
+            disk->backing[i] = strdup(path);
+        if (!disk->backing[i])
             return error_set(err, ENOMEM, "out of memory");
         if (strcmp(disk->backing[i], path) == 0)
             return 0;

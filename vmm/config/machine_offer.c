@@ -238,13 +238,17 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
                           struct error *err)
 {
     const struct guest_hardware *hardware = &offer->hardware;
-    const char *other = !uuid_equal(&offer->uuid, &record->uuid) ? "another UUID"
-                        : hardware->cpus != record->cpus || hardware->memory != record->memory
-                            ? "other CPUs or memory"
-                        : !machine_offer_has_disks_of(offer, record) ? "other disks"
-                        : !machine_offer_has_cards_of(offer, record) ? "other network cards"
-                        : hardware->vsock_cid != record->vsock.cid   ? "another vsock device"
-                                                                     : NULL;
+    const char *other = NULL;
+    if (!uuid_equal(&offer->uuid, &record->uuid))
+        other = "another UUID";
+    else if (hardware->cpus != record->cpus || hardware->memory != record->memory)
+        other = "other CPUs or memory";
+    else if (!machine_offer_has_disks_of(offer, record))
+        other = "other disks";
+    else if (!machine_offer_has_cards_of(offer, record))
+        other = "other network cards";
+    else if (hardware->vsock_cid != record->vsock.cid)
+        other = "another vsock device";
     if (other)
         return error_set(err, EPERM,
                          "the process of '%s' reports %s than its host has recorded: try again, or "

@@ -279,7 +279,10 @@ static void hub_answer(struct guest_hub *hub, struct hub_peer *client, struct gu
     auto_free char *stats = NULL;
     if (frame.type == GUEST_FRAME_STATE) {
         frame = hub_state(hub);
-    } else if (frame.type == GUEST_FRAME_STATS && (stats = hub->machine->stats(hub->opaque))) {
+    } else if (frame.type == GUEST_FRAME_STATS) {
+        stats = hub->machine->stats(hub->opaque);
+        if (!stats)
+            return;
         frame.bytes = (const uint8_t *)stats;
         frame.length = strnlen(stats, GUEST_FRAME_SOCKET_LIMIT - GUEST_FRAME_HEADER_SIZE);
     } else {
@@ -350,7 +353,10 @@ void guest_hub_serve(struct guest_hub *hub)
 struct guest_hub *guest_hub_create(const struct guest_hub_machine *machine, void *opaque)
 {
     struct guest_hub *hub = calloc(1, sizeof(*hub));
-    if (!hub || (hub->epoll = epoll_create1(EPOLL_CLOEXEC)) < 0) {
+    if (!hub)
+        return NULL;
+    hub->epoll = epoll_create1(EPOLL_CLOEXEC);
+    if (hub->epoll < 0) {
         free(hub);
         return NULL;
     }

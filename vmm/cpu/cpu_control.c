@@ -328,7 +328,9 @@ unsigned cpu_control_writers_share(struct cpu_control *c)
             most = c->used[i] - before[i];
     uint64_t share = most * 1000 / (c->used_at - before_at + 1);
     pthread_mutex_unlock(&c->lock);
-    return share < 1 ? 1 : share > 1000 ? 1000 : (unsigned)share;
+    if (share < 1)
+        return 1;
+    return share > 1000 ? 1000 : (unsigned)share;
 }
 
 void cpu_control_throttle(struct cpu_control *c, unsigned thousandths)
@@ -337,7 +339,11 @@ void cpu_control_throttle(struct cpu_control *c, unsigned thousandths)
     int r = 0;
     pthread_mutex_lock(&c->lock);
     c->throttled = thousandths;
-    uint64_t vcpus = !thousandths ? 0 : c->writers ? c->writers : UINT64_MAX;
+    uint64_t vcpus = UINT64_MAX;
+    if (!thousandths)
+        vcpus = 0;
+    else if (c->writers)
+        vcpus = c->writers;
     if (!c->slicer && thousandths)
         r = make_slicer(c, -1, &err);
     if (r == 0 && c->slicer)

@@ -108,7 +108,11 @@ static bool open_disassembler(struct disassembler *d, const struct kvm_sregs *s)
         d->library, "cs_disasm");
     d->free = (void (*)(cs_insn *, size_t))dlsym(d->library, "cs_free");
     d->close = (cs_err(*)(csh *))dlsym(d->library, "cs_close");
-    cs_mode mode = s->cs.l ? CS_MODE_64 : s->cs.db ? CS_MODE_32 : CS_MODE_16;
+    cs_mode mode = CS_MODE_16;
+    if (s->cs.l)
+        mode = CS_MODE_64;
+    else if (s->cs.db)
+        mode = CS_MODE_32;
     if (!open || !d->disasm || !d->free || !d->close ||
         open(CS_ARCH_X86, mode, &d->handle) != CS_ERR_OK) {
         dlclose(d->library);

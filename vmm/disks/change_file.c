@@ -211,9 +211,13 @@ int change_file_save(int fd, const struct tracked_disk *disks, unsigned count)
     for (unsigned i = 0; i < count; i++)
         change_file_save_disk(&disks[i], &w);
     byte_writer_u32(&w, crc32c(0, w.data, w.length));
-    int r = w.failed                       ? -ENOMEM
-            : w.length > CHANGE_FILE_LIMIT ? -EFBIG
-                                           : file_range_write(fd, w.data, w.length, 0);
+    int r;
+    if (w.failed)
+        r = -ENOMEM;
+    else if (w.length > CHANGE_FILE_LIMIT)
+        r = -EFBIG;
+    else
+        r = file_range_write(fd, w.data, w.length, 0);
     if (!r && (ftruncate(fd, (off_t)w.length) != 0 || fdatasync(fd) != 0))
         r = -errno;
     byte_writer_free(&w);

@@ -170,7 +170,10 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
                              "disk image '%s' is not in the qcow2 format: if it is a raw disk, add "
                              ",format=raw",
                              disk->path);
-        if (r || (r = qcow2_chain_check_header(layer->path, &header, err)))
+        if (r)
+            return r;
+        r = qcow2_chain_check_header(layer->path, &header, err);
+        if (r)
             return r;
         if (chain->count == 1)
             chain->size = header.size;

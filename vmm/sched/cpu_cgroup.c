@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mount.h>
+#include <sys/param.h>
 #include <sys/pidfd.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -123,7 +124,9 @@ static int cpu_cgroup_write_file(int dir_fd, const char *file, const char *text)
         return -errno;
     size_t length = strlen(text);
     ssize_t n = write(fd, text, length);
-    int r = n == (ssize_t)length ? 0 : n < 0 ? -errno : -EIO;
+    int r = 0;
+    if (n != (ssize_t)length)
+        r = n < 0 ? -errno : -EIO;
     close(fd);
     return r;
 }
@@ -432,7 +435,7 @@ static int write_weight(const struct cpu_cgroup *g, int fd, unsigned weight)
     unsigned shares = (unsigned)((uint64_t)weight * 1024 / SCHED_WEIGHT_DEFAULT);
     if (g->version == 2)
         return write_number(fd, "cpu.weight", weight > 10000 ? 10000 : weight);
-    return write_number(fd, "cpu.shares", shares < 2 ? 2 : shares > 262144 ? 262144 : shares);
+    return write_number(fd, "cpu.shares", MIN(MAX(shares, 2), 262144));
 }
 
 static int write_cap(const struct cpu_cgroup *g, int fd, uint32_t cap)

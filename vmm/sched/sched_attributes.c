@@ -6,6 +6,7 @@
 #include <semaphore.h>
 #include <signal.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -149,7 +150,7 @@ static int apply_one(const struct cpu_settings *settings, unsigned index, pid_t 
     cpu_settings_resolve(settings, index, &params);
     // Weight 100 is the nice value with which ferry was started. The kernel has no value above 19.
     int nice = getpriority(PRIO_PROCESS, (id_t)getpid()) + sched_attributes_nice(params.weight);
-    nice = nice > 19 ? 19 : nice < -20 ? -20 : nice;
+    nice = MIN(MAX(nice, -20), 19);
     int r = run_on(tid, set_nice, &nice);
     if (r < 0)
         return error_set_errno(err, -r,

@@ -107,7 +107,9 @@ static void tree_take(struct sched_policy *p, struct sched_queue *q, uint32_t id
 static int64_t bounded(const struct sched_policy *p, int64_t lag)
 {
     int64_t most = 16 * (int64_t)p->longest_slice, least = -(most / 8) - 10000000;
-    return lag > most ? most : lag < least ? least : lag;
+    if (lag > most)
+        return most;
+    return lag < least ? least : lag;
 }
 
 // ---- weights that ask for more than one CPU ----
@@ -322,8 +324,12 @@ void sched_queue_settle(struct sched_policy *p, uint32_t id, uint64_t now)
     struct sched_queue *q = sched_queue(p, e->queue);
     int64_t lag = sched_queue_lag(q, e, now);
     int64_t settled = bounded(p, lag), most = (int64_t)p->longest_slice;
-    if (e->heavy)
-        settled = settled > most ? most : settled < e->debt ? e->debt : settled;
+    if (e->heavy) {
+        if (settled > most)
+            settled = most;
+        else if (settled < e->debt)
+            settled = e->debt;
+    }
     if (lag != settled)
         sched_queue_change(p, q, id, e->effective, settled, now);
 }

@@ -39,8 +39,11 @@ void screen_clipboard_serve(struct screen_clipboard *c)
         screen_clipboard_clear(c);
         return;
     }
-    if (!c->agent && (c->agent = calloc(1, sizeof(*c->agent))))
-        vdagent_begin(c->agent);
+    if (!c->agent) {
+        c->agent = calloc(1, sizeof(*c->agent));
+        if (c->agent)
+            vdagent_begin(c->agent);
+    }
     c->pause.data = c;
     if (c->agent && screen_clipboard_turn(c, port))
         uv_timer_start(&c->pause, screen_clipboard_on_pause_over, PAUSE_MS, 0);

@@ -267,9 +267,11 @@ static bool viewer_read(struct screen_viewer *v)
     if (n <= 0)
         return n < 0 && errno == EAGAIN;
     v->input_length += v->once ? 0 : (size_t)n;
-    if (v->input_length == head && v->input.kind == SCREEN_TEXT &&
-        !(v->text = malloc(v->input.values[0] + 1u)))
-        return false;
+    if (v->input_length == head && v->input.kind == SCREEN_TEXT) {
+        v->text = malloc(v->input.values[0] + 1u);
+        if (!v->text)
+            return false;
+    }
     if (v->input_length == viewer_input_size(v))
         viewer_pass_input(v);
     return true;

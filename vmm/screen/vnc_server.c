@@ -204,7 +204,8 @@ static int vnc_load_library(struct vnc_server *server, struct error *err)
 {
     void *library = dlopen("libvncserver.so.1", RTLD_NOW | RTLD_LOCAL);
 #define FIND(name)                                                                                 \
-    if (!library || !(server->name = (__typeof__(name) *)dlsym(library, #name)))                   \
+    server->name = library ? (__typeof__(name) *)dlsym(library, #name) : NULL;                     \
+    if (!server->name)                                                                             \
         return error_set(err, ENOSYS,                                                              \
                          "the machine's host has no VNC server: install libvncserver1");
     VNC_FUNCTIONS(FIND)

@@ -163,7 +163,8 @@ static void etcd_copy_take_page(void *context, const struct etcd_result *result)
     json_array_foreach (list, i, object) {
         free(buffer);
         buffer = NULL;
-        r = r ? r : etcd_copy_take_key(copy, object, &kv, &buffer);
+        if (!r)
+            r = etcd_copy_take_key(copy, object, &kv, &buffer);
     }
     if (r) {
         note_fault(copy, result->outcome == ETCD_DONE ? strerror(-r) : result->message);
@@ -347,7 +348,8 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
     if (!collect_parts(copy, result->answer))
         return;
     json_array_foreach (copy->parts, i, event)
-        r = r ? r : etcd_copy_take_event(copy, event, &batch);
+        if (!r)
+            r = etcd_copy_take_event(copy, event, &batch);
     json_decref(copy->parts);
     copy->parts = NULL;
     if (r) {

@@ -94,11 +94,15 @@ int etcd_file_load(struct etcd_file *file, const char *directory, struct error *
         r = error_set(err, EPROTONOSUPPORT, "'%s' is from a newer version of ferry", path);
     else
         r = etcd_file_take(file, json, directory, err);
-    if (!r && (!cluster || strlen(cluster) != 2 * sizeof(file->cluster) || !id ||
-               !hex_parse(cluster, file->cluster, sizeof(file->cluster)) ||
-               !(file->id = hex_parse_id(id))))
-        r = error_set(err, EINVAL, "'%s' is damaged: let this host join again", path);
-    return r;
+    if (r)
+        return r;
+    const bool is_complete = cluster && strlen(cluster) == 2 * sizeof(file->cluster) && id &&
+                             hex_parse(cluster, file->cluster, sizeof(file->cluster));
+    if (is_complete)
+        file->id = hex_parse_id(id);
+    if (!is_complete || !file->id)
+        return error_set(err, EINVAL, "'%s' is damaged: let this host join again", path);
+    return 0;
 }
 
 int etcd_file_save(const struct etcd_file *file, const char *directory, struct error *err)

@@ -192,8 +192,11 @@ int restic_blobs_load(struct restic_blobs *blobs, struct restic_session *session
     const struct restic_range range = {.offset = blob.offset, .length = blob.length};
     int r = session->storage.ops->load(&session->storage, "data", &pack->id, range,
                                        &session->stored, err);
-    if (!r && (r = blobs_decode(session, &blob, plain)) && r != -EBADMSG)
-        return error_set(err, ENOMEM, "out of memory");
+    if (!r) {
+        r = blobs_decode(session, &blob, plain);
+        if (r && r != -EBADMSG)
+            return error_set(err, ENOMEM, "out of memory");
+    }
     if (r != -EBADMSG)
         return r;
     pthread_mutex_lock(&blobs->lock);

@@ -145,7 +145,9 @@ void restic_compress(struct restic_codec *codec, const void *bytes, size_t lengt
                      struct byte_writer *out)
 {
     const size_t bound = ZSTD_COMPRESSBOUND(length);
-    if (!codec->compressor && !(codec->compressor = zstd_library.ZSTD_createCCtx()))
+    if (!codec->compressor)
+        codec->compressor = zstd_library.ZSTD_createCCtx();
+    if (!codec->compressor)
         out->failed = true;
     uint8_t *to = byte_writer_reserve(out, bound);
     if (!to)

@@ -281,9 +281,12 @@ uint64_t restic_time_parse(const char *text)
     struct tm parts = {0}, zone = {0};
     uint64_t ns = 0, unit = NSEC_PER_SEC;
     text = strptime(text, "%Y-%m-%dT%H:%M:%S", &parts);
-    if (text && *text == '.')
-        while (*++text >= '0' && *text <= '9')
-            ns += (uint64_t)(*text - '0') * (unit /= 10);
+    if (text && *text == '.') {
+        for (text++; *text >= '0' && *text <= '9'; text++) {
+            unit /= 10;
+            ns += (uint64_t)(*text - '0') * unit;
+        }
+    }
     if (!text || !strptime(text, "%z", &zone))
         return 0;
     const uint64_t seconds = (uint64_t)(timegm(&parts) - zone.tm_gmtoff);

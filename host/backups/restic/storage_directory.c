@@ -164,7 +164,11 @@ static int directory_discard(struct restic_storage *storage, const char *folder,
 {
     char name[RESTIC_ID_TEXT_SIZE];
     auto_close int dir = directory_open_parent(storage, folder, restic_id_format(id, name), false);
-    int r = dir < 0 ? dir : unlinkat(dir, name, 0) != 0 ? -errno : 0;
+    int r = 0;
+    if (dir < 0)
+        r = dir;
+    else if (unlinkat(dir, name, 0) != 0)
+        r = -errno;
     return r ? error_set_errno(err, -r, "removing %s/%s", folder, name) : 0;
 }
 

@@ -201,7 +201,9 @@ static int rest_call(struct rest_call *call, struct error *err)
     snprintf(call->path, sizeof(call->path), "%s%s%s", call->folder,
              strcmp(call->folder, "config") == 0 ? "" : "/",
              call->id ? restic_id_format(call->id, name) : "");
-    if (!storage->connection && !(storage->connection = rest_connect(storage->server)))
+    if (!storage->connection)
+        storage->connection = rest_connect(storage->server);
+    if (!storage->connection)
         return error_set(err, ENOMEM, "out of memory");
     return rest_persist(call, err);
 }
@@ -245,8 +247,11 @@ static int rest_list(struct restic_storage *storage, const char *folder, struct 
     int r = rest_load(storage, folder, NULL,
                       (struct restic_range){.length = LIST_LIMIT, .is_whole = true}, &answer, err);
     struct byte_reader in = {.data = answer.data, .length = answer.length};
-    if (!r && (r = restic_rest_parse_list(&in, list)))
-        error_set_errno(err, -r, "reading the server's list of %s/", folder);
+    if (!r) {
+        r = restic_rest_parse_list(&in, list);
+        if (r)
+            error_set_errno(err, -r, "reading the server's list of %s/", folder);
+    }
     byte_writer_free(&answer);
     return r == -ENOENT ? 0 : r;
 }

@@ -176,7 +176,8 @@ static int archive_receive(struct import_files *files, FILE *stream, int archive
         bytes[record.length] = 0;
         r = record.kind == RECORD_NAME ? archive_begin_member(&receiver, bytes, err)
                                        : archive_store(&receiver, &record, bytes, err);
-        if ((unreported += record.length) < REPORT_BYTES)
+        unreported += record.length;
+        if (unreported < REPORT_BYTES)
             continue;
         unreported = 0;
         image_report_update(files->report, (uint64_t)lseek(archive, 0, SEEK_CUR),
@@ -207,7 +208,8 @@ int archive_unpack(struct import_files *files, int fd, struct error *err)
         r = archive_receive(files, stream, fd, err);
         fclose(stream);
     } else {
-        r = r ? r : error_set(err, ENOMEM, "out of memory");
+        if (!r)
+            r = error_set(err, ENOMEM, "out of memory");
         close(ends[0]);
     }
     if (!r)

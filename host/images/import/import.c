@@ -85,7 +85,10 @@ static int import_best_member(struct import_files *files, unsigned depth,
     json_object_foreach (files->members, path, file) {
         enum member_rank rank =
             json_object_get(extents, path) ? RANK_NONE : import_rank_member(files, path);
-        rival = rank > best ? NULL : rank == best ? path : rival;
+        if (rank > best)
+            rival = NULL;
+        else if (rank == best)
+            rival = path;
         chosen = rank > best ? path : chosen;
         best = rank > best ? rank : best;
     }

@@ -55,7 +55,11 @@ int import_disk(struct import_files *files, const char *path, bool is_raw,
         fd = split_vmdk_join(files, path, err);
         is_raw = true;
     }
-    int r = fd < 0 ? fd : is_raw ? import_check_raw(fd, err) : 0;
+    int r = 0;
+    if (fd < 0)
+        r = fd;
+    else if (is_raw)
+        r = import_check_raw(fd, err);
     return r ? r : import_store_file(files, fd, target, err);
 }
 

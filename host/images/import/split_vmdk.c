@@ -106,7 +106,13 @@ static int split_vmdk_copy_extent(struct import_files *files, struct split_vmdk 
     auto_close int to = openat(directory, name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     struct sparse_writer writer = {
         .fd = to, .limit = files->limit, .offset = from < 0 ? vmdk->extents[i].file_size : 0};
-    int r = to < 0 ? -errno : from < 0 ? sparse_end(&writer) : sparse_copy(from, &writer);
+    int r;
+    if (to < 0)
+        r = -errno;
+    else if (from < 0)
+        r = sparse_end(&writer);
+    else
+        r = sparse_copy(from, &writer);
     if (r)
         return error_set_errno(err, -r, "copying the extent '%s'", vmdk->paths[i]);
     vmdk->extents[i].file_size = writer.offset;

@@ -15,7 +15,11 @@ enum { LENGTH_AT = 8, HEADER_SIZE = 4096, PIECE = 1 << 20 };
 static int stored_file_copy(int from, uint64_t offset, uint64_t length, struct sparse_writer *to)
 {
     auto_free char *piece = malloc(PIECE);
-    int r = length > UINT32_MAX ? -EFBIG : piece ? 0 : -ENOMEM;
+    int r = 0;
+    if (length > UINT32_MAX)
+        r = -EFBIG;
+    else if (!piece)
+        r = -ENOMEM;
     to->limit = to->offset + length;
     for (uint64_t done = 0; done < length && !r; done += PIECE) {
         const size_t size = length - done < PIECE ? length - done : PIECE;
