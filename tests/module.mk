@@ -26,6 +26,12 @@ $(filter $(B)/tests/unit/test_migrate%,$(UNIT_BINS)): $(UNIT_MIGRATE_FAKES)
 $(B)/tests/unit/test_image_fetch $(B)/defects/tests/unit/test_image_fetch: LDLIBS += -Wl,--wrap=fsync,--wrap=image_wire_dial \
     -Wl,--wrap=image_wire_send,--wrap=image_wire_receive,--wrap=image_records_visit,--wrap=image_context_write_copy
 
+$(B)/tests/unit/test_user_filter: LDLIBS += -Wl,--wrap=host_addresses_have,--wrap=user_dns_ask
+$(B)/tests/unit/test_backup_retention: LDLIBS += -Wl,--wrap=backup_open_for_writing,--wrap=backup_select \
+    -Wl,--wrap=backup_check_file,--wrap=backup_route_open,--wrap=backup_route_run_restic
+$(B)/tests/unit/test_api_rights: LDLIBS += -Wl,--wrap=record_client_list,--wrap=api_reserve,--wrap=addressing_follow \
+    -Wl,--wrap=api_all_begin,--wrap=api_all_end
+
 # Parts of the command line, which isn't in the library.
 $(B)/tests/unit/test_snapshot_tree: LDLIBS += -Wl,--wrap=file_range_write,--wrap=file_range_zero,--wrap=fsync
 $(B)/tests/unit/test_start_phases: $(addprefix $(B)/obj/cli/text/,start_phases.o guest_text.o style.o)

@@ -1,0 +1,411 @@
+// Each way in which a host of a cluster deletes a disk or starts from one, with evidence that is
+// old, damaged or unreadable. A row changes one fact of a scene, so only one check stops it.
+#include <fcntl.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "cluster/worker/cluster_inventory.h"
+#include "host/disks/managed_disks.h"
+#include "host/pools/volumes.h"
+#include "tests/unit/run_suite.h"
+#include "tests/unit/scene.h"
+
+#define COUNT(table) ((int)(sizeof(table) / sizeof((table)[0])))
+
+#define WEB                "11111111-1111-4111-8111-111111111111"
+#define DB                 "22222222-2222-4222-8222-222222222222"
+#define DISK               "33333333-3333-4333-8333-333333333333"
+#define EPOCH_FILE         "pool/web.img.epoch"
+#define SNAPSHOTS          "pool/web.img.ferry-" WEB
+#define MACHINE(members)   "{'machines': {'" WEB "': {" members "}}}"
+#define EXPECTED(members)  MACHINE("'expected': {" members "}")
+#define RECORD(members)    EXPECTED("'record': {" members "}")
+#define LIST(uuid, branch) "'list': [{'number': 0, 'uuid': '" uuid "', 'branch': " #branch "}]"
+#define USE(machine, members)                                                                      \
+    "{'machine': '" machine "', 'path': 'p:web.img', 'file': '@', " members "}"
+#define WEBS_USE      USE(WEB, "'number': 0, 'local': true, 'writes': true")
+#define UNKNOWN_OWNER "{'machines': null, 'uses': []}"
+
+static struct uuid web;
+static struct error err;
+
+static void label(bool made_by_ferry)
+{
+    struct disk_label written = {.branch = 3, .made_by_ferry = made_by_ferry};
+    uuid_parse(DISK, &written.uuid);
+    ck_assert_int_eq(disk_epoch_write_label(scene_path("@"), &written, &err), 0);
+}
+
+static int claim(uint64_t epoch, uint64_t most)
+{
+    auto_close int fd = disk_epoch_open(-1, scene_path("@"), true, &err);
+    return disk_epoch_claim(fd, scene_path("@"), &web, epoch, most, true, &err);
+}
+
+// The machine has used the file under epoch 5, and a migration has marked it then.
+static void leave_copy(enum disk_copy copy)
+{
+    uuid_parse(WEB, &web);
+    scene_begin("pool/web.img");
+    label(true);
+    ck_assert_int_eq(claim(5, 5), 0);
+    ck_assert(!copy || managed_disk_mark(scene_path("@"), &web, copy, 5, &err) == 0);
+}
+
+// Without a change, the machine runs on host b under epoch 9.
+static json_t *make_request(const char *change)
+{
+    json_t *request = scene_parse(
+        "{'path': 'p:web.img', 'pools': [{'name': 'p', 'path': '~/pool'}], 'uses': [" WEBS_USE "],"
+        "'machines': {'" DB "': {'name': 'db', 'home': true}, '" WEB "': {'name': 'web', "
+        "'epoch': 9, 'alive': true, 'expected': {'machine': '" WEB "', 'holder': 'b', "
+        "'in_use': true, 'record': {'epoch': 9, " LIST(DISK, 3) "}}}}}");
+    json_auto_t *changes = scene_parse(change ? change : "{}");
+    ck_assert_int_eq(json_object_update_recursive(request, changes), 0);
+    return request;
+}
+
+static int ask(const char *action, bool takes_old, const char *change)
+{
+    json_auto_t *request = make_request(change), *result = NULL;
+    json_object_set_new(request, "action", json_string(action));
+    json_object_set_new(request, "old", json_boolean(takes_old));
+    return cluster_inventory_ask(request, &result, &err);
+}
+
+static struct disk_expectation expect(const char *change)
+{
+    struct disk_expectation expected;
+    json_auto_t *request = make_request(change);
+    const json_t *machine = json_object_get(json_object_get(request, "machines"), WEB);
+    disk_expectation_from_json(&expected, json_object_get(machine, "expected"));
+    return expected;
+}
+
+// ---- prune, prune --old, and rm ----
+
+enum fate { PRUNED, WITH_OLD, ON_REQUEST, KEPT };
+
+static const struct {
+    enum fate fate;
+    enum disk_copy copy;
+    const char *change;
+    struct scene_step step;
+} deletions[] = {
+    {PRUNED, .copy = DISK_COPY_OLD},
+    {PRUNED, .copy = DISK_COPY_UNDECIDED},
+    {PRUNED, .copy = DISK_COPY_INCOMPLETE},
+    {PRUNED, DISK_COPY_OLD, .change = RECORD("'epoch': 4")}, // the mark of a migration's target
+    {WITH_OLD, DISK_COPY_OLD, .change = EXPECTED("'in_use': false")},
+    {ON_REQUEST, DISK_COPY_OLD, .change = MACHINE("'alive': false, 'expected': {'in_use': false}")},
+    // The file may have data that the holder lacks.
+    {ON_REQUEST, .copy = DISK_COPY_NONE},
+    {ON_REQUEST, DISK_COPY_OLD, .step = {"@", SCENE_APPENDED}},
+    {ON_REQUEST, DISK_COPY_OLD, .step = {"@", SCENE_REWRITTEN}},
+    {ON_REQUEST, DISK_COPY_OLD, .step = {"@", SCENE_TOUCHED}},
+    {ON_REQUEST, DISK_COPY_OLD, .change = RECORD(LIST(DISK, 4))},
+    {ON_REQUEST, DISK_COPY_OLD, .change = RECORD(LIST(DB, 3))},
+    {ON_REQUEST, DISK_COPY_OLD, .change = RECORD("'list': []")},
+    // The record is older than the file.
+    {ON_REQUEST, DISK_COPY_OLD, .change = RECORD("'epoch': 3")},
+    {ON_REQUEST, DISK_COPY_OLD, .change = EXPECTED("'restored': true")},
+    {ON_REQUEST, DISK_COPY_OLD, .change = RECORD("'epoch': 4294967297, 'forgotten_from': 5")},
+    {PRUNED, DISK_COPY_OLD, .change = RECORD("'epoch': 4294967297, 'forgotten_from': 6")},
+    {PRUNED, DISK_COPY_OLD, .change = RECORD("'epoch': 4294967297")},
+    {ON_REQUEST, DISK_COPY_OLD, .change = EXPECTED("'machine': '" DB "'")},
+    {KEPT, DISK_COPY_OLD, .change = MACHINE("'epoch': 3, 'expected': {'record': {'epoch': 3}}")},
+    {ON_REQUEST, DISK_COPY_OLD,
+     .change = MACHINE("'epoch': 4, 'expected': {'record': {'epoch': 3}}")},
+    // No description names the file.
+    {ON_REQUEST, DISK_COPY_OLD, .change = "{'uses': []}"},
+    {ON_REQUEST, DISK_COPY_NONE, .change = "{'uses': []}"},
+    {PRUNED, DISK_COPY_INCOMPLETE, .change = "{'uses': []}"},
+    {KEPT, DISK_COPY_INCOMPLETE, .change = "{'uses': [], 'machines': {'" WEB "': {'busy': true}}}"},
+    {ON_REQUEST, DISK_COPY_INCOMPLETE, .change = UNKNOWN_OWNER},
+    {ON_REQUEST, DISK_COPY_OLD, .change = UNKNOWN_OWNER},
+    // Nothing says that ferry has made the file.
+    {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, SCENE_GONE}},
+    {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, "damaged"}},
+    {KEPT, DISK_COPY_OLD, .step = {EPOCH_FILE, SCENE_UNREADABLE}},
+    // Somebody needs the file.
+    {KEPT, DISK_COPY_OLD, .step = {"@", SCENE_LOCKED}},
+    {KEPT, DISK_COPY_INCOMPLETE, .step = {EPOCH_FILE, SCENE_LOCKED}},
+    {KEPT, DISK_COPY_OLD, .change = MACHINE("'busy': true")},
+    {KEPT, DISK_COPY_OLD, .change = EXPECTED("'holder': ''")},
+    {KEPT, DISK_COPY_OLD, .change = "{'uses': [" USE(WEB, "'number': 0, 'writes': true") "]}"},
+    {KEPT, DISK_COPY_OLD, .change = "{'uses': [" USE(WEB, "'number': 0, 'local': true") "]}"},
+    {KEPT, DISK_COPY_OLD, .change = "{'uses': [" WEBS_USE ", " USE(DB, "'local': true") "]}"},
+    {KEPT,
+     DISK_COPY_OLD,
+     "{'uses': [" WEBS_USE ", {'machine': '" DB "', 'path': '~/link', 'file': '~/link'}]}",
+     {"link", SCENE_LINK}},
+};
+
+START_TEST(a_copy_is_deleted_only_with_proof_or_on_request)
+{
+    const char *change = deletions[_i].change;
+    leave_copy(deletions[_i].copy);
+    scene_play((struct scene_step[SCENE_STEPS]){deletions[_i].step});
+    ck_assert_int_eq(ask("prune", false, change), 0);
+    ck_assert_int_eq(scene_has("@"), deletions[_i].fate > PRUNED);
+    ck_assert_int_eq(ask("prune", true, change), 0);
+    ck_assert_int_eq(scene_has("@"), deletions[_i].fate > WITH_OLD);
+    ask("remove", false, change);
+    ck_assert_int_eq(scene_has("@"), deletions[_i].fate > ON_REQUEST);
+    ck_assert(scene_has("@") || !scene_has(EPOCH_FILE));
+}
+END_TEST
+
+START_TEST(a_users_file_is_never_deleted)
+{
+    leave_copy(_i ? DISK_COPY_OLD : DISK_COPY_INCOMPLETE);
+    label(false);
+    ck_assert_int_eq(ask("prune", true, NULL), 0);
+    ck_assert_int_eq(ask("remove", false, NULL), 0);
+    ck_assert(scene_has("@") && !scene_has(EPOCH_FILE));
+}
+END_TEST
+
+static void flip(int fd, off_t at)
+{
+    uint8_t byte;
+    ck_assert_int_eq(pread(fd, &byte, 1, at), 1);
+    byte ^= 1;
+    ck_assert_int_eq(pwrite(fd, &byte, 1, at), 1);
+}
+
+// The places are those of vmm/disks/disk_epoch.h.
+START_TEST(no_byte_of_a_mark_or_label_may_be_wrong)
+{
+    const off_t first = _i ? 8192 : 4096, end = first + (_i ? 36 : 72);
+    leave_copy(DISK_COPY_OLD);
+    auto_close int fd = open(EPOCH_FILE, O_RDWR);
+    for (off_t at = first; at < end; at++) {
+        flip(fd, at);
+        ck_assert(ask("prune", true, NULL) == 0 && scene_has("@"));
+        flip(fd, at);
+    }
+    ck_assert_int_eq(ftruncate(fd, end - 1), 0);
+    ck_assert(ask("prune", true, NULL) == 0 && scene_has("@"));
+}
+END_TEST
+
+static const struct {
+    int result;
+    enum disk_copy copy;
+    const char *change;
+} outdatings[] = {
+    {0, DISK_COPY_NONE, NULL},
+    {-EINVAL, DISK_COPY_INCOMPLETE, NULL},
+    {-EINVAL, DISK_COPY_OLD, RECORD(LIST(DB, 3))},
+    {-EINVAL, DISK_COPY_NONE, "{'uses': []}"},
+    {-EBUSY, DISK_COPY_NONE, RECORD("'list': []")},
+    {-EBUSY, DISK_COPY_NONE, EXPECTED("'restored': true")},
+    {-EBUSY, DISK_COPY_NONE, EXPECTED("'holder': ''")},
+    {-EBUSY, DISK_COPY_NONE, MACHINE("'alive': false")},
+};
+
+START_TEST(a_copy_is_outdated_only_while_a_newer_one_exists)
+{
+    leave_copy(outdatings[_i].copy);
+    ck_assert_int_eq(ask("outdate", false, outdatings[_i].change), outdatings[_i].result);
+    if (!outdatings[_i].result)
+        ck_assert(ask("prune", false, NULL) == 0 && !scene_has("@"));
+}
+END_TEST
+
+static const struct {
+    bool is_pruned;
+    const char *change;
+    struct scene_step step;
+} snapshots[] = {
+    {.is_pruned = true},
+    {false, .step = {"@", SCENE_APPENDED}}, // the machine may run from a backup
+    {false, .step = {"@", SCENE_TOUCHED}},
+    {false, .step = {SNAPSHOTS "/snapshots", "no directory"}},
+    {false, .step = {SNAPSHOTS "/snapshots/first/snapshot.json", "{"}},
+    {false, .change = MACHINE("'alive': false")},
+    {false, .change = MACHINE("'home': true")},
+    {false, .change = MACHINE("'busy': true")},
+    {false, .change = "{'uses': [], 'machines': {'" WEB "': {'expected': {'restored': true}}}}"},
+    {false, .change = "{'pools': [{'name': 'p', 'path': '~/pool', 'shared': true}]}"},
+    {false, .change = UNKNOWN_OWNER},
+};
+
+START_TEST(snapshots_are_pruned_only_if_another_host_has_them)
+{
+    leave_copy(DISK_COPY_OLD);
+    scene_put(SNAPSHOTS "/note", "");
+    scene_play((struct scene_step[SCENE_STEPS]){snapshots[_i].step});
+    ck_assert(ask("prune", false, snapshots[_i].change) == 0 && scene_has(SNAPSHOTS));
+    ck_assert_int_eq(ask("prune", true, snapshots[_i].change), 0);
+    ck_assert_int_eq(!scene_has(SNAPSHOTS), snapshots[_i].is_pruned);
+}
+END_TEST
+
+// ---- deleted machines ----
+
+static const struct {
+    enum disk_state state;
+    enum disk_copy copy;
+    const char *change;
+    struct scene_step step;
+} leftovers[] = {
+    {DISK_STATE_CURRENT, DISK_COPY_NONE, .change = RECORD("'epoch': 5")},
+    {DISK_STATE_DIVERGED, DISK_COPY_NONE, .change = RECORD("'epoch': 6")},
+    {DISK_STATE_CURRENT, .step = {EPOCH_FILE, SCENE_GONE}},
+    {DISK_STATE_UNKNOWN, .step = {EPOCH_FILE, "damaged"}},
+    {DISK_STATE_UNKNOWN, .step = {EPOCH_FILE, SCENE_UNREADABLE}},
+    {DISK_STATE_UNKNOWN, DISK_COPY_OLD, .change = EXPECTED("'machine': '" DB "'")},
+    {DISK_STATE_INCOMPLETE, .copy = DISK_COPY_INCOMPLETE},
+    {DISK_STATE_OLD, DISK_COPY_OLD, .change = RECORD(LIST(DB, 4))},
+    {DISK_STATE_OLD, DISK_COPY_OLD, .change = RECORD("'epoch': 5, " LIST(DISK, 4))},
+    {DISK_STATE_DIVERGED, DISK_COPY_OLD, .step = {"@", SCENE_REWRITTEN}},
+    {DISK_STATE_UNKNOWN, DISK_COPY_OLD, .step = {"@", SCENE_TOUCHED}},
+};
+
+START_TEST(files_of_a_deleted_machine_are_judged)
+{
+    struct disk_evidence found;
+    leave_copy(leftovers[_i].copy);
+    scene_play((struct scene_step[SCENE_STEPS]){leftovers[_i].step});
+    const struct disk_expectation expected = expect(leftovers[_i].change);
+    disk_epoch_examine(scene_path("@"), &found);
+    ck_assert_int_eq(disk_evidence_judge_deleted(&found, &expected), leftovers[_i].state);
+}
+END_TEST
+
+START_TEST(a_deleted_machine_frees_only_its_own_unused_disk)
+{
+    enum { OF_ANOTHER, DAMAGED, IN_USE };
+    leave_copy(DISK_COPY_NONE);
+    ck_assert_int_eq(volumes_may_remove(scene_path("@"), &web, &err), 0);
+    if (_i == OF_ANOTHER)
+        uuid_parse(DB, &web);
+    else
+        scene_put(_i == DAMAGED ? EPOCH_FILE : "@", _i == DAMAGED ? "damaged" : SCENE_LOCKED);
+    ck_assert_int_lt(volumes_may_remove(scene_path("@"), &web, &err), 0);
+    volumes_give_up(scene_path("@"), &web, &err);
+    ck_assert(disk_epoch_exists(scene_path("@")));
+}
+END_TEST
+
+// ---- starts ----
+
+#define AT_HOME(record) EXPECTED("'holder': '', 'record': {'epoch': 5, " record "}")
+#define RESTORED(holder, forced)                                                                   \
+    EXPECTED("'holder': '" holder "', 'restored': true, 'record': {'epoch': 5, 'forced': " #forced \
+             "}")
+
+static const struct {
+    enum disk_verdict verdict;
+    enum disk_copy copy;
+    const char *change, *epoch_file;
+    bool is_new, is_shared;
+} starts[] = {
+    {DISK_VERDICT_CONTINUES, .change = AT_HOME(LIST(DISK, 3))},
+    {DISK_VERDICT_CONTINUES, .change = AT_HOME("'list': []")},
+    {DISK_VERDICT_OTHER_DISK, .change = AT_HOME(LIST(DB, 3))},
+    {DISK_VERDICT_DIVERGED, .change = AT_HOME(LIST(DISK, 4))},
+    {DISK_VERDICT_OLDER, .change = EXPECTED("'holder': '', 'record': {'epoch': 6}")},
+    {DISK_VERDICT_FORKS, .change = AT_HOME("'forced': true")},
+    {DISK_VERDICT_FORKS, .change = AT_HOME("'list': []"), .is_new = true},
+    {DISK_VERDICT_FORKS, .change = NULL}, // an operator has named this host
+    {DISK_VERDICT_OLDER, .is_shared = true},
+    {DISK_VERDICT_CONTINUES, .change = RESTORED("b", false)},
+    {DISK_VERDICT_UNCLAIMABLE, DISK_COPY_OLD, .change = AT_HOME("'forced': true")},
+    {DISK_VERDICT_UNCLAIMABLE, DISK_COPY_INCOMPLETE, .change = AT_HOME("'forced': true")},
+    {DISK_VERDICT_UNCLAIMABLE, .change = EXPECTED("'machine': '" DB "'")},
+    {DISK_VERDICT_UNCLAIMABLE, .epoch_file = "damaged", .is_new = true},
+    {DISK_VERDICT_UNCLAIMABLE, .epoch_file = SCENE_GONE},
+    {DISK_VERDICT_CONTINUES, .epoch_file = SCENE_GONE, .is_new = true},
+    {DISK_VERDICT_UNPROVEN, .change = RESTORED("", false), .epoch_file = SCENE_GONE},
+    {DISK_VERDICT_UNCLAIMABLE, .change = RESTORED("", true), .epoch_file = SCENE_GONE},
+    {DISK_VERDICT_GIVEN_UP, .copy = DISK_COPY_UNDECIDED},
+    {DISK_VERDICT_UNDECIDED, DISK_COPY_UNDECIDED, .change = RESTORED("", false)},
+};
+
+// A fork must get another branch. Otherwise the newer copy on another host would count as old.
+START_TEST(a_start_continues_forks_or_is_refused)
+{
+    struct disk_evidence before, after;
+    const enum disk_verdict verdict = starts[_i].verdict;
+    leave_copy(starts[_i].copy);
+    if (starts[_i].epoch_file)
+        scene_put(EPOCH_FILE, starts[_i].epoch_file);
+    const struct disk_expectation expected = expect(starts[_i].change);
+    const struct disk_slot slot = {0, !starts[_i].is_shared, starts[_i].is_new};
+    disk_epoch_examine(scene_path("@"), &before);
+    ck_assert_int_eq(disk_evidence_judge_start(&before, &expected, slot), verdict);
+
+    char path[PATH_MAX];
+    struct machine_config config = {.disks = {{.path = path, .is_local = slot.is_local}},
+                                    .disk_count = 1};
+    strcpy(path, scene_path("@"));
+    ck_assert_int_eq(managed_disks_check(&config, &expected, slot.is_new, &err),
+                     verdict > DISK_VERDICT_UNCLAIMABLE ? -ESTALE : 0);
+    // An owner that has been replaced changes nothing.
+    ck_assert(!before.epoch || !managed_disks_identify(&config, &expected, slot.is_new, 4, &err));
+    ck_assert(!before.epoch || disk_identity_state(&config.disks[0].identity) == 3);
+    ck_assert_int_eq(managed_disks_identify(&config, &expected, slot.is_new, 10, &err), 0);
+    disk_epoch_examine(path, &after);
+    ck_assert_int_eq(after.label.branch != before.label.branch, verdict == DISK_VERDICT_FORKS);
+    ck_assert_int_eq(after.label.made_by_ferry, before.label.made_by_ferry);
+    ck_assert_int_eq(uuid_equal(&after.label.uuid, &before.label.uuid),
+                     before.epoch || verdict != DISK_VERDICT_CONTINUES);
+}
+END_TEST
+
+// Its memory relies on the contents that the disk had.
+START_TEST(no_guest_continues_on_a_disk_that_was_used_by_force)
+{
+    leave_copy(DISK_COPY_NONE);
+    scene_put("link", SCENE_LINK);
+    ck_assert(disk_epoch_exists(scene_path("link")));
+    ck_assert_int_eq(disk_epoch_mark_forced(scene_path(_i ? "link" : "@"), &err), 0);
+    ck_assert_int_eq(claim(5, 5), -ESTALE);
+    ck_assert_int_eq(claim(6, 5), -ESTALE);
+    ck_assert_int_eq(claim(7, 7), 0); // it boots
+    ck_assert_int_eq(claim(8, 7), 0);
+}
+END_TEST
+
+// Version 0.2.0 writes neither a label nor the epoch of a mark.
+START_TEST(copies_of_an_older_version_need_a_complete_record)
+{
+    uuid_parse(WEB, &web);
+    scene_begin("pool/web.img");
+    struct disk_expectation expected = expect(RECORD(LIST(DISK, 0)));
+    struct disk_evidence found = {
+        .status = DISK_EVIDENCE_CLAIMED, .machine = web, .copy = DISK_COPY_UNDECIDED};
+    ck_assert_int_eq(disk_evidence_judge_copy(&found, &expected, 0).state, DISK_STATE_OLD);
+    expected.record.forgotten_from = 7;
+    ck_assert_int_eq(disk_evidence_judge_copy(&found, &expected, 0).state, DISK_STATE_UNKNOWN);
+    found.copy = DISK_COPY_OLD;
+    ck_assert_int_eq(disk_evidence_judge_copy(&found, &expected, 0).state, DISK_STATE_OLD);
+    found.epoch = 5; // so this version has lost the label
+    ck_assert_int_eq(disk_evidence_judge_copy(&found, &expected, 0).state, DISK_STATE_UNKNOWN);
+}
+END_TEST
+
+int main(void)
+{
+    Suite *suite = suite_create("the disks of a cluster's host");
+    TCase *tests = tcase_create("inventory");
+    tcase_add_loop_test(tests, a_copy_is_deleted_only_with_proof_or_on_request, 0,
+                        COUNT(deletions));
+    tcase_add_loop_test(tests, a_users_file_is_never_deleted, 0, 2);
+    tcase_add_loop_test(tests, no_byte_of_a_mark_or_label_may_be_wrong, 0, 2);
+    tcase_add_loop_test(tests, a_copy_is_outdated_only_while_a_newer_one_exists, 0,
+                        COUNT(outdatings));
+    tcase_add_loop_test(tests, snapshots_are_pruned_only_if_another_host_has_them, 0,
+                        COUNT(snapshots));
+    tcase_add_loop_test(tests, files_of_a_deleted_machine_are_judged, 0, COUNT(leftovers));
+    tcase_add_loop_test(tests, a_deleted_machine_frees_only_its_own_unused_disk, 0, 3);
+    tcase_add_loop_test(tests, a_start_continues_forks_or_is_refused, 0, COUNT(starts));
+    tcase_add_loop_test(tests, no_guest_continues_on_a_disk_that_was_used_by_force, 0, 2);
+    tcase_add_test(tests, copies_of_an_older_version_need_a_complete_record);
+    suite_add_tcase(suite, tests);
+    return run_suite(suite);
+}

@@ -1,0 +1,595 @@
+// Each way in which a single host deletes or replaces a disk, with evidence that is old, damaged or
+// unreadable. A row changes one fact of a scene in which the disk may go, so only one check stops
+// it. The model of disks (tests/machine/disks/random_commands.py) tries the commands around this.
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "host/disks/disk_files.h"
+#include "host/disks/incoming_disks.h"
+#include "tests/unit/run_suite.h"
+#include "tests/unit/scene.h"
+
+#define COUNT(table) ((int)(sizeof(table) / sizeof((table)[0])))
+
+#define UUID            "11111111-1111-4111-8111-111111111111"
+#define STATES(list)    "'uuid': '" UUID "', 'history': [" list "]"
+#define OTHER_DISK      "'uuid': '22222222-2222-4222-8222-222222222222', 'history': [1]"
+#define DISKS(members)  "{'disks': [{" members "}]}"
+#define COPIES(members) "{'version': 1, 'copies': [{" members "}]}"
+#define OWN(state)      "'path': '@', 'made_by_ferry': true, 'state': '" state "', "
+#define USERS(state)    "'path': '@', 'made_by_ferry': false, 'state': '" state "', "
+#define LEFT(members)   "migrated \n{'version': 1, 'target': 'b', 'copies': [{" members "}]}"
+#define COPIED(list)    LEFT("'copied': true, $, " STATES(list))
+#define SHARED          LEFT("'copied': false, " STATES("1"))
+#define SNAPSHOT(disk)  "{'description': " DISKS(disk) "}"
+#define QCOW2_ON_IT     "'path': '~/top', 'format': 'qcow2', 'backing': ['@']"
+
+#define WEB         "machines/web/description.json"
+#define WEB_DISKS   "machines/web/disks.json"
+#define WEB_RECORD  "machines/web/migration"
+#define WEB_DISK    "machines/web/disk"
+#define DB          "machines/db/description.json"
+#define DB_DISKS    "machines/db/disks.json"
+#define DB_RECORD   "machines/db/migration"
+#define DB_SNAPSHOT "machines/db/snapshots/s/snapshot.json"
+
+static struct inventory inventory;
+static struct inventory_machine *web;
+static struct error err;
+
+// Reads the inventory again, and returns web's entry for the subject, or NULL.
+static struct inventory_disk *refresh(void)
+{
+    inventory_close(&inventory);
+    ck_assert_int_eq(
+        inventory_open(&inventory, scene_path("machines"), "web", INVENTORY_EVERYTHING, &err), 0);
+    web = inventory_find_machine(&inventory, "web");
+    return inventory_find_file(web, scene_path("@"));
+}
+
+static void prune(void)
+{
+    refresh();
+    for (size_t i = 0; i < web->disk_count; i++)
+        inventory_delete(&inventory, web, &web->disks[i], false, &err);
+}
+
+static void describe(struct machine_config *config, const char *name, const char *text)
+{
+    json_auto_t *description = scene_parse(text);
+    ck_assert_msg(!machine_config_read(config, description, ORIGIN_HOST, &err), "%s", err.message);
+    strcpy(config->name, name);
+}
+
+// ---- ferry disk prune, and ferry disk rm ----
+
+enum fate { PRUNED, ON_REQUEST, KEPT };
+
+static const struct {
+    enum fate fate;
+    struct scene_step steps[SCENE_STEPS];
+} deletions[] = {
+    {PRUNED, {{0}}},
+    {PRUNED, {{WEB_DISKS, COPIES(OWN("old") "$, " STATES("1, 2"))}}},
+    {PRUNED, {{WEB_RECORD, "stopped  \n"}}},
+    // The copy has changed, or is no earlier state of the machine's disk.
+    {ON_REQUEST, {{"@", SCENE_APPENDED}}},
+    {ON_REQUEST, {{"@", SCENE_REWRITTEN}}},
+    {ON_REQUEST, {{"@", SCENE_TOUCHED}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("old") STATES("1"))}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("old") "$, " STATES("1, 3"))}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("old") "$, " STATES("1, 2, 3"))}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("old") "$, " OTHER_DISK)}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("old") "$")}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("unknown") "$, " STATES("1"))}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("detached") "$, " STATES("1"))}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("current") "$, " STATES("1"))}}},
+    // The newer copy isn't certain.
+    {ON_REQUEST, {{WEB_DISK, SCENE_GONE}}},
+    {ON_REQUEST, {{WEB_RECORD, "migrating\n"}}},
+    {ON_REQUEST, {{WEB_RECORD, "migrated \n"}}},
+    {ON_REQUEST, {{WEB_RECORD, "her"}}},
+    {ON_REQUEST, {{WEB_RECORD, SCENE_UNREADABLE}}},
+    {ON_REQUEST, {{WEB, SCENE_GONE}}},
+    // Nothing of a damaged disks.json counts.
+    {ON_REQUEST, {{WEB_DISKS, SCENE_GONE}}},
+    {ON_REQUEST, {{WEB_DISKS, SCENE_UNREADABLE}}},
+    {ON_REQUEST, {{WEB_DISKS, "{'version': 1, 'copies': [{" OWN("old") "$, " STATES("1") "}"}}},
+    {ON_REQUEST, {{WEB_DISKS, "{'version': 2, 'copies': [{" OWN("old") "$, " STATES("1") "}]}"}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("old") "$, " STATES("1") "}, {'path': '~/x'")}}},
+    {KEPT, {{WEB, "{'disks': ["}}},
+    {KEPT, {{WEB, "{}"}}},
+    {KEPT, {{WEB, "{'disks': 1}"}}},
+    {KEPT, {{WEB, SCENE_UNREADABLE}}},
+    // An incomplete copy goes, unless the description says that its migration has ended.
+    {PRUNED, {{WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 3, " STATES("1, 2, 3"))}}},
+    {KEPT, {{WEB_DISKS, COPIES(USERS("incomplete") STATES("1"))}}},
+    {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("incomplete") STATES("1"))}, {WEB, SCENE_GONE}}},
+    {KEPT,
+     {{WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 1, " STATES("1"))},
+      {WEB, DISKS("'path': '@', " STATES("1"))}}},
+    {ON_REQUEST,
+     {{WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 1, " STATES("1"))},
+      {WEB, DISKS("'path': '@', " STATES("1"))},
+      {WEB_RECORD, "migrated \n"}}},
+    {PRUNED,
+     {{WEB, DISKS("'path': '@', " STATES("1"))},
+      {WEB_RECORD, "arriving \n"},
+      {WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 1, " STATES("1"))}}},
+    // Somebody needs the file, or may need it.
+    {KEPT, {{WEB_DISKS, COPIES(USERS("old") "$, " STATES("1"))}}},
+    {KEPT, {{"@", SCENE_LOCKED}}},
+    {KEPT, {{DB, DISKS("'path': '@'")}}},
+    {KEPT, {{DB, DISKS("'path': '~/link'")}, {"link", SCENE_LINK}}},
+    {KEPT, {{DB, DISKS("'path': '~/top', 'base': '@'")}}},
+    {KEPT, {{DB, DISKS(QCOW2_ON_IT)}}},
+    {KEPT, {{DB, "{'disks': [], 'kernel': '@'}"}}},
+    {KEPT, {{DB, "{'disks': [], 'initrd': '@'}"}}},
+    {KEPT, {{DB, "{'disks': [], 'firmware_vars': '@'}"}}},
+    {KEPT, {{DB, "{"}}},
+    {KEPT, {{DB, SCENE_UNREADABLE}}},
+    {KEPT, {{DB, DISKS("'path': '@'")}, {DB_RECORD, "migrating\n"}}},
+    {KEPT, {{DB, DISKS("'path': '@'")}, {DB_RECORD, "damaged"}}},
+    {KEPT, {{DB, DISKS("'path': '@', " STATES("1"))}, {DB_RECORD, SHARED}}},
+    {PRUNED, {{DB, DISKS("'path': '@', " STATES("1"))}, {DB_RECORD, COPIED("1")}}},
+    {KEPT,
+     {{DB_DISKS,
+       COPIES("'path': '~/top', 'base': '@', 'state': 'detached', 'made_by_ferry': false")}}},
+    {KEPT,
+     {{"top", "data"},
+      {DB_DISKS,
+       COPIES("'path': '~/top', 'backing': ['@'], 'state': 'detached', 'made_by_ferry': false")}}},
+    {KEPT, {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '@'")}}},
+    {KEPT, {{DB_SNAPSHOT, SNAPSHOT("'path': '@', 'read_only': true")}}},
+    {KEPT, {{DB_SNAPSHOT, SNAPSHOT(QCOW2_ON_IT ", 'read_only': true")}}},
+    {KEPT, {{DB_SNAPSHOT, "{"}}},
+    {KEPT, {{DB_SNAPSHOT, SCENE_UNREADABLE}}},
+    {KEPT, {{"machines/db/snapshots", "no directory"}}},
+    {PRUNED, {{DB_SNAPSHOT, SNAPSHOT("'path': '@'")}}},
+    {PRUNED, {{DB_SNAPSHOT, SNAPSHOT(QCOW2_ON_IT)}}},
+    {PRUNED,
+     {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '@'")},
+      {"machines/db/snapshots/s/removed", ""}}},
+};
+
+START_TEST(an_old_copy_is_deleted_only_with_proof_or_on_request)
+{
+    scene_begin(WEB_DISK ".2");
+    scene_put(WEB_DISK, "current");
+    scene_put(WEB, DISKS("'path': '~/" WEB_DISK "', " STATES("1, 2")));
+    scene_put(WEB_DISKS, COPIES(OWN("old") "$, " STATES("1")));
+    scene_play(deletions[_i].steps);
+    const bool has_current = scene_has(WEB_DISK);
+    struct inventory_disk *copy = refresh();
+    inventory_delete(&inventory, web, copy, false, &err);
+    ck_assert_int_eq(scene_has("@"), deletions[_i].fate != PRUNED);
+    inventory_delete(&inventory, web, copy, true, &err);
+    ck_assert_int_eq(scene_has("@"), deletions[_i].fate == KEPT);
+    prune();
+    ck_assert_int_eq(scene_has(WEB_DISK), has_current);
+}
+END_TEST
+
+START_TEST(a_later_file_at_the_path_of_a_deleted_disk_is_the_users)
+{
+    scene_begin("pool/disk");
+    scene_put(WEB, DISKS("'path': '@', " STATES("1")));
+    scene_put(WEB_DISKS, COPIES(OWN("current") STATES("1")));
+    scene_put(WEB_RECORD, COPIED("1"));
+    scene_put("pool/disk.map", "of another program");
+    struct inventory_disk *copy = refresh();
+    ck_assert_int_eq(inventory_delete(&inventory, web, copy, true, &err), 0);
+    ck_assert(!scene_has("@") && scene_has("pool/disk.map"));
+    scene_put("@", "the user's");
+    refresh();
+    ck_assert_int_eq(inventory_remove_machine(&inventory, web, NULL, &err), 0);
+    ck_assert(scene_has("@"));
+}
+END_TEST
+
+START_TEST(a_users_disk_is_not_forgotten_while_it_is_used)
+{
+    scene_begin("user.img");
+    scene_put(WEB, _i ? "{'disks': []}" : DISKS("'path': '@'"));
+    scene_put(WEB_DISKS, COPIES(USERS("current") STATES("1")));
+    if (_i) // by ferry device add
+        scene_put("@", SCENE_LOCKED);
+    struct inventory_disk *disk = refresh();
+    ck_assert_int_eq(inventory_delete(&inventory, web, disk, true, &err), -EBUSY);
+}
+END_TEST
+
+// ---- ferry rm ----
+
+static const struct {
+    bool is_removed;
+    struct scene_step steps[SCENE_STEPS];
+} removals[] = {
+    {true, {{0}}},
+    {true, {{DB, DISKS("'path': '~/user.img'")}}},
+    {true, {{DB, DISKS("'path': '~/machines/web2/disk'")}, {"machines/web2/disk", "data"}}},
+    {false, {{"machines/web/notes.txt", "the user's"}}},
+    {false, {{"machines/web/disk.img", "the user's"}}},
+    {false, {{"@", SCENE_LOCKED}}},
+    {false, {{DB, DISKS("'path': '@'")}}},
+    {false, {{DB, DISKS("'path': '~/top', 'base': '~/link'")}, {"link", SCENE_LINK}}},
+    {false, {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '@'")}}},
+    {false,
+     {{DB, "{'disks': [], 'kernel': '~/machines/web/kernel'}"}, {"machines/web/kernel", "data"}}},
+    {false,
+     {{DB, DISKS("'path': '~/machines/web/snapshots/s/disk0'")},
+      {"machines/web/snapshots/s/disk0", "data"}}},
+    {false,
+     {{WEB_DISKS,
+       COPIES("'path': '~/machines/web/disk7', 'made_by_ferry': false, 'state': 'detached'")},
+      {"machines/web/disk7", "the user's"}}},
+};
+
+// The subject is the last disk, so a late check would have deleted the first one.
+START_TEST(a_machine_is_removed_completely_or_not_at_all)
+{
+    scene_begin("pool/disk");
+    scene_put(WEB_DISK, "own");
+    scene_put("user.img", "the user's");
+    scene_put(WEB, DISKS("'path': '~/" WEB_DISK "'}, {'path': '~/user.img'"));
+    scene_put(WEB_DISKS, COPIES("'path': '~/" WEB_DISK "', 'made_by_ferry': true, 'state': "
+                                "'current'}, {" OWN("detached") STATES("1")));
+    scene_play(removals[_i].steps);
+    refresh();
+    const bool is_removed = inventory_remove_machine(&inventory, web, NULL, &err) == 0;
+    ck_assert_int_eq(is_removed, removals[_i].is_removed);
+    ck_assert_int_eq(scene_has(WEB) + scene_has(WEB_DISK) + scene_has("@"), is_removed ? 0 : 3);
+    ck_assert(scene_has("user.img"));
+}
+END_TEST
+
+// ---- a machine returns ----
+
+enum { REPLACED = INCOMING_STAGED, BESIDE = INCOMING_NEW, REFUSED = -1 };
+
+static const struct {
+    enum disk_state state;
+    int own, users; // the outcome for a file that ferry has made, and for a user's file
+    struct scene_step steps[SCENE_STEPS];
+} returns[] = {
+    {DISK_STATE_OLD, REPLACED, REPLACED, {{0}}},
+    {DISK_STATE_OLD, REPLACED, REPLACED, {{WEB_DISKS, "{"}}},
+    {DISK_STATE_DIVERGED, REFUSED, REFUSED, {{"@", SCENE_APPENDED}}},
+    {DISK_STATE_DIVERGED, REFUSED, REFUSED, {{"@", SCENE_REWRITTEN}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{"@", SCENE_TOUCHED}}},
+    {DISK_STATE_SHARED, BESIDE, BESIDE, {{WEB_RECORD, SHARED}}},
+    // The record is of an earlier migration, of another disk, or damaged.
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, COPIED("")}}},
+    {DISK_STATE_DETACHED, REFUSED, REFUSED, {{WEB_RECORD, LEFT("'copied': true, $, " OTHER_DISK)}}},
+    {DISK_STATE_DIVERGED, REFUSED, REFUSED, {{WEB_RECORD, LEFT("'copied': true, " STATES("1"))}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, LEFT("$, " STATES("1"))}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, COPIED("1, -1")}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, "migrated \n{'version': 1, 'tar"}}},
+    {DISK_STATE_UNKNOWN,
+     BESIDE,
+     REFUSED,
+     {{WEB_RECORD, "migrated \n{'version': 1, 'target': 'b'}"}}},
+    {DISK_STATE_UNKNOWN,
+     BESIDE,
+     REFUSED,
+     {{WEB_RECORD, "migrated \n{'version': 2, 'target': 'b', 'copies': []}"}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, "migrating\n"}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, "migr"}}},
+    {DISK_STATE_UNKNOWN, BESIDE, REFUSED, {{WEB_RECORD, SCENE_UNREADABLE}}},
+    {DISK_STATE_CURRENT, REFUSED, REFUSED, {{WEB_RECORD, SCENE_GONE}}},
+    // The disk that arrives doesn't descend from this copy.
+    {DISK_STATE_OLD,
+     REFUSED,
+     REFUSED,
+     {{WEB, DISKS("'path': '@', " STATES("1, 2, 3"))}, {WEB_RECORD, COPIED("1, 2, 3")}}},
+    {DISK_STATE_OLD,
+     REFUSED,
+     REFUSED,
+     {{WEB, DISKS("'path': '@', " STATES("1, 3"))}, {WEB_RECORD, COPIED("1, 3")}}},
+    {DISK_STATE_UNKNOWN, REFUSED, REFUSED, {{WEB, DISKS("'path': '@', " STATES("1, 3"))}}},
+    {DISK_STATE_OLD,
+     BESIDE,
+     BESIDE,
+     {{WEB, DISKS("'path': '@', " OTHER_DISK)},
+      {WEB_RECORD, LEFT("'copied': true, $, " OTHER_DISK)}}},
+    // Somebody needs the file, or may need it.
+    {DISK_STATE_OLD, BESIDE, REFUSED, {{DB, DISKS("'path': '~/top', 'base': '@'")}}},
+    {DISK_STATE_OLD, BESIDE, REFUSED, {{DB, "{"}}},
+};
+
+static struct incoming_disks incoming;
+static struct machine_config arriving;
+
+static void leave(const char *disk)
+{
+    scene_begin(disk);
+    scene_put(WEB, DISKS("'path': '@', " STATES("1")));
+    scene_put(WEB_RECORD, COPIED("1"));
+}
+
+// Returns an enum incoming_way, or REFUSED.
+static int choose(const char *description)
+{
+    char path[PATH_MAX];
+    describe(&arriving, "web", description);
+    refresh();
+    strcpy(path, scene_path(WEB_DISK));
+    if (incoming_disks_choose(&incoming, &inventory, web, &arriving, 0, false, path, &err) != 0)
+        return REFUSED;
+    ck_assert_int_eq(strcmp(path, scene_path("@")) != 0, incoming.ways[0] == INCOMING_NEW);
+    ck_assert_uint_gt(arriving.disks[0].identity.state_count, 2);
+    machine_config_set_text(&arriving.disks[0].path, path, &err);
+    return (int)incoming.ways[0];
+}
+#define DESCENDANT DISKS("'path': '/far', " STATES("1, 2"))
+
+START_TEST(only_a_proven_old_copy_is_overwritten)
+{
+    const bool is_own = _i % 2;
+    leave(is_own ? WEB_DISK : "user.img");
+    scene_play(returns[_i / 2].steps);
+    ck_assert_int_eq(refresh()->state, returns[_i / 2].state);
+    ck_assert_int_eq(choose(DESCENDANT), is_own ? returns[_i / 2].own : returns[_i / 2].users);
+    prune(); // no newer copy is on this host
+    ck_assert(scene_has("@"));
+}
+END_TEST
+
+START_TEST(a_read_only_file_of_the_user_is_never_overwritten)
+{
+    leave(_i ? WEB_DISK : "user.iso");
+    scene_put(WEB, DISKS("'path': '@', 'read_only': true, " STATES("1")));
+    const char *medium = DISKS("'path': '/far', 'read_only': true, " STATES("1, 2"));
+    ck_assert_int_eq(choose(medium), _i ? REPLACED : BESIDE);
+    scene_put("@", SCENE_APPENDED);
+    ck_assert_int_eq(choose(medium), BESIDE);
+    ck_assert_int_eq(choose(DESCENDANT), _i ? REFUSED : BESIDE);
+}
+END_TEST
+
+START_TEST(an_outdated_copy_is_overwritten_unless_it_changes_again)
+{
+    leave("user.img");
+    scene_put("@", SCENE_APPENDED);
+    scene_put(WEB_RECORD, "migrating\n");
+    struct inventory_disk *copy = refresh();
+    ck_assert_int_eq(inventory_outdate(&inventory, web, copy, &err), -EBUSY);
+    scene_put(WEB_RECORD, SHARED);
+    copy = refresh();
+    ck_assert_int_eq(inventory_outdate(&inventory, web, copy, &err), -EINVAL);
+    scene_put(WEB_RECORD, "migrated \n");
+    copy = refresh();
+    ck_assert_int_eq(inventory_outdate(&inventory, web, copy, &err), 0);
+    const char *diverged = DISKS("'path': '/far', " STATES("7, 8"));
+    ck_assert_int_eq(choose(diverged), REPLACED);
+    if (_i == 0) {
+        scene_put("@", SCENE_APPENDED);
+    } else { // the machine runs here in between
+        describe(&arriving, "web", DISKS("'path': '@'"));
+        ck_assert_int_eq(inventory_take(scene_path("machines"), &arriving, &err), 0);
+    }
+    ck_assert_int_eq(choose(diverged), REFUSED);
+}
+END_TEST
+
+START_TEST(a_users_file_with_hard_links_keeps_them)
+{
+    leave("user.img");
+    ck_assert_int_eq(link("user.img", "other.img"), 0);
+    scene_put(WEB_RECORD, COPIED("1"));
+    ck_assert_int_eq(choose(DESCENDANT), INCOMING_IN_PLACE);
+    ck_assert_int_eq(incoming_disks_begin(&incoming, &inventory, web, &arriving, &err), 0);
+    incoming_disks_abort(&incoming, scene_path("machines"), &arriving);
+    ck_assert_int_eq(refresh()->state, DISK_STATE_INCOMPLETE);
+    incoming_disks_clear(&inventory, web);
+    ck_assert(scene_has("@"));
+    // Half of it may be overwritten, so nobody may start from it.
+    ck_assert_int_eq(inventory_take(scene_path("machines"), &arriving, &err), -ESTALE);
+    describe(&arriving, "db", DISKS("'path': '@', 'read_only': true"));
+    ck_assert_int_eq(inventory_check_usable(scene_path("machines"), &arriving, true, &err),
+                     -ESTALE);
+}
+END_TEST
+
+// Returns the staged copy's name in the scene.
+static const char *receive(void)
+{
+    static char staged[PATH_MAX];
+    ck_assert_int_eq(choose(DESCENDANT), REPLACED);
+    ck_assert_int_eq(incoming_disks_begin(&incoming, &inventory, web, &arriving, &err), 0);
+    const char *name =
+        incoming_disks_path(&incoming, &arriving, 0, staged) + strlen(scene_path(""));
+    scene_put(name, "arrived");
+    return name;
+}
+
+static const char *const accidents[] = {SCENE_APPENDED, SCENE_TOUCHED, SCENE_LOCKED};
+
+START_TEST(an_old_copy_that_is_used_during_the_migration_stays)
+{
+    int fds[MACHINE_DISKS_LIMIT];
+    leave("user.img");
+    const char *staged = receive();
+    ck_assert_int_eq(incoming_disks_begin(&incoming, &inventory, web, &arriving, &err), -EEXIST);
+    ck_assert_int_eq(incoming_disks_claim_old(&incoming, &arriving, fds, &err), 0);
+    close(fds[0]);
+    scene_put("@", accidents[_i]);
+    ck_assert_int_lt(incoming_disks_claim_old(&incoming, &arriving, fds, &err), 0);
+    close(fds[0]);
+    incoming_disks_abort(&incoming, scene_path("machines"), &arriving);
+    ck_assert(scene_reads("@", "subject") && !scene_has(staged));
+    ck_assert_int_lt(incoming_disks_begin(&incoming, &inventory, web, &arriving, &err), 0);
+}
+END_TEST
+
+START_TEST(a_crash_leaves_a_staged_copy_only_if_that_is_the_disk)
+{
+    enum { BEFORE_COMMIT, AFTER_COMMIT, AND_AN_EDIT };
+    leave("user.img");
+    const char *staged = receive();
+    json_auto_t *description = machine_config_to_json(&arriving);
+    ck_assert(_i == BEFORE_COMMIT || json_dump_file(description, WEB, 0) == 0);
+    prune();
+    ck_assert_int_eq(scene_has(staged), _i != BEFORE_COMMIT);
+    if (_i == AND_AN_EDIT)
+        scene_put("@", SCENE_TOUCHED);
+    const int r = inventory_take(scene_path("machines"), &arriving, &err);
+    ck_assert_int_eq(r, _i == AND_AN_EDIT ? -ESTALE : 0);
+    ck_assert(scene_reads("@", _i == AFTER_COMMIT ? "arrived" : "subject"));
+}
+END_TEST
+
+// ---- starts ----
+
+START_TEST(a_forced_start_diverges_from_the_disk_that_has_left)
+{
+    auto_config struct machine_config there = {0};
+    leave(WEB_DISK);
+    describe(&there, "web", DESCENDANT);
+    describe(&arriving, "web", DISKS("'path': '@', " STATES("1")));
+    ck_assert_int_eq(inventory_take(scene_path("machines"), &arriving, &err), 0);
+    ck_assert_int_eq(disk_identity_compare(&arriving.disks[0].identity, &there.disks[0].identity),
+                     DISK_DIVERGED);
+    ck_assert_int_eq(choose(DESCENDANT), REFUSED); // also if the record isn't written any more
+}
+END_TEST
+
+// Whether the machine "new" may write to a user's file.
+static const struct {
+    int result;
+    struct scene_step steps[SCENE_STEPS];
+} writers[] = {
+    {0, {{WEB, DISKS("'path': '@'")}}},
+    {-EBUSY, {{WEB, DISKS("'path': '@', " STATES("1"))}, {WEB_RECORD, COPIED("1")}}},
+    {-EBUSY, {{WEB, DISKS("'path': '@'")}, {WEB_RECORD, "migrating\n"}}},
+    {-EBUSY, {{WEB, DISKS("'path': '@'")}, {WEB_RECORD, "damaged"}}},
+    {0, {{WEB, DISKS("'path': '@', " STATES("1"))}, {WEB_RECORD, SHARED}}},
+    {-EBUSY, {{WEB, DISKS("'path': '~/top', 'base': '@'")}, {"top", "data"}}},
+    {-EBUSY, {{WEB, DISKS("'path': '~/not-mounted/top', 'base': '@'")}}},
+    {-EBUSY, {{WEB, DISKS(QCOW2_ON_IT)}, {"top", "a damaged header"}}},
+    {-EBUSY,
+     {{WEB_DISKS,
+       COPIES("'path': '~/top', 'base': '@', 'state': 'detached', 'made_by_ferry': false")},
+      {"top", "data"}}},
+    {-EBUSY, {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '@'")}}},
+    {0, {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '~/other'")}}},
+    {0, {{DB_SNAPSHOT, SNAPSHOT("'path': '@', 'read_only': true")}}},
+};
+
+START_TEST(nobody_writes_to_an_old_copy_or_to_a_base)
+{
+    scene_begin("user.img");
+    scene_play(writers[_i].steps);
+    describe(&arriving, "new", DISKS("'path': '@'"));
+    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, 0, &err),
+                     writers[_i].result);
+    arriving.disks[0].read_only = true;
+    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, 0, &err), 0);
+}
+END_TEST
+
+START_TEST(a_machine_does_not_write_to_the_base_of_its_other_disk)
+{
+    scene_begin("user.img");
+    describe(&arriving, "new", DISKS("'path': '@'}, {'path': '~/top', 'base': '@'"));
+    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, 0, &err), -EBUSY);
+}
+END_TEST
+
+static const struct {
+    bool is_same_disk;
+    struct scene_step steps[SCENE_STEPS];
+} comebacks[] = {
+    {true, {{0}}},
+    {true, {{WEB_DISKS, COPIES(OWN("detached") STATES("1"))}}},
+    {true, {{WEB, DISKS("'path': '@'")}, {"@", SCENE_APPENDED}}},
+    {false, {{"@", SCENE_APPENDED}}},
+    {false, {{"@", SCENE_TOUCHED}}},
+    {false, {{WEB_DISKS, COPIES(USERS("old") "$, " STATES("1"))}}},
+    {false, {{WEB_DISKS, COPIES(USERS("detached") "'forgotten': true, $, " STATES("1"))}}},
+    {false, {{WEB_DISKS, COPIES(OWN("detached") STATES("1"))}, {"@", SCENE_GONE}}},
+};
+
+START_TEST(only_the_same_file_gets_a_detached_disks_identity)
+{
+    char text[UUID_TEXT_SIZE];
+    scene_begin("user.img");
+    scene_put(WEB, "{'disks': []}");
+    scene_put(WEB_DISKS, COPIES(USERS("detached") "$, " STATES("1")));
+    scene_play(comebacks[_i].steps);
+    describe(&arriving, "web", DISKS("'path': '@'"));
+    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, 0, &err), 0);
+    ck_assert(disk_identity_is_set(&arriving.disks[0].identity));
+    ck_assert_int_eq(strcmp(uuid_format(&arriving.disks[0].identity.uuid, text), UUID) == 0,
+                     comebacks[_i].is_same_disk);
+}
+END_TEST
+
+// ---- single files ----
+
+START_TEST(undoing_takes_no_data)
+{
+    scene_begin("disk");
+    ck_assert_int_eq(truncate("disk", 1 << 20), 0);
+    disk_files_undo_growth(scene_path("@"), 0);
+    ck_assert(scene_reads("@", "subject"));
+    disk_files_undo_growth(scene_path("@"), 2 << 20);
+    ck_assert_uint_eq(disk_stamp_read("disk").size, 1 << 20);
+    scene_put("@", SCENE_LOCKED);
+    disk_files_undo_growth(scene_path("@"), 1 << 19);
+    disk_files_undo_creation(scene_path("@"));
+    ck_assert_int_eq(disk_files_delete_medium(scene_path("@"), &err), -EAGAIN);
+    ck_assert_uint_eq(disk_stamp_read("disk").size, 1 << 20);
+}
+END_TEST
+
+START_TEST(moves_and_deletions_spare_other_files)
+{
+    scene_begin("disk");
+    scene_put("other", "other");
+    scene_put("other.map", "of another program");
+    scene_put("link", SCENE_LINK);
+    ck_assert_int_eq(disk_files_move(scene_path("other"), scene_path("@"), &err), -EEXIST);
+    ck_assert_int_eq(disk_files_delete_moved(scene_path("other"), false, &err), 0);
+    ck_assert(scene_has("other"));
+    ck_assert_int_eq(disk_files_delete_moved(scene_path("other"), true, &err), 0);
+    disk_files_undo_creation(scene_path("link"));
+    ck_assert(scene_reads("@", "subject") && scene_has("other.map") && !scene_has("other"));
+}
+END_TEST
+
+static void tear_down(void)
+{
+    inventory_close(&inventory);
+    machine_config_free(&arriving);
+}
+
+int main(void)
+{
+    Suite *suite = suite_create("inventory");
+    TCase *tests = tcase_create("inventory");
+    tcase_add_checked_fixture(tests, NULL, tear_down);
+    tcase_add_loop_test(tests, an_old_copy_is_deleted_only_with_proof_or_on_request, 0,
+                        COUNT(deletions));
+    tcase_add_test(tests, a_later_file_at_the_path_of_a_deleted_disk_is_the_users);
+    tcase_add_loop_test(tests, a_users_disk_is_not_forgotten_while_it_is_used, 0, 2);
+    tcase_add_loop_test(tests, a_machine_is_removed_completely_or_not_at_all, 0, COUNT(removals));
+    tcase_add_loop_test(tests, only_a_proven_old_copy_is_overwritten, 0, 2 * COUNT(returns));
+    tcase_add_loop_test(tests, a_read_only_file_of_the_user_is_never_overwritten, 0, 2);
+    tcase_add_loop_test(tests, an_outdated_copy_is_overwritten_unless_it_changes_again, 0, 2);
+    tcase_add_test(tests, a_users_file_with_hard_links_keeps_them);
+    tcase_add_loop_test(tests, an_old_copy_that_is_used_during_the_migration_stays, 0,
+                        COUNT(accidents));
+    tcase_add_loop_test(tests, a_crash_leaves_a_staged_copy_only_if_that_is_the_disk, 0, 3);
+    tcase_add_test(tests, a_forced_start_diverges_from_the_disk_that_has_left);
+    tcase_add_loop_test(tests, nobody_writes_to_an_old_copy_or_to_a_base, 0, COUNT(writers));
+    tcase_add_test(tests, a_machine_does_not_write_to_the_base_of_its_other_disk);
+    tcase_add_loop_test(tests, only_the_same_file_gets_a_detached_disks_identity, 0,
+                        COUNT(comebacks));
+    tcase_add_test(tests, undoing_takes_no_data);
+    tcase_add_test(tests, moves_and_deletions_spare_other_files);
+    suite_add_tcase(suite, tests);
+    return run_suite(suite);
+}
