@@ -11,7 +11,12 @@ card() { # NETWORK MACHINE
     printf '%s,' "$(ferry ps --format json | jq ".[] | select(.name == \"$2\") | .pid")"
     ferry net inspect "$1" --format json | jq -r ".machines[] | select(.name == \"$2\") | .mac + \",\" + (.ip // \"10.0.0.9\")"
 }
-sends() { python3 tests/lib/forge_frames.py "$1" "$(card "$2" "$3")" "$(card "$2" "$4")"; } # KIND NETWORK FROM TO
+sends() { # KIND NETWORK FROM TO [RULE]...
+    local kind="$1" from to
+    from=$(card "$2" "$3") to=$(card "$2" "$4")
+    shift 4
+    python3 tests/lib/forge_frames.py "$kind" "$from" "$to" "$@"
+}
 has_learned() { bridge fdb show br br-lan | grep -q 02:00:00:00:00:99; }
 prints() { ferry logs "$1" | grep -q "$2"; }
 
@@ -21,6 +26,7 @@ require "a hostile guest" run evil "net ip=dhcp mode=echo" --net lan,ip=10.5.0.9
 require "and a router" run router idle --net lan,router
 check "DHCP gives a card the address that the user has chosen" await prints evil "net ready.* ip=10.5.0.9 "
 says "no forged frame arrives" 0 "own-arp own-dhcp" sends forged lan evil shop_db
+says "of generated frames, exactly the honest ones arrive" 0 "" sends sent lan evil shop_db
 check "nor does the bridge learn a forged address" not has_learned
 says "a router may send them" 0 "own-arp own-dhcp mac ip arp-ip arp-mac dhcp-answer dhcp-request neighbour router vlan two-vlans lldp" \
     sends forged lan router shop_db
@@ -28,11 +34,13 @@ check "and then the bridge learns the address" has_learned
 
 nft flush ruleset
 says "without its rules, the network counts as down" 0 "*lan *down*" ferry net ls
-check "the next machine brings them back" run closed idle --net lan,open=tcp:20-22,open=udp:53@10.5.0.9
+check "the next machine brings them back" run closed idle --net lan,open=tcp:20-22,open=udp:53@10.5.0.9,open=tcp:443@10.6.0.0/23,open=udp:50000-50001@10.5.0.9
 says "for all machines" 0 "own-arp own-dhcp" sends forged lan evil shop_db
 says "all ports are open by default" 0 "tcp22 tcp80 tcp-answer udp53 udp123" sends ports lan evil shop_db
 says "rules close the others" 0 "tcp22 tcp-answer udp53" sends ports lan evil closed
 says "and can name a source" 0 "tcp22 tcp-answer" sends ports lan shop_db closed
+says "generated packets arrive as the rules say" 0 "" \
+    sends received lan router closed tcp:20-22 udp:53@10.5.0.9 tcp:443@10.6.0.0/23 udp:50000-50001@10.5.0.9
 for rule in 22 tcp:0 tcp:9-8 udp:65536 tcp:1@10.0.0.1/8 'tcp:1;drop'; do
     says "$rule is no rule" 2 "*is not a rule*" run wrong idle --net "lan,open=$rule"
 done
@@ -52,4 +60,5 @@ require "a network without DHCP" ferry net create bare --no-dhcp
 require "a machine" run one idle --net bare
 require "and another" run two idle --net bare
 says "choose their IP addresses themselves" 0 "own-arp own-dhcp ip arp-ip neighbour" sends forged bare one two
+says "and nothing else" 0 "" sends sent bare one two any-address
 finish
