@@ -30,7 +30,7 @@ $(B)/tests/unit/test_user_filter: LDLIBS += -Wl,--wrap=host_addresses_have,--wra
 $(B)/tests/unit/test_backup_retention: LDLIBS += -Wl,--wrap=backup_open_for_writing,--wrap=backup_select \
     -Wl,--wrap=backup_check_file,--wrap=backup_route_open,--wrap=backup_route_run_restic
 $(B)/tests/unit/test_api_rights: LDLIBS += -Wl,--wrap=record_client_list,--wrap=api_reserve,--wrap=addressing_follow \
-    -Wl,--wrap=api_all_begin,--wrap=api_all_end
+    -Wl,--wrap=api_all_begin,--wrap=api_all_end,--wrap=api_read,--wrap=record_client_commit
 
 # Parts of the command line, which isn't in the library.
 $(B)/tests/unit/test_snapshot_tree: LDLIBS += -Wl,--wrap=file_range_write,--wrap=file_range_zero,--wrap=fsync

@@ -46,6 +46,19 @@ START_TEST(each_method_needs_its_role)
 }
 END_TEST
 
+START_TEST(a_client_host_changes_only_itself)
+{
+    json_auto_t *params = json_pack("{s:s}", "host", api.host);
+    api.client_host = true;
+    caller = (struct api_caller){.api = &api, .role = API_LOCAL};
+    for (const struct api_method_entry *method = api_methods; method->name; method++)
+        ck_assert_msg(
+            (api_check_call(&caller, method, params, &err) != -EPERM) ==
+                (method->client_host == API_ALLOWED || method->client_host == API_OWN_HOST),
+            "%s", method->name);
+}
+END_TEST
+
 START_TEST(a_certificate_gives_only_what_its_unit_says)
 {
     static const struct {
@@ -119,6 +132,49 @@ START_TEST(a_token_counts_while_it_is_whole_and_known_to_be_valid)
                          is_store_down ? -EAGAIN : -EPERM);
     }
     token_cache_free(&cache);
+}
+END_TEST
+
+static unsigned commits;
+
+__typeof__(api_read) __wrap_api_read;
+int __wrap_api_read(struct api_call *of)
+{
+    return 0;
+}
+
+__typeof__(record_client_commit) __wrap_record_client_commit;
+enum change_outcome __wrap_record_client_commit(struct record_client *records,
+                                                const struct change *made, uint64_t *revision,
+                                                struct error *why)
+{
+    commits++;
+    return CHANGE_COMMITTED;
+}
+
+static int call_with(api_method *method, const char *params)
+{
+    json_auto_t *parsed = scene_parse(params);
+    call.params = parsed;
+    const int r = method(&call);
+    json_decrefp(&call.result);
+    return r;
+}
+
+START_TEST(tokens_give_no_new_rights_and_belong_to_their_tenant)
+{
+    stored_token.value.token = (struct token_record){
+        .mod = 1, .name = "ci", .role = "viewer", .tenant = "b", .ends = INT64_MAX};
+    ck_assert_int_eq(call_with(api_cluster_token_create, "{'role': 'admin'}"), -EPERM);
+    ck_assert_int_eq(call_with(api_cluster_token_create, "{'role': 'viewer', 'tenant': ''}"),
+                     -EPERM);
+    ck_assert_int_eq(call_with(api_cluster_token_revoke, "{'id': 'ci'}"), -ENOENT);
+    ck_assert_int_eq(call_with(api_cluster_token_revoke, "{'id': '" TOKEN_ID "'}"), -ENOENT);
+    strcpy(stored_token.value.token.tenant, "acme");
+    ck_assert_int_eq(call_with(api_cluster_token_revoke, "{'id': 'other'}"), -ENOENT);
+    ck_assert_uint_eq(commits, 0);
+    ck_assert_int_eq(call_with(api_cluster_token_revoke, "{'id': 'ci'}"), 0);
+    ck_assert_int_eq(call_with(api_cluster_token_revoke, "{'id': '" TOKEN_ID "'}"), 0);
 }
 END_TEST
 
@@ -259,6 +315,23 @@ START_TEST(each_written_description_is_checked)
 }
 END_TEST
 
+START_TEST(an_unchanged_next_description_hides_no_edit)
+{
+    struct machine_entry *entry = (struct machine_entry *)record_view_machine(&call.view, OWN);
+    char *edited = describe("{'kernel': '/other'}");
+    entry->machine.next = describe("{}");
+    entry->owner.stage = _i ? OWNER_STARTED : OWNER_NONE;
+    struct machine_record *after = begin_change(OWN);
+    after->description = edited;
+    ck_assert_int_eq(record_rules_check(&call, &change), -EPERM);
+    after->description = entry->machine.description;
+    after->next = NULL;
+    ck_assert_int_eq(record_rules_check(&call, &change), 0);
+    ck_assert_int_eq(record_rules_origin(&call), ORIGIN_TENANT);
+    free(edited);
+}
+END_TEST
+
 START_TEST(a_machine_stays_with_its_tenant)
 {
     begin_change(FOREIGN);
@@ -306,6 +379,9 @@ int main(void)
     tcase_add_test(tests, a_machine_stays_with_its_tenant);
     tcase_add_test(tests, a_start_needs_quota_and_spares_bases);
     tcase_add_loop_test(tests, a_tenants_texts_are_limited, 0, 2);
+    tcase_add_test(tests, a_client_host_changes_only_itself);
+    tcase_add_test(tests, tokens_give_no_new_rights_and_belong_to_their_tenant);
+    tcase_add_loop_test(tests, an_unchanged_next_description_hides_no_edit, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

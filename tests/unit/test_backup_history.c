@@ -159,6 +159,29 @@ START_TEST(the_last_backup_of_another_copy_stays)
 }
 END_TEST
 
+// Each of these backups has only one reason to stay.
+START_TEST(each_reason_alone_keeps_a_backup)
+{
+    const struct backup_line original = {0}, heir = {{1, HOURS(2)}, HOURS(2)};
+    json_auto_t *late = json_array(), *foreign = json_array(), *declared = json_array();
+    // The original had begun its backup before the restore, and the heir's clock is behind.
+    add(late, "db", ONE, 0, heir);
+    add(late, "db", ONE, 1, original);
+    check_removed(late, "1", "", "");
+    // Another copy's backup doesn't count as one of the two.
+    add(foreign, "db", ONE, 3, heir);
+    add(foreign, "db", ONE, 4, heir);
+    add(foreign, "db", ONE, 5, original);
+    check_removed(foreign, "2", "", "");
+    // The first heir was declared the real one after a second restore, so it lacks backup 1.
+    add(declared, "db", ONE, 1, original);
+    add(declared, "db", ONE, 3, original);
+    add(declared, "db", ONE, 5, (struct backup_line){{2, HOURS(4)}, HOURS(4)});
+    add(declared, "db", ONE, 6, (struct backup_line){{3, HOURS(6)}, HOURS(2)});
+    check_removed(declared, "1", "", "0");
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("the history in a repository");
@@ -168,6 +191,7 @@ int main(void)
     tcase_add_test(tcase, a_name_means_one_machine);
     tcase_add_test(tcase, rules_count_local_days);
     tcase_add_test(tcase, the_last_backup_of_another_copy_stays);
+    tcase_add_test(tcase, each_reason_alone_keeps_a_backup);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
 }

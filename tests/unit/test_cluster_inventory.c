@@ -7,6 +7,7 @@
 #include "base/cleanup.h"
 #include "cluster/worker/cluster_inventory.h"
 #include "host/disks/managed_disks.h"
+#include "host/pools/incoming_volumes.h"
 #include "host/pools/volumes.h"
 #include "tests/unit/run_suite.h"
 #include "tests/unit/scene.h"
@@ -117,6 +118,7 @@ static const struct {
     {KEPT, DISK_COPY_OLD, .change = MACHINE("'epoch': 3, 'expected': {'record': {'epoch': 3}}")},
     {ON_REQUEST, DISK_COPY_OLD,
      .change = MACHINE("'epoch': 4, 'expected': {'record': {'epoch': 3}}")},
+    {PRUNED, DISK_COPY_OLD, .change = RECORD("'forgotten_from': 5")}, // of the same generation
     // No description names the file.
     {ON_REQUEST, DISK_COPY_OLD, .change = "{'uses': []}"},
     {ON_REQUEST, DISK_COPY_NONE, .change = "{'uses': []}"},
@@ -164,6 +166,47 @@ START_TEST(a_users_file_is_never_deleted)
     ck_assert_int_eq(ask("prune", true, NULL), 0);
     ck_assert_int_eq(ask("remove", false, NULL), 0);
     ck_assert(scene_has("@") && !scene_has(EPOCH_FILE));
+}
+END_TEST
+
+START_TEST(only_a_file_that_a_start_has_created_counts_as_ferrys)
+{
+    char made[PATH_MAX], named[PATH_MAX];
+    struct disk_evidence found;
+    leave_copy(DISK_COPY_OLD); // of which only the epoch file was left
+    scene_put("pool/user.img", "the user's");
+    strcpy(made, scene_path("@"));
+    strcpy(named, scene_path("pool/user.img"));
+    const struct machine_config config = {.disks = {{.path = named}, {.path = made}},
+                                          .disk_count = 2};
+    ck_assert_int_eq(managed_disks_label_created(&config, 2, &err), 0);
+    disk_epoch_examine(named, &found);
+    ck_assert(!disk_evidence_is_made_by_ferry(&found));
+    disk_epoch_examine(made, &found);
+    ck_assert(disk_evidence_is_made_by_ferry(&found) && found.copy == DISK_COPY_NONE);
+}
+END_TEST
+
+// Version 0.2.0 wrote no labels, but a file whose name has the machine's UUID.
+START_TEST(a_marker_file_speaks_only_for_its_machine)
+{
+    leave_copy(DISK_COPY_OLD);
+    label(false);
+    scene_put(_i ? "pool/web.img.machine-" WEB : "pool/web.img.machine-" DB, "");
+    ck_assert_int_eq(ask("prune", false, NULL), 0);
+    ck_assert_int_eq(scene_has("@"), !_i);
+}
+END_TEST
+
+// Its callers check the same, so only this test notices if the rule itself is wrong.
+START_TEST(the_agent_deletes_only_copies_of_failed_migrations)
+{
+    const struct disk_facts unfinished = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    const struct disk_evidence undecided = {.copy = DISK_COPY_UNDECIDED},
+                               old = {.copy = DISK_COPY_OLD};
+    ck_assert(disk_evidence_is_stale_copy(&undecided, &unfinished));
+    ck_assert(!disk_evidence_is_stale_copy(&old, &unfinished));
+    ck_assert(!disk_evidence_is_stale_copy(&undecided, &(struct disk_facts){0}));
 }
 END_TEST
 
@@ -241,6 +284,63 @@ START_TEST(snapshots_are_pruned_only_if_another_host_has_them)
     ck_assert(ask("prune", false, snapshots[_i].change) == 0 && scene_has(SNAPSHOTS));
     ck_assert_int_eq(ask("prune", true, snapshots[_i].change), 0);
     ck_assert_int_eq(!scene_has(SNAPSHOTS), snapshots[_i].is_pruned);
+}
+END_TEST
+
+// ---- migrations to this host ----
+
+static int choose(const char *uuid, uint32_t branch)
+{
+    char path[PATH_MAX];
+    struct incoming_disks incoming;
+    struct machine_config config = {
+        .disks = {{.path = path, .identity = {.states = {branch}, .state_count = 1}}}};
+    const struct disk_expectation expected = expect(NULL);
+    strcpy(path, scene_path("@"));
+    uuid_parse(uuid, &config.disks[0].identity.uuid);
+    const int r = incoming_volumes_choose(&incoming, &config, 0, &expected, &err);
+    return r ? -1 : (int)incoming.ways[0];
+}
+
+START_TEST(only_a_copy_of_the_arriving_disk_is_overwritten)
+{
+    leave_copy(DISK_COPY_OLD);
+    ck_assert_int_eq(choose(DISK, 3), INCOMING_STAGED);
+    ck_assert(choose(DISK, 4) < 0 && choose(DB, 3) < 0);
+    ck_assert_int_eq(link(scene_path("@"), "kept.img"), 0);
+    label(false);
+    ck_assert_int_eq(managed_disk_mark(scene_path("@"), &web, DISK_COPY_OLD, 5, &err), 0);
+    ck_assert_int_eq(choose(DISK, 3), INCOMING_IN_PLACE);
+    ck_assert_int_eq(managed_disk_mark(scene_path("@"), &web, DISK_COPY_INCOMPLETE, 5, &err), 0);
+    ck_assert_int_eq(choose(DISK, 3), INCOMING_IN_PLACE); // a new file would lose the link
+    label(true);
+    ck_assert_int_eq(choose(DISK, 3), INCOMING_NEW);
+}
+END_TEST
+
+START_TEST(an_abort_deletes_only_this_machines_unfinished_copy)
+{
+    enum { UNFINISHED, FINISHED, OF_ANOTHER, DAMAGED };
+    const char *staged = "pool/web.img.incoming-00000003";
+    struct uuid owner;
+    leave_copy(DISK_COPY_OLD);
+    scene_put(staged, "arrived");
+    uuid_parse(_i == OF_ANOTHER ? DB : WEB, &owner);
+    const enum disk_copy copy = _i == FINISHED ? DISK_COPY_UNDECIDED : DISK_COPY_INCOMPLETE;
+    ck_assert_int_eq(managed_disk_mark(scene_path(staged), &owner, copy, 10, &err), 0);
+    if (_i == DAMAGED)
+        scene_put("pool/web.img.incoming-00000003.epoch", "damaged");
+    ck_assert_int_eq(incoming_volumes_abort(scene_path("@"), &web, &err), 0);
+    ck_assert(scene_has("@") && scene_has(staged) == (_i != UNFINISHED));
+}
+END_TEST
+
+START_TEST(no_disk_arrives_in_a_file_that_is_being_deleted)
+{
+    leave_copy(DISK_COPY_INCOMPLETE);
+    auto_close int fd = open(EPOCH_FILE, O_RDWR);
+    scene_put(EPOCH_FILE, _i ? SCENE_LOCKED : SCENE_GONE);
+    ck_assert_int_eq(managed_disk_hold(fd, scene_path("@"), &err), -EBUSY);
 }
 END_TEST
 
@@ -371,6 +471,18 @@ START_TEST(no_guest_continues_on_a_disk_that_was_used_by_force)
 }
 END_TEST
 
+// A snapshot's memory is restored only if the disk has this epoch.
+START_TEST(only_the_machines_own_disk_has_an_epoch)
+{
+    uint64_t epoch;
+    leave_copy(DISK_COPY_NONE);
+    ck_assert(disk_epoch_read(scene_path("@"), &web, &epoch, &err) == 0 && epoch == 5);
+    ck_assert_int_eq(disk_epoch_read(scene_path("@"), &(struct uuid){{9}}, &epoch, &err), -ESTALE);
+    ck_assert_int_eq(managed_disk_mark(scene_path("@"), &web, DISK_COPY_UNDECIDED, 5, &err), 0);
+    ck_assert_int_eq(disk_epoch_read(scene_path("@"), &web, &epoch, &err), -ESTALE);
+}
+END_TEST
+
 // Version 0.2.0 writes neither a label nor the epoch of a mark.
 START_TEST(copies_of_an_older_version_need_a_complete_record)
 {
@@ -406,6 +518,13 @@ int main(void)
     tcase_add_loop_test(tests, a_start_continues_forks_or_is_refused, 0, COUNT(starts));
     tcase_add_loop_test(tests, no_guest_continues_on_a_disk_that_was_used_by_force, 0, 2);
     tcase_add_test(tests, copies_of_an_older_version_need_a_complete_record);
+    tcase_add_test(tests, only_a_file_that_a_start_has_created_counts_as_ferrys);
+    tcase_add_loop_test(tests, a_marker_file_speaks_only_for_its_machine, 0, 2);
+    tcase_add_test(tests, the_agent_deletes_only_copies_of_failed_migrations);
+    tcase_add_test(tests, only_a_copy_of_the_arriving_disk_is_overwritten);
+    tcase_add_loop_test(tests, an_abort_deletes_only_this_machines_unfinished_copy, 0, 4);
+    tcase_add_loop_test(tests, no_disk_arrives_in_a_file_that_is_being_deleted, 0, 2);
+    tcase_add_test(tests, only_the_machines_own_disk_has_an_epoch);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -1,11 +1,14 @@
 // Each way in which a single host deletes or replaces a disk, with evidence that is old, damaged or
 // unreadable. A row changes one fact of a scene in which the disk may go, so only one check stops
 // it. The model of disks (tests/machine/disks/random_commands.py) tries the commands around this.
+#include <fcntl.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "devices/block/block_create.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/incoming_disks.h"
 #include "tests/unit/run_suite.h"
@@ -198,6 +201,71 @@ START_TEST(a_users_disk_is_not_forgotten_while_it_is_used)
         scene_put("@", SCENE_LOCKED);
     struct inventory_disk *disk = refresh();
     ck_assert_int_eq(inventory_delete(&inventory, web, disk, true, &err), -EBUSY);
+}
+END_TEST
+
+START_TEST(a_name_that_fits_two_files_names_none)
+{
+    struct inventory_machine *machine;
+    struct inventory_disk *disk;
+    scene_begin(WEB_DISK ".2");
+    scene_put(WEB, DISKS("'path': '~/" WEB_DISK "', " STATES("1, 2")));
+    scene_put(WEB_DISKS, COPIES(OWN("old") "$, " STATES("1")));
+    struct inventory_disk *copy = refresh();
+    ck_assert_int_eq(inventory_find(&inventory, UUID, &machine, &disk, &err), -EINVAL);
+    ck_assert(!inventory_find(&inventory, "web/disk.2", &machine, &disk, &err) && disk == copy);
+    ck_assert(!inventory_find(&inventory, copy->path, &machine, &disk, &err) && disk == copy);
+    ck_assert_int_eq(inventory_delete(&inventory, web, copy, true, &err), 0);
+    ck_assert(!inventory_find(&inventory, UUID, &machine, &disk, &err) && disk != copy);
+}
+END_TEST
+
+// The entry is all that protects the overlay's base until the file system is back.
+START_TEST(a_disk_that_is_not_mounted_is_not_forgotten)
+{
+    scene_begin("base");
+    scene_put(WEB, "{'disks': []}");
+    scene_put(WEB_DISKS, COPIES("'base': '@', 'state': 'detached', 'made_by_ferry': true, "
+                                "'path': '~/machines/web/disk5'"));
+    refresh();
+    ck_assert_int_eq(inventory_check_not_base(&inventory, scene_path("@"), &err), 0);
+    scene_put(WEB_DISKS, COPIES("'base': '@', 'state': 'detached', 'made_by_ferry': true, "
+                                "'path': '~/not-mounted/top'"));
+    refresh();
+    ck_assert_int_eq(inventory_save(&inventory, web, &err), 0);
+    refresh();
+    ck_assert_int_eq(inventory_check_not_base(&inventory, scene_path("@"), &err), -EBUSY);
+}
+END_TEST
+
+static const struct {
+    int image, contents; // the results for deleting the file as an image, and for changing it
+    struct scene_step steps[SCENE_STEPS];
+} images[] = {
+    {0, 0, {{WEB, DISKS("'path': '~/top', 'base': '~/before/other/disk'")}}},
+    {-EBUSY, 0, {{WEB, DISKS("'path': '~/link'")}, {"link", SCENE_LINK}}},
+    {-EBUSY, -EBUSY, {{WEB, DISKS("'path': '~/top', 'base': '@'")}}},
+    {-EBUSY, 0, {{DB_SNAPSHOT, SNAPSHOT("'path': '~/top', 'base': '~/before/digest/disk'")}}},
+    {-EBUSY, -EBUSY, {{DB_SNAPSHOT, "{"}}},
+};
+
+START_TEST(an_image_stays_while_it_may_be_needed)
+{
+    scene_begin("images/digest/disk");
+    scene_play(images[_i].steps);
+    refresh();
+    ck_assert_int_eq(inventory_check_image(&inventory, scene_path("@"), &err), images[_i].image);
+    ck_assert_int_eq(inventory_check_not_base(&inventory, scene_path("@"), &err),
+                     images[_i].contents);
+}
+END_TEST
+
+START_TEST(a_change_of_the_inventory_excludes_others)
+{
+    scene_begin(WEB_DISK);
+    auto_close int root = open("machines", O_RDONLY);
+    ck_assert_int_eq(inventory_open(&inventory, "machines", "web", INVENTORY_LOCK, &err), 0);
+    ck_assert_int_ne(flock(root, LOCK_SH | LOCK_NB), 0);
 }
 END_TEST
 
@@ -441,6 +509,117 @@ START_TEST(a_crash_leaves_a_staged_copy_only_if_that_is_the_disk)
 }
 END_TEST
 
+START_TEST(a_link_stays_and_its_target_is_replaced)
+{
+    leave("far/user.img");
+    scene_put("link", SCENE_LINK);
+    scene_put(WEB, DISKS("'path': '~/link', " STATES("1")));
+    char path[PATH_MAX], staged[PATH_MAX];
+    describe(&arriving, "web", DESCENDANT);
+    refresh();
+    strcpy(path, scene_path(WEB_DISK));
+    ck_assert(!incoming_disks_choose(&incoming, &inventory, web, &arriving, 0, true, path, &err));
+    machine_config_set_text(&arriving.disks[0].path, path, &err);
+    scene_put(incoming_disks_path(&incoming, &arriving, 0, staged) + strlen(scene_path("")), "new");
+    ck_assert_int_eq(incoming_disks_commit(&incoming, &arriving, &err), 0);
+    ck_assert(scene_reads("@", "new") && scene_reads("link", "new"));
+}
+END_TEST
+
+// Of several old copies, the others may be all that is left of their states.
+START_TEST(only_the_last_used_copy_is_replaced)
+{
+#define EARLIER "'path': '~/earlier', 'made_by_ferry': true, 'state': 'old', " STATES("")
+#define LATER   OWN("old") "$, " STATES("1")
+    leave("user.img");
+    scene_put("earlier", "data");
+    scene_put(WEB_DISKS, _i & 1 ? COPIES(EARLIER "}, {" LATER) : COPIES(LATER "}, {" EARLIER));
+    if (_i & 2)
+        scene_put(WEB, "{'disks': []}");
+    ck_assert_int_eq(choose(DESCENDANT), REPLACED);
+}
+END_TEST
+
+START_TEST(a_file_that_the_user_has_taken_back_is_not_replaced)
+{
+    leave("user.img");
+    struct inventory_disk *copy = refresh();
+    ck_assert_int_eq(inventory_delete(&inventory, web, copy, true, &err), 0);
+    ck_assert_int_eq(choose(DESCENDANT), BESIDE);
+    describe(&arriving, "new", DISKS("'path': '@'"));
+    ck_assert_int_eq(inventory_admit(scene_path("machines"), &arriving, 0, &err), 0);
+}
+END_TEST
+
+// The description has been saved, but the machine stays at the source.
+START_TEST(a_copy_that_never_ran_becomes_an_old_one)
+{
+    leave(WEB_DISK);
+    receive();
+    ck_assert_int_eq(incoming_disks_commit(&incoming, &arriving, &err), 0);
+    scene_put(WEB, DISKS("'path': '@', " STATES("1, 2")));
+    describe(&arriving, "web", DISKS("'path': '@', " STATES("1, 2")));
+    ck_assert_int_eq(incoming_disks_end(&incoming, scene_path("machines"), &arriving, _i, &err), 0);
+    ck_assert_int_eq(refresh()->state, _i ? DISK_STATE_OLD : DISK_STATE_UNKNOWN);
+}
+END_TEST
+
+static const struct {
+    enum disk_state state;
+    const char *record, *described;
+} arrivals[] = {
+    {DISK_STATE_CURRENT, "here     \n", DISKS("'path': '@', " STATES("1, 2"))},
+    {DISK_STATE_INCOMPLETE, "here     \n", DISKS("'path': '@', " STATES("1"))},
+    {DISK_STATE_INCOMPLETE, "here     \n", DISKS("'path': '@', " STATES("1, 2, 3"))},
+    {DISK_STATE_INCOMPLETE, "arriving \n", DISKS("'path': '@', " STATES("1, 2"))},
+    {DISK_STATE_INCOMPLETE, "damaged", DISKS("'path': '@', " STATES("1, 2"))},
+};
+
+START_TEST(a_copy_is_complete_only_when_all_records_say_so)
+{
+    scene_begin(WEB_DISK);
+    scene_put(WEB, arrivals[_i].described);
+    scene_put(WEB_RECORD, arrivals[_i].record);
+    scene_put(WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 2, " STATES("1, 2")));
+    ck_assert_int_eq(refresh()->state, arrivals[_i].state);
+    describe(&arriving, "web", arrivals[_i].described);
+    ck_assert_int_eq(inventory_take(scene_path("machines"), &arriving, &err), _i ? -ESTALE : 0);
+    scene_put(WEB_RECORD, "arriving \n");
+    scene_put(WEB_DISKS, SCENE_GONE);
+    ck_assert_int_eq(refresh()->state, DISK_STATE_INCOMPLETE);
+}
+END_TEST
+
+// Version 0.2.0 took no stamps. Only the time of its record says whether a file has changed since.
+START_TEST(a_file_that_an_older_version_has_left_needs_an_intact_time)
+{
+    enum { UNCHANGED, CHANGED_LATER, RECORD_COPIED, OTHER_MACHINE, OF_FERRY, UNDECIDED };
+    struct statx record;
+    scene_begin(_i == OF_FERRY ? WEB_DISK : "user.img");
+    scene_put(WEB, DISKS("'path': '@'"));
+    scene_put(WEB_RECORD, _i == UNDECIDED ? "migrating\n" : "migrated \n");
+    ck_assert_int_eq(statx(AT_FDCWD, WEB_RECORD, 0, STATX_BTIME, &record), 0);
+    struct timespec left = {.tv_sec = time(NULL) + (_i == CHANGED_LATER ? -3600 : 3600)};
+    if (_i == RECORD_COPIED) // without a time of birth, this is like CHANGED_LATER
+        left = (struct timespec){record.stx_btime.tv_sec, record.stx_btime.tv_nsec};
+    ck_assert_int_eq(utimensat(AT_FDCWD, WEB_RECORD, (struct timespec[]){left, left}, 0), 0);
+    describe(&arriving, "web", DISKS("'path': '/far'"));
+    const struct uuid source = {{_i == OTHER_MACHINE}};
+    arriving.disks[0].identity = incoming_disks_derive_identity(&source, 0, scene_path("@"));
+    const struct inventory_disk *copy = refresh();
+    incoming_disks_recognise(web, &arriving);
+    ck_assert_int_eq(copy->state, _i == UNCHANGED ? DISK_STATE_OLD : DISK_STATE_UNKNOWN);
+    ck_assert_int_eq(incoming_disks_find_copy(web, &arriving.disks[0]) == copy,
+                     _i <= RECORD_COPIED);
+    const bool is_in_doubt = _i == CHANGED_LATER || _i == RECORD_COPIED;
+    ck_assert_int_eq(incoming_disks_check_variables(&inventory, web, copy->path, &err),
+                     is_in_doubt ? -EEXIST : 0);
+    scene_put(DB, "{'disks': [], 'firmware_vars': '@'}");
+    refresh();
+    ck_assert_int_lt(incoming_disks_check_variables(&inventory, web, scene_path("@"), &err), 0);
+}
+END_TEST
+
 // ---- starts ----
 
 START_TEST(a_forced_start_diverges_from_the_disk_that_has_left)
@@ -466,6 +645,8 @@ static const struct {
     {-EBUSY, {{WEB, DISKS("'path': '@'")}, {WEB_RECORD, "migrating\n"}}},
     {-EBUSY, {{WEB, DISKS("'path': '@'")}, {WEB_RECORD, "damaged"}}},
     {0, {{WEB, DISKS("'path': '@', " STATES("1"))}, {WEB_RECORD, SHARED}}},
+    {0, {{WEB, DISKS("'path': '@', 'read_only': true")}, {WEB_RECORD, "migrating\n"}}},
+    {0, {{WEB, DISKS("'path': '~/top', 'base': '~/other'")}, {"top", "data"}}},
     {-EBUSY, {{WEB, DISKS("'path': '~/top', 'base': '@'")}, {"top", "data"}}},
     {-EBUSY, {{WEB, DISKS("'path': '~/not-mounted/top', 'base': '@'")}}},
     {-EBUSY, {{WEB, DISKS(QCOW2_ON_IT)}, {"top", "a damaged header"}}},
@@ -527,6 +708,58 @@ START_TEST(only_the_same_file_gets_a_detached_disks_identity)
 }
 END_TEST
 
+START_TEST(a_disk_keeps_its_identity_and_its_maker_when_it_is_moved_or_detached)
+{
+    char root[PATH_MAX];
+    auto_config struct machine_config without = {0};
+    scene_begin("pool/moved");
+    strcpy(root, scene_path("machines"));
+    scene_put(_i ? WEB_DISK : "user.img", "data");
+    scene_put(WEB, _i ? DISKS("'path': '~/" WEB_DISK "', 'needs_consent': true, " STATES("1"))
+                      : DISKS("'path': '~/user.img', 'needs_consent': true, " STATES("1")));
+    // A disk of the other maker had this path before.
+    scene_put(WEB_DISKS, _i ? COPIES(USERS("old") OTHER_DISK) : COPIES(OWN("old") OTHER_DISK));
+    refresh();
+    const struct disk_identity identity = web->disks[1].identity;
+    ck_assert_int_eq(inventory_note_move(root, "web", &web->disks[1], scene_path("@"), &err), 0);
+    scene_put(WEB, DISKS("'path': '@'"));
+    scene_put("@", SCENE_APPENDED);
+    describe(&without, "web", "{'disks': []}");
+    ck_assert_int_eq(inventory_detach_others(root, &without, &err), 0);
+    scene_put(WEB, "{'disks': []}");
+    const struct inventory_disk *disk = refresh();
+    ck_assert(disk->made_by_ferry == _i && disk->state == DISK_STATE_DETACHED);
+    ck_assert_uint_eq(web->disk_count, 1 + (size_t)_i); // the former file is still there, unlisted
+    describe(&arriving, "web", DISKS("'path': '@'"));
+    ck_assert_int_eq(inventory_admit(root, &arriving, 0, &err), 0);
+    ck_assert_int_eq(disk_identity_compare(&arriving.disks[0].identity, &identity), DISK_SAME);
+    ck_assert(arriving.disks[0].identity.needs_consent);
+}
+END_TEST
+
+START_TEST(an_overlay_is_never_used_without_its_base)
+{
+    char root[PATH_MAX];
+    scene_begin("base");
+    strcpy(root, scene_path("machines"));
+    ck_assert_int_eq(truncate("base", 1 << 20), 0);
+    ck_assert_int_eq(block_create(scene_path("top"), scene_path("@"), 0, true, &err), 1);
+    if (!inventory_needs_base(scene_path("top"), scene_path("@")))
+        return; // this file system has reflinks
+    if (_i)
+        scene_put("top.map", SCENE_GONE);
+    scene_put(WEB, "{'disks': []}");
+    describe(&arriving, "web", DISKS("'path': '~/top'"));
+    ck_assert_int_eq(inventory_admit(root, &arriving, 0, &err), -EINVAL);
+    describe(&arriving, "web", DISKS("'path': '~/top', 'base': '@', " STATES("1")));
+    ck_assert_int_eq(inventory_attach(root, "web", &arriving, &err), 0);
+    describe(&arriving, "web", DISKS("'path': '~/top'"));
+    ck_assert_int_eq(inventory_admit(root, &arriving, 0, &err), 0);
+    ck_assert_str_eq(arriving.disks[0].base, scene_path("@"));
+    ck_assert_uint_eq(disk_identity_state(&arriving.disks[0].identity), 1);
+}
+END_TEST
+
 // ---- single files ----
 
 START_TEST(undoing_takes_no_data)
@@ -542,6 +775,16 @@ START_TEST(undoing_takes_no_data)
     disk_files_undo_creation(scene_path("@"));
     ck_assert_int_eq(disk_files_delete_medium(scene_path("@"), &err), -EAGAIN);
     ck_assert_uint_eq(disk_stamp_read("disk").size, 1 << 20);
+}
+END_TEST
+
+// A migration sends no zeroes to such a file.
+START_TEST(a_file_that_is_overwritten_in_place_keeps_nothing)
+{
+    scene_begin("disk");
+    auto_close int fd = disk_files_open_in_place(scene_path("@"), 4096, _i, &err);
+    ck_assert_int_eq(scene_reads("@", "subject"), _i);
+    ck_assert_uint_eq(disk_stamp_read("disk").size, 4096);
 }
 END_TEST
 
@@ -590,6 +833,20 @@ int main(void)
                         COUNT(comebacks));
     tcase_add_test(tests, undoing_takes_no_data);
     tcase_add_test(tests, moves_and_deletions_spare_other_files);
+    tcase_add_test(tests, a_name_that_fits_two_files_names_none);
+    tcase_add_test(tests, a_disk_that_is_not_mounted_is_not_forgotten);
+    tcase_add_loop_test(tests, an_image_stays_while_it_may_be_needed, 0, COUNT(images));
+    tcase_add_test(tests, a_change_of_the_inventory_excludes_others);
+    tcase_add_test(tests, a_link_stays_and_its_target_is_replaced);
+    tcase_add_loop_test(tests, only_the_last_used_copy_is_replaced, 0, 4);
+    tcase_add_test(tests, a_file_that_the_user_has_taken_back_is_not_replaced);
+    tcase_add_loop_test(tests, a_copy_that_never_ran_becomes_an_old_one, 0, 2);
+    tcase_add_loop_test(tests, a_copy_is_complete_only_when_all_records_say_so, 0, COUNT(arrivals));
+    tcase_add_loop_test(tests, a_file_that_an_older_version_has_left_needs_an_intact_time, 0, 6);
+    tcase_add_loop_test(tests, a_disk_keeps_its_identity_and_its_maker_when_it_is_moved_or_detached,
+                        0, 2);
+    tcase_add_loop_test(tests, an_overlay_is_never_used_without_its_base, 0, 2);
+    tcase_add_loop_test(tests, a_file_that_is_overwritten_in_place_keeps_nothing, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -347,6 +347,40 @@ START_TEST(an_incoming_packet_allows_only_its_answers)
 }
 END_TEST
 
+START_TEST(only_arp_needs_no_address)
+{
+    static const uint16_t types[] = {ETH_P_ARP, ETH_P_RARP, ETH_P_8021AD, ETH_P_PPP_SES, ETH_P_IP};
+    start("internet,private,host");
+    for (unsigned i = 0; i < COUNT(types); i++) {
+        // As an IP packet, this has an impossibly short header.
+        uint8_t frame[SIZE] = {[TAG_AT] = (uint8_t)i, [ETH_HLEN] = 0x44, [ETH_HLEN + 16] = 8};
+        put_u16(frame + ETH_HLEN - 2, types[i]);
+        user_stream_put(&guest, frame, SIZE);
+        serve();
+        ck_assert_int_eq(outcomes[i], i < 2 ? TO_PASST : DROPPED);
+    }
+}
+END_TEST
+
+// After a migration, the relay also follows the connections that the guest opens.
+START_TEST(a_refused_connection_opens_no_way)
+{
+    const address_t metadata = MAPPED | 0xa9fea9fe;
+    start("internet");
+    relay->has_former_hosts = true;
+    ck_assert(!passes((struct shape){IPPROTO_TCP, 80, SYN, PLAIN}, metadata, GUEST_PORT));
+    ck_assert(!passes((struct shape){IPPROTO_TCP, 80, SYN | ACK, PLAIN}, metadata, GUEST_PORT));
+}
+END_TEST
+
+START_TEST(a_rule_has_a_limited_number_of_networks)
+{
+    struct net_reach reach = {0};
+    for (unsigned i = 0; i <= NET_REACH_RANGES; i++)
+        ck_assert_int_eq(net_reach_add(&reach, "8.8.8.8", NULL), i < NET_REACH_RANGES ? 0 : -E2BIG);
+}
+END_TEST
+
 // ---- the same rule in other places ----
 
 struct first_match {
@@ -413,6 +447,9 @@ int main(void)
     tcase_add_loop_test(tests, an_incoming_packet_allows_only_its_answers, 0, 4);
     tcase_add_loop_test(tests, the_filter_of_a_tenants_network_has_the_same_rule, 0, COUNT(rules));
     tcase_add_test(tests, a_usual_rule_opens_no_special_address);
+    tcase_add_test(tests, only_arp_needs_no_address);
+    tcase_add_test(tests, a_refused_connection_opens_no_way);
+    tcase_add_test(tests, a_rule_has_a_limited_number_of_networks);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
