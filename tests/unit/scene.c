@@ -41,7 +41,7 @@ static void scene_expand(const char *text, FILE *out)
     for (; *text; text++) {
         if (*text == '~')
             fputs(directory, out);
-        else if (*text == '@')
+        else if (*text == '@' && text[1] == '\'')
             fprintf(out, "%s/%s", directory, subject_file);
         else if (*text == '$')
             fprintf(out, "\"size\": %" PRIu64 ", \"mtime_ns\": %" PRIu64 ", \"ctime_ns\": %" PRIu64,

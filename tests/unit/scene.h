@@ -1,7 +1,7 @@
 // Sets up files from tables, for tests of code that decides by what it finds on a disk.
 //
-// In texts, ' stands for ", ~ for the scene's directory, @ for the path of the scene's subject, and
-// $ for the members of the subject's present stamp (vmm/disks/disk_stamp.h).
+// In texts, ' stands for ", ~ for the scene's directory, '@' for the path of the scene's subject,
+// and $ for the members of the subject's present stamp (vmm/disks/disk_stamp.h).
 #pragma once
 
 #include <jansson.h>

@@ -72,6 +72,9 @@ static const struct {
     {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"169.254.169.254\"]}]", "operator", NULL},
     {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"fd00:ec2::254\"]}]", "operator", NULL},
     {"\"nets\": [{\"kind\": \"user\", \"allow\": [\"fd00:ec2::254\"]}]", "admin", "fd00"},
+    {"\"nets\": [{\"kind\": \"macvtap\", \"interface\": \"eth0\"}]", "admin", NULL},
+    {"\"shares\": [{\"path\": \"/srv/iso/folder\"}]", "operator", NULL},
+    {"\"disks\": [{\"path\": \"san:web-1.raw\"}]", "operator", "/dev/vg0/web-1.raw"},
     {"\"vsock\": {\"cid\": 3, \"socket\": \"/srv/vm/s\"}", "admin", NULL},
 };
 
@@ -171,6 +174,63 @@ START_TEST(client_hosts_raise_nothing)
 }
 END_TEST
 
+// Another host, of a newer version, may understand the description.
+START_TEST(an_unreadable_description_hides_no_path)
+{
+    char hidden[] = "{\"kernel\": 1, \"newer\": \"/a\"}", none[] = "{}";
+    char local[] = "{\"read /a\": \"local\"}";
+    const struct machine_record plain = {.description = none, .path_policy = none};
+    struct machine_record after = {
+        .description = _i ? none : hidden, .next = _i ? hidden : NULL, .path_policy = local};
+    ck_assert(!path_policy_is_kept(&plain, &after) && !path_policy_is_kept(NULL, &after));
+    ck_assert(path_policy_is_kept(&after, &after));
+    after.path_policy = none;
+    ck_assert(path_policy_is_kept(&plain, &after));
+}
+END_TEST
+
+START_TEST(each_raised_path_is_noticed)
+{
+    char both[] = "{\"kernel\": \"/a\", \"initrd\": \"/b\"}", none[] = "{}";
+    char levels[][32] = {"{\"read /a\": \"admin\"}", "{\"read /b\": \"admin\"}",
+                         "{\"read /snapshot\": \"admin\"}"};
+    const struct machine_record before = {.description = both, .path_policy = none};
+    const struct machine_record after = {
+        .description = both, .path_policy = levels[_i], .restore = "/snapshot"};
+    ck_assert(!path_policy_is_kept(&before, &after));
+}
+END_TEST
+
+// A disk that counts as local needs no lock that other hosts see.
+START_TEST(only_a_pool_that_is_not_shared_is_local)
+{
+    auto_description struct cluster_description description = {0};
+    json_auto_t *facts = make_facts();
+    const char *text =
+        "{\"disks\": [{\"path\": \"disks:a\"}, {\"path\": \"/srv/b\"}, {\"path\": \"san:c\"}]}";
+    ck_assert(!cluster_description_parse(&description, text, NULL) &&
+              !path_policy_resolve_description(facts, NULL, &description, NULL));
+    for (unsigned i = 0; i < 3; i++)
+        ck_assert_int_eq(description.config.disks[i].is_local, i == 2);
+}
+END_TEST
+
+START_TEST(only_an_administrator_widens_the_reach)
+{
+    char wide[] = "{\"nets\": [{\"kind\": \"user\", \"allow\": [\"host\"]}]}", none[] = "{}";
+    char allowed[] = "{\"reach host\": \"admin\"}";
+    struct machine_record machine = {
+        .description = _i ? none : wide, .next = _i ? wide : NULL, .path_policy = none};
+    ck_assert_int_eq(path_policy_check_reach(&machine, &(struct error){0}), -EPERM);
+    machine.path_policy = allowed;
+    ck_assert_int_eq(path_policy_check_reach(&machine, &(struct error){0}), 0);
+    auto_description struct cluster_description description = {0};
+    ck_assert(!cluster_description_parse(&description, wide, NULL) &&
+              !path_policy_limit_networks(&description.config, "internet", NULL));
+    ck_assert_str_eq(description.config.nets[0].allow, "internet"); // a tenant's limit wins
+}
+END_TEST
+
 START_TEST(keys_are_not_offered)
 {
     struct error err = {0};
@@ -203,6 +263,10 @@ int main(void)
     tcase_add_test(tc, changes_raise_nothing);
     tcase_add_test(tc, client_hosts_raise_nothing);
     tcase_add_test(tc, keys_are_not_offered);
+    tcase_add_loop_test(tc, an_unreadable_description_hides_no_path, 0, 2);
+    tcase_add_loop_test(tc, each_raised_path_is_noticed, 0, 3);
+    tcase_add_test(tc, only_a_pool_that_is_not_shared_is_local);
+    tcase_add_loop_test(tc, only_an_administrator_widens_the_reach, 0, 2);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

@@ -136,10 +136,44 @@ START_TEST(a_tenant_must_exist)
 }
 END_TEST
 
+static int reserve(const char *uuid, struct machine_record after)
+{
+    struct change change;
+    change_clear(&change);
+    return quota_reserve(&view, uuid, &after, &change, &(struct error){0});
+}
+
+// Each of these would let a tenant exceed its limit for a while, or for ever.
+START_TEST(machines_count_from_their_start_to_their_end)
+{
+    set_limits("{\"cpus\": 6}");
+    ck_assert_int_eq(reserve("c", machine_of("acme", 5, false)), -EDQUOT); // it still runs
+    ck_assert_int_eq(reserve("b", machine_of("acme", 3, true)), 0);
+    add("e", machine_of("acme", 1, true), OWNER_NONE); // it waits for a host
+    ck_assert_int_eq(reserve("b", machine_of("acme", 3, true)), -EDQUOT);
+    set_limits("{\"disk\": 5000}");
+    struct machine_record machine = machine_of("acme", 1, false);
+    machine.description =
+        (char[]){"{\"image\": {\"disk_size\": 500}, \"disks\": [{\"path\": \"a\"}, "
+                 "{\"path\": \"b\", \"size\": 501}]}"};
+    ck_assert_int_eq(reserve("new", machine), -EDQUOT);
+    machine.description =
+        (char[]){"{\"disks\": [{\"path\": \"a\"}, {\"path\": \"b\", \"size\": 1}]}"};
+    ck_assert_int_eq(reserve("new", machine), -EDQUOT);
+}
+END_TEST
+
 START_TEST(limits_are_checked)
 {
-    static const char *const bad[] = {"{\"cpus\":-1}", "{\"cpus\":\"4\"}", "{\"gpus\":1}",
-                                      "{\"labels\":[]}", "{\"labels\":{\"a b\":1}}"};
+    static const char *const bad[] = {"{\"cpus\":-1}",
+                                      "{\"cpus\":\"4\"}",
+                                      "{\"gpus\":1}",
+                                      "{\"labels\":[]}",
+                                      "{\"labels\":{\"a b\":1}}",
+                                      "{\"labels\":{\"a\":-1}}",
+                                      "{\"networks\":\"\"}",
+                                      "{\"networks\":\"lan\"}",
+                                      "{\"" QUOTA_ACCEPT_KERNELS "\":\"boot\"}"};
     struct error err = {0};
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
         json_t *limits = json_loads(bad[i], 0, NULL);
@@ -163,6 +197,7 @@ int main(void)
     tcase_add_test(all, disks_of_unknown_size_have_no_place_in_a_limit);
     tcase_add_test(all, a_tenant_must_exist);
     tcase_add_test(all, limits_are_checked);
+    tcase_add_test(all, machines_count_from_their_start_to_their_end);
     suite_add_tcase(suite, all);
     return run_suite(suite);
 }
