@@ -5,6 +5,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/crc32c.h"
 #include "devices/block/block_map.h"
 #include "tests/unit/run_suite.h"
@@ -244,6 +245,42 @@ START_TEST(an_impossible_map_is_refused)
 }
 END_TEST
 
+// Merges a map without changes, whose branches end at the generations first, first + step, ...
+static bool merges_branches(uint32_t count, uint32_t first, uint32_t step)
+{
+    struct byte_writer w;
+    struct change_map *map = change_map_create(SIZE);
+    change_map_advance(map, true);
+    byte_writer_init(&w);
+    byte_writer_u64(&w, SIZE);
+    byte_writer_u32(&w, 1);
+    byte_writer_u32(&w, count);
+    for (uint32_t i = 0; i < count; i++) {
+        byte_writer_bytes(&w, "twelve bytes", 12);
+        byte_writer_u32(&w, first + i * step);
+    }
+    const bool is_merged = change_map_merge(map, w.data, w.length);
+    byte_writer_free(&w);
+    change_map_free(map);
+    return is_merged;
+}
+
+START_TEST(generations_only_grow)
+{
+    ck_assert(merges_branches(256, 2, 1) && !merges_branches(257, 2, 1));
+    ck_assert(merges_branches(1, 2, 0) && !merges_branches(1, 1, 0) && !merges_branches(2, 2, 0));
+}
+END_TEST
+
+// Otherwise a write in the same tick of the clock would leave the stamp as it is.
+START_TEST(a_stamp_settles_before_anybody_may_write)
+{
+    const struct change_stamp stamp = {.file.ctime_ns = clock_realtime_ns() | 1};
+    change_stamp_settle(&stamp);
+    ck_assert_uint_gt(clock_realtime_ns(), stamp.file.ctime_ns + 10 * NSEC_PER_MSEC);
+}
+END_TEST
+
 static bool loads(int file, struct tracked_disk disk)
 {
     disk.map = NULL;
@@ -335,6 +372,8 @@ int main(void)
     tcase_add_test(tests, an_impossible_map_is_refused);
     tcase_add_loop_test(tests, each_byte_of_a_saved_map_counts, 0, 2);
     tcase_add_loop_test(tests, a_stamp_stands_for_all_files_of_a_disk, 0, 2);
+    tcase_add_test(tests, generations_only_grow);
+    tcase_add_test(tests, a_stamp_settles_before_anybody_may_write);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }
