@@ -11,6 +11,7 @@
 #include "api/web/web_internal.h"
 #include "base/cleanup.h"
 #include "base/files/bounded_read.h"
+#include "base/files/file_stamp.h"
 #include "base/files/regular_file.h"
 
 static const char notice[] =
@@ -31,7 +32,6 @@ struct web_file {
 
 static void web_page_add(struct web_file **page, const FTSENT *entry, const char *name)
 {
-    const struct timespec *changed = &entry->fts_statp->st_mtim;
     auto_close int fd = regular_file_open(AT_FDCWD, entry->fts_path);
     struct web_file *file = fd < 0 ? NULL : malloc(sizeof(*file) + strlen(name) + 1);
     if (!file || bounded_read(fd, FILE_LIMIT, &file->bytes, &file->length)) {
@@ -40,7 +40,7 @@ static void web_page_add(struct web_file **page, const FTSENT *entry, const char
         return;
     }
     strcpy(file->name, name);
-    file->changed_ns = (uint64_t)changed->tv_sec * 1000000000 + (uint64_t)changed->tv_nsec;
+    file->changed_ns = file_stamp_of(entry->fts_statp).mtime_ns;
     file->next = *page;
     *page = file;
 }

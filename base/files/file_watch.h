@@ -1,14 +1,13 @@
 // Notices that files were written or replaced, such as certificates.
 #pragma once
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "base/files/file_stamp.h"
 
 enum { FILE_WATCH_MAX = 3 };
 
 struct file_watch {
     const char *paths[FILE_WATCH_MAX]; // NULL: none
-    uint64_t seen[FILE_WATCH_MAX];
+    struct file_stamp seen[FILE_WATCH_MAX];
 };
 
 // Returns whether a file has changed since the last call. A file that is missing counts as one. The

@@ -295,10 +295,9 @@ static bool host_lease_is_granted(const struct host_lease *lease)
 static void host_lease_send_certificates(struct host_lease *lease)
 {
     const char *const paths[] = {lease->records.ca, lease->records.key, lease->records.certificate};
-    struct stat file;
-    if (!lease->records.ca || stat(lease->records.certificate, &file) ||
-        (file.st_mtim.tv_sec == lease->certificate_time.tv_sec &&
-         file.st_mtim.tv_nsec == lease->certificate_time.tv_nsec))
+    const struct file_stamp stamp = file_stamp_read(lease->records.certificate);
+    if (!lease->records.ca || !file_stamp_is_known(&stamp) ||
+        file_stamp_equal(&stamp, &lease->sent_certificate))
         return;
     // The files may be half replaced. Then the heartbeat keeps the old certificates for now.
     struct tls_credentials *credentials = NULL;
@@ -315,7 +314,7 @@ static void host_lease_send_certificates(struct host_lease *lease)
             heartbeat_link_set(&lease->link, kind, text, length, 0) < 0)
             return;
     }
-    lease->certificate_time = file.st_mtim;
+    lease->sent_certificate = stamp;
 }
 
 static void host_lease_expect_report(struct host_lease *lease)

@@ -7,6 +7,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "base/files/file_stamp.h"
 #include "base/sleeper.h"
 #include "cluster/agent/agent.h"
 #include "cluster/heartbeat/heartbeat_link.h"
@@ -64,7 +65,7 @@ struct host_lease {
     bool is_overdue;       // `report_by` was missed once
     uint64_t renews_since; // since when all renewals have succeeded; 0: the last one failed
     int listen_error;      // the last errno that was logged
-    struct timespec certificate_time;
+    struct file_stamp sent_certificate;
 };
 
 int host_lease_start(struct host_lease *lease, struct error *err);

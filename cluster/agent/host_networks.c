@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
+#include "base/files/file_stamp.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "devices/net/net_mac.h"
@@ -66,7 +67,7 @@ uint64_t host_networks_unchanged_ns(void)
     struct stat all;
     if (data_dir_path("networks", path, NULL) || stat(path, &all) != 0)
         return UINT64_MAX;
-    uint64_t changed = (uint64_t)all.st_mtim.tv_sec * NSEC_PER_SEC + (uint64_t)all.st_mtim.tv_nsec;
+    uint64_t changed = file_stamp_of(&all).mtime_ns;
     uint64_t now = clock_realtime_ns();
     return now > changed ? now - changed : 0;
 }
@@ -230,9 +231,8 @@ static void mix_network(int network, const char *name, void *opaque)
     struct stat there;
     if (fstatat(network, "cluster", &there, AT_SYMLINK_NOFOLLOW) != 0)
         return;
-    *state = mix(*state, there.st_ino);
-    *state = mix(*state, (uint64_t)there.st_ctim.tv_sec);
-    *state = mix(*state, (uint64_t)there.st_ctim.tv_nsec);
+    const struct file_stamp stamp = file_stamp_of(&there);
+    *state = mix(mix(*state, stamp.inode), stamp.ctime_ns);
 }
 
 void host_networks_name_machines(const struct record_view *view, bool is_filtered,

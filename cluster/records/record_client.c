@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 
 #include "base/clock.h"
 
@@ -33,14 +32,12 @@ uint64_t record_client_time_ms(const struct record_client *records)
 // started with.
 static void drop_old_certificate(struct record_client *records)
 {
-    struct stat st;
-    if (!records->certificate || stat(records->certificate, &st) != 0)
+    const struct file_stamp stamp = file_stamp_read(records->certificate);
+    if (!file_stamp_is_known(&stamp))
         return;
-    bool same = st.st_mtim.tv_sec == records->certificate_time.tv_sec &&
-                st.st_mtim.tv_nsec == records->certificate_time.tv_nsec;
-    if (!same)
+    if (!file_stamp_equal(&stamp, &records->certificate_stamp))
         record_client_close(records);
-    records->certificate_time = st.st_mtim;
+    records->certificate_stamp = stamp;
 }
 
 static int record_client_connect_to(const struct record_client *records, const char *addresses,

@@ -5,6 +5,7 @@
 #include <stdatomic.h>
 #include <time.h>
 
+#include "base/files/file_stamp.h"
 #include "cluster/records/view.h"
 #include "store/client/client.h"
 
@@ -19,10 +20,10 @@ struct record_client {
     // record_client_read() and record_client_watch() leave out the hosts' renewals. The leader
     // would have to send each of them to each host.
     bool without_renewals;
-    bool patches;                     // see store_client_use_patches()
-    bool allows_detours;              // see store_client_allow_detours()
-    struct store_route *route;        // see store_client_follow_route(); may be NULL
-    struct timespec certificate_time; // the certificate's mtime; a change causes a reconnect
+    bool patches;                        // see store_client_use_patches()
+    bool allows_detours;                 // see store_client_allow_detours()
+    struct store_route *route;           // see store_client_follow_route(); may be NULL
+    struct file_stamp certificate_stamp; // a change causes a reconnect
     char addresses[2048];
     struct store_client *client;
     uint64_t oldest; // after -ENODATA: the oldest revision that can be read

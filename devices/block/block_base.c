@@ -15,18 +15,10 @@
 
 enum { CACHE_WORTH_BYTES = 64 << 20 }; // a base with less data is read in a moment
 
-static uint64_t base_nanoseconds(const struct timespec *time)
-{
-    return (uint64_t)time->tv_sec * NSEC_PER_SEC + (uint64_t)time->tv_nsec;
-}
-
-// Programs can set a file's modification time, but not the time of its last status change.
 static bool base_is_untouched(const struct block_digest *digest, const struct stat *st)
 {
-    return digest->is_known && digest->inode == st->st_ino &&
-           digest->size == (uint64_t)st->st_size &&
-           digest->mtime_ns == base_nanoseconds(&st->st_mtim) &&
-           digest->ctime_ns == base_nanoseconds(&st->st_ctim);
+    const struct file_stamp now = file_stamp_of(st);
+    return digest->is_known && file_stamp_equal(&digest->stamp, &now);
 }
 
 // ---- computing ----
@@ -44,8 +36,11 @@ static int base_hash(int fd, struct block_digest *digest, struct error *err)
         return r;
     if (gnutls_hash_init(&hash, GNUTLS_DIG_SHA256) != 0)
         return error_set(err, EIO, "GnuTLS can't compute checksums");
-    r = digest_input_read(&(struct digest_input){
-        .fd = fd, .size = digest->size, .of_data = true, .add = base_hash_add, .opaque = hash});
+    r = digest_input_read(&(struct digest_input){.fd = fd,
+                                                 .size = digest->stamp.size,
+                                                 .of_data = true,
+                                                 .add = base_hash_add,
+                                                 .opaque = hash});
     gnutls_hash_deinit(hash, digest->sha256);
     digest->is_known = r == 0;
     return r ? error_set_errno(err, -r, "reading the file") : 0;
@@ -86,10 +81,7 @@ static int base_compute(int fd, const struct stat *st, struct block_digest *dige
                         struct error *err)
 {
     struct stat after;
-    *digest = (struct block_digest){.inode = st->st_ino,
-                                    .size = (uint64_t)st->st_size,
-                                    .mtime_ns = base_nanoseconds(&st->st_mtim),
-                                    .ctime_ns = base_nanoseconds(&st->st_ctim)};
+    *digest = (struct block_digest){.stamp = file_stamp_of(st)};
     bool may_become_machine = __libc_single_threaded && helper_can_start();
     int r = (may_become_machine ? base_hash_in_helper : base_hash)(fd, digest, err);
     if (!r && (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after)))
@@ -165,7 +157,7 @@ static int base_read_status(int fd, struct stat *st, struct block_map_header *he
     if (end < 0 || fstat(fd, st) < 0)
         return -errno;
     header->base_size = (uint64_t)end;
-    header->base_changed_ns = S_ISREG(st->st_mode) ? base_nanoseconds(&st->st_mtim) : 0;
+    header->base_changed_ns = S_ISREG(st->st_mode) ? file_stamp_of(st).mtime_ns : 0;
     return 0;
 }
 

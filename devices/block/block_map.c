@@ -71,10 +71,10 @@ void block_digest_encode(const struct block_digest *digest, uint8_t bytes[BLOCK_
     byte_writer_init_fixed(&w, bytes, BLOCK_DIGEST_SIZE);
     byte_writer_bytes(&w, digest_magic, MAGIC_SIZE);
     byte_writer_bytes(&w, digest->sha256, sizeof(digest->sha256));
-    byte_writer_u64(&w, digest->inode);
-    byte_writer_u64(&w, digest->size);
-    byte_writer_u64(&w, digest->mtime_ns);
-    byte_writer_u64(&w, digest->ctime_ns);
+    byte_writer_u64(&w, digest->stamp.inode);
+    byte_writer_u64(&w, digest->stamp.size);
+    byte_writer_u64(&w, digest->stamp.mtime_ns);
+    byte_writer_u64(&w, digest->stamp.ctime_ns);
     byte_writer_u32(&w, block_digest_crc(bytes));
 }
 
@@ -83,10 +83,10 @@ void block_digest_decode(const uint8_t bytes[BLOCK_DIGEST_SIZE], struct block_di
     struct byte_reader r;
     byte_reader_init(&r, bytes + MAGIC_SIZE, BLOCK_DIGEST_SIZE - MAGIC_SIZE);
     byte_reader_bytes(&r, digest->sha256, sizeof(digest->sha256));
-    digest->inode = byte_reader_u64(&r);
-    digest->size = byte_reader_u64(&r);
-    digest->mtime_ns = byte_reader_u64(&r);
-    digest->ctime_ns = byte_reader_u64(&r);
+    digest->stamp.inode = byte_reader_u64(&r);
+    digest->stamp.size = byte_reader_u64(&r);
+    digest->stamp.mtime_ns = byte_reader_u64(&r);
+    digest->stamp.ctime_ns = byte_reader_u64(&r);
     digest->is_known = memcmp(bytes, digest_magic, MAGIC_SIZE) == 0 &&
                        byte_reader_u32(&r) == block_digest_crc(bytes);
 }

@@ -17,6 +17,7 @@
 #include <sys/uio.h>
 
 #include "base/error.h"
+#include "base/files/file_stamp.h"
 #include "base/ids.h"
 
 enum {
@@ -37,7 +38,7 @@ enum block_map_kind {
 struct block_digest {
     bool is_known;
     uint8_t sha256[32];
-    uint64_t inode, size, mtime_ns, ctime_ns;
+    struct file_stamp stamp;
 };
 enum { BLOCK_DIGEST_SIZE = 76 }; // in a file
 void block_digest_encode(const struct block_digest *digest, uint8_t bytes[BLOCK_DIGEST_SIZE]);

@@ -197,7 +197,7 @@ static void backup_source_plan_read_only(struct backup_source_disk *result,
                                          const struct change_stamp *stamp, const char *since)
 {
     snprintf(result->point, sizeof(result->point), "%" PRIx64 ".%" PRIx64 ".%" PRIx64 ".%" PRIx64,
-             stamp->inode, stamp->file.size, stamp->file.ctime_ns, stamp->overlay);
+             stamp->file.inode, stamp->file.size, stamp->file.ctime_ns, stamp->overlay);
     if (!stamp->file.ctime_ns)
         result->why_everything = change_loss_text(CHANGES_NO_FILE);
     else if (!since || strcmp(since, result->point) != 0)

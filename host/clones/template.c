@@ -10,6 +10,7 @@
 #include "base/crc32c.h"
 #include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
+#include "base/files/file_stamp.h"
 #include "base/files/replace_file.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
@@ -29,11 +30,9 @@
 
 json_t *template_stamp_file(const char *path)
 {
-    struct stat st;
-    if (!path || stat(path, &st) != 0)
-        return json_null();
-    return json_sprintf("%lx-%lx-%lx.%lx", st.st_ino, st.st_size, st.st_ctim.tv_sec,
-                        st.st_ctim.tv_nsec);
+    char text[FILE_STAMP_TEXT_SIZE];
+    const struct file_stamp stamp = file_stamp_read(path);
+    return file_stamp_is_known(&stamp) ? json_string(file_stamp_format(&stamp, text)) : json_null();
 }
 
 // ---- directories and locks ----

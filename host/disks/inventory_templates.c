@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/directory_names.h"
+#include "base/files/file_stamp.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "base/units.h"
@@ -77,7 +78,7 @@ static bool templates_open_one(struct stored_template *t, const char *root, cons
     t->facts = json_incref(json_object_get(record, "template"));
     t->files = directory_names(t->fd, ".");
     if (fstat(t->fd, &st) == 0)
-        t->used_ns = (uint64_t)st.st_mtim.tv_sec * NSEC_PER_SEC + (uint64_t)st.st_mtim.tv_nsec;
+        t->used_ns = file_stamp_of(&st).mtime_ns;
     for (char **file = t->files; file && *file; file++)
         if (fstatat(t->fd, *file, &st, AT_SYMLINK_NOFOLLOW) == 0)
             t->bytes += (uint64_t)st.st_blocks * 512;

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include "base/cleanup.h"
+#include "base/files/file_stamp.h"
 #include "host/images/convert.h"
 #include "host/images/digest.h"
 #include "host/images/sparse.h"
@@ -26,18 +27,24 @@ struct file_import {
     int known;                 // the result of import_look_up()
 };
 
+static bool import_file_has_changed(const struct file_import *import)
+{
+    struct stat after;
+    if (fstat(import->fd, &after) != 0)
+        return true;
+    const struct file_stamp then = file_stamp_of(&import->before), now = file_stamp_of(&after);
+    return !file_stamp_equal(&then, &now);
+}
+
 // Returns 0 if the store has the file's image already, 1 if not, or an error.
 static int import_look_up(struct file_import *import, struct image_report *report)
 {
-    const struct stat *before = &import->before;
     struct digest_job *digest = import->digest;
-    struct stat after;
     import->digest = NULL;
     int r = digest ? digest_wait(digest, import->record->image.digest, report, import->err) : 0;
     if (r)
         return r;
-    if (fstat(import->fd, &after) != 0 || after.st_size != before->st_size ||
-        memcmp(&after.st_mtim, &before->st_mtim, sizeof(after.st_mtim)) != 0)
+    if (import_file_has_changed(import))
         return error_set(import->err, EAGAIN,
                          "the file has changed meanwhile: import it when nothing writes to it");
     r = image_store_adopt(import->store, import->record, import->name, import->image, import->err);

@@ -7,6 +7,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
+#include "base/files/file_stamp.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "host/snapshots/snapshot_tree.h"
@@ -118,17 +119,16 @@ static json_t *seal_crc_of(int fd)
 
 json_t *snapshot_seal_read_only_disk(const char *path, json_t *before)
 {
-    char stamp[80];
+    char text[FILE_STAMP_TEXT_SIZE];
     struct stat st;
     auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     if (fd < 0 || fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) ||
         st.st_blocks > READ_ONLY_LIMIT / 512)
         return NULL;
-    snprintf(stamp, sizeof(stamp), "%lx-%lx-%lx.%lx", st.st_ino, st.st_size, st.st_ctim.tv_sec,
-             st.st_ctim.tv_nsec);
-    return strcmp(stamp, json_field_text(before, "file")) == 0
-               ? json_incref(before)
-               : json_pack("{s:s, s:o}", "file", stamp, "sums", seal_crc_of(fd));
+    const struct file_stamp stamp = file_stamp_of(&st);
+    if (strcmp(file_stamp_format(&stamp, text), json_field_text(before, "file")) == 0)
+        return json_incref(before);
+    return json_pack("{s:s, s:o}", "file", text, "sums", seal_crc_of(fd));
 }
 
 void snapshot_seal_read_only_disks(json_t *record, const struct machine_config *config,

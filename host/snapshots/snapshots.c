@@ -16,6 +16,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/data_dir.h"
 #include "base/files/directory_names.h"
+#include "base/files/file_stamp.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "devices/block/block_image.h"
@@ -129,11 +130,6 @@ int snapshots_lock(const struct snapshot_home *home, struct error *err)
     return error_set(err, EBUSY,
                      "another command is working on snapshots of '%s': wait for it to finish",
                      home->machine);
-}
-
-static uint64_t nanoseconds_of(const struct timespec *time)
-{
-    return (uint64_t)time->tv_sec * NSEC_PER_SEC + (uint64_t)time->tv_nsec;
 }
 
 // ---- what a machine writes to ----
@@ -410,7 +406,7 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
         snapshot_explain_lack_of_space(err);
         return r;
     }
-    json_object_set_new(file, "changed_ns", json_integer((json_int_t)nanoseconds_of(&st.st_mtim)));
+    json_object_set_new(file, "changed_ns", json_integer((json_int_t)file_stamp_of(&st).mtime_ns));
     return 0;
 }
 

@@ -57,7 +57,6 @@ static bool change_stamp_sum_overlay(int fd, uint64_t *sum)
     return true;
 }
 
-// The device's number isn't part of it, because that differs between hosts and between boots.
 struct change_stamp change_stamp_read(int image_fd, int overlay_fd)
 {
     struct stat st;
@@ -65,7 +64,7 @@ struct change_stamp change_stamp_read(int image_fd, int overlay_fd)
     if (fstat(image_fd, &st) != 0 || !S_ISREG(st.st_mode) ||
         (overlay_fd >= 0 && !change_stamp_sum_overlay(overlay_fd, &overlay)))
         return (struct change_stamp){0};
-    return (struct change_stamp){disk_stamp_of(&st), st.st_ino, overlay};
+    return (struct change_stamp){file_stamp_of(&st), overlay};
 }
 
 // The change time doesn't count, because libvirtd changes the owner of a backing file whenever one
@@ -78,7 +77,7 @@ uint64_t change_stamp_sum_backing(const struct disk_config *disk)
         if (stat(disk->backing[i], &st) != 0)
             continue;
         const uint64_t facts[] = {(uint64_t)st.st_size, st.st_ino,
-                                  S_ISREG(st.st_mode) ? disk_stamp_of(&st).mtime_ns
+                                  S_ISREG(st.st_mode) ? file_stamp_of(&st).mtime_ns
                                                       : clock_realtime_ns()};
         crc = crc32c(crc, facts, sizeof(facts));
     }
@@ -94,7 +93,7 @@ static struct change_stamp change_file_stamp(const struct tracked_disk *disk)
 
 bool change_stamp_matches(const struct change_stamp *a, const struct change_stamp *b)
 {
-    return a->file.ctime_ns && memcmp(a, b, sizeof(*a)) == 0;
+    return a->file.ctime_ns && file_stamp_equal(&a->file, &b->file) && a->overlay == b->overlay;
 }
 
 void change_stamp_settle(const struct change_stamp *stamp)
@@ -136,7 +135,7 @@ static void change_file_load_disk(struct byte_reader r, struct tracked_disk *dis
         saved.file.size = byte_reader_u64(&r);
         saved.file.mtime_ns = byte_reader_u64(&r);
         saved.file.ctime_ns = byte_reader_u64(&r);
-        saved.inode = byte_reader_u64(&r);
+        saved.file.inode = byte_reader_u64(&r);
         saved.overlay = byte_reader_u64(&r);
         const uint8_t *map = byte_reader_blob(&r, CHANGE_FILE_LIMIT, &length);
         if (r.failed || number != disk->number)
@@ -191,7 +190,7 @@ static void change_file_save_disk(const struct tracked_disk *disk, struct byte_w
     byte_writer_u64(w, stamp.file.size);
     byte_writer_u64(w, stamp.file.mtime_ns);
     byte_writer_u64(w, stamp.file.ctime_ns);
-    byte_writer_u64(w, stamp.inode);
+    byte_writer_u64(w, stamp.file.inode);
     byte_writer_u64(w, stamp.overlay);
     byte_writer_u32(w, 0);
     const size_t begin = w->length;

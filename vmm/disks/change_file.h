@@ -4,8 +4,8 @@
 // The caller holds the locks of the disks. The file's contents may be hostile.
 #pragma once
 
+#include "base/files/file_stamp.h"
 #include "devices/block/change_map.h"
-#include "vmm/disks/disk_stamp.h"
 
 #define CHANGE_FILE_NAME "changes"
 enum { CHANGE_FILE_LIMIT = 1 << 30 }; // bytes
@@ -30,8 +30,7 @@ const char *change_loss_text(uint64_t loss);
 
 // Identifies the contents of a disk that nobody writes to. All zero if that isn't possible.
 struct change_stamp {
-    struct disk_stamp file;
-    uint64_t inode;
+    struct file_stamp file;
     uint64_t overlay; // the checksum of an overlay's map, or change_stamp_sum_backing()
 };
 // `overlay_fd` is the map of an overlay, or -1.

@@ -1,19 +1,15 @@
 #include "vmm/disks/disk_stamp.h"
 
 #include "base/clock.h"
-
-static uint64_t disk_stamp_time_ns(const struct timespec *time)
-{
-    return (uint64_t)time->tv_sec * NSEC_PER_SEC + (uint64_t)time->tv_nsec;
-}
+#include "base/files/file_stamp.h"
 
 struct disk_stamp disk_stamp_of(const struct stat *st)
 {
     if (!S_ISREG(st->st_mode))
         return (struct disk_stamp){0};
-    return (struct disk_stamp){.size = (uint64_t)st->st_size,
-                               .mtime_ns = disk_stamp_time_ns(&st->st_mtim),
-                               .ctime_ns = disk_stamp_time_ns(&st->st_ctim)};
+    const struct file_stamp file = file_stamp_of(st);
+    return (struct disk_stamp){
+        .size = file.size, .mtime_ns = file.mtime_ns, .ctime_ns = file.ctime_ns};
 }
 
 struct disk_stamp disk_stamp_read(const char *path)

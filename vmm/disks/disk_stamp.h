@@ -1,5 +1,6 @@
-// Shows whether a file has changed. Anybody can set the time of the last write back, but not that
-// of the inode's last change.
+// The part of a file's stamp (base/files/file_stamp.h) that the records of disks keep. These
+// records must outlast a copy of their directory, so they have no inode number, and a comparison
+// tells a copy from a write.
 #pragma once
 
 #include <stdint.h>

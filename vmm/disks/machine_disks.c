@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/files/file_stamp.h"
 #include "base/log.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_incomplete.h"
@@ -372,9 +373,7 @@ int machine_file_fingerprint(int fd, uint64_t *size, uint64_t *changed_ns)
     if (fstat(fd, &st) < 0)
         return -errno;
     *size = (uint64_t)st.st_size;
-    *changed_ns = S_ISREG(st.st_mode)
-                      ? (uint64_t)st.st_mtim.tv_sec * 1000000000u + (uint64_t)st.st_mtim.tv_nsec
-                      : 0;
+    *changed_ns = S_ISREG(st.st_mode) ? file_stamp_of(&st).mtime_ns : 0;
     return 0;
 }
 
