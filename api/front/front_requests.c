@@ -178,11 +178,10 @@ static front_handler *const handlers[FRONT_REQUEST_KINDS] = {
     [FRONT_METRICS] = front_metrics,
 };
 
-static int front_request_serve(struct front_request *request)
+static int front_request_serve(struct front_request *request, uint8_t kind)
 {
     const struct front_options *options = &request->front->options;
     char peer_address[CONNECTION_ADDRESS_TEXT];
-    const unsigned kind = byte_reader_u8(&request->fields);
     if (!byte_reader_string(&request->fields, request->token, sizeof(request->token)) ||
         !byte_reader_string(&request->fields, peer_address, sizeof(peer_address)) ||
         peer_address[strspn(peer_address, "0123456789abcdef.:[]")] || kind >= FRONT_REQUEST_KINDS)
@@ -203,17 +202,17 @@ static int front_request_serve(struct front_request *request)
 }
 
 // Returns 0, or -errno if the answer can't be sent.
-static int front_request_answer(struct front_request *request, int channel)
+static int front_request_answer(struct front_request *request, uint8_t kind, int channel)
 {
     struct byte_writer *answer = &request->answer;
-    front_message_begin(answer);
+    front_message_begin(answer, kind);
     byte_writer_u32(answer, 0);
-    int r = front_request_serve(request);
+    int r = front_request_serve(request, kind);
     if (!r && answer->failed)
         r = error_set(&request->err, ENOMEM, "out of memory");
     if (r) {
         byte_writer_free(answer);
-        front_message_begin(answer);
+        front_message_begin(answer, kind);
         byte_writer_u32(answer, (uint32_t)(request->err.code ? request->err.code : EIO));
         byte_writer_string(answer, control_error_code(&request->err));
         byte_writer_string(answer, request->err.message);
@@ -230,9 +229,9 @@ void front_serve_channel(struct front *front, int channel)
         struct front_request request = {.front = front, .fd = -1};
         struct byte_writer buffer;
         byte_writer_init(&buffer);
-        r = front_message_receive(channel, FRONT_REQUEST_MAX, &buffer, &request.fields, NULL);
-        if (!r)
-            r = front_request_answer(&request, channel);
+        const int kind =
+            front_message_receive(channel, FRONT_REQUEST_MAX, &buffer, &request.fields, NULL);
+        r = kind < 0 ? kind : front_request_answer(&request, (uint8_t)kind, channel);
         byte_writer_free(&buffer);
     }
 }

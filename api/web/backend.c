@@ -23,8 +23,7 @@ struct backend_call backend_call_begin(enum front_request_kind kind, const char 
                                        const char *peer_address)
 {
     struct backend_call call = {.fd = -1};
-    front_message_begin(&call.request);
-    byte_writer_u8(&call.request, (uint8_t)kind);
+    front_message_begin(&call.request, (uint8_t)kind);
     byte_writer_string(&call.request, token);
     byte_writer_string(&call.request, peer_address);
     return call;
@@ -40,7 +39,7 @@ static void backend_exchange(struct backend *backend, struct backend_call *call)
     int r = front_message_send(channel, &call->request, -1);
     if (!r)
         r = front_message_receive(channel, SIZE_MAX, &call->request, &call->answer, &call->fd);
-    if (r) { // exit, so that ferryd starts a new process with new channels
+    if (r < 0) { // exit, so that ferryd starts a new process with new channels
         log_error("a channel to ferryd is lost: %s", strerror(-r));
         _exit(-r);
     }

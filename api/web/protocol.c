@@ -5,20 +5,24 @@
 #include <unistd.h>
 
 #include "base/control/descriptor_message.h"
+#include "base/message_header.h"
 
-enum { HEAD_BYTES = 4, FIRST_READ_BYTES = 16384 }; // so most messages take one system call
+enum { FIRST_READ_BYTES = 16384 }; // so most messages take one system call
 
-void front_message_begin(struct byte_writer *message)
+void front_message_begin(struct byte_writer *message, uint8_t kind)
 {
     byte_writer_init(message);
-    byte_writer_u32(message, 0);
+    uint8_t *header = byte_writer_reserve(message, MESSAGE_HEADER_SIZE);
+    if (header)
+        message_header_encode(header, kind, 0);
 }
 
 int front_message_send(int channel, struct byte_writer *message, int fd)
 {
     if (message->failed)
         return -ENOMEM;
-    byte_writer_patch_u32(message, 0, (uint32_t)(message->length - HEAD_BYTES));
+    const uint8_t kind = message_header_decode(message->data).type;
+    message_header_encode(message->data, kind, message->length - MESSAGE_HEADER_SIZE);
     for (size_t sent = 0; sent < message->length;) {
         ssize_t n = descriptor_message_send(channel, message->data + sent, message->length - sent,
                                             &fd, fd >= 0 && !sent, 0);
@@ -48,16 +52,18 @@ int front_message_receive(int channel, size_t limit, struct byte_writer *buffer,
 {
     byte_writer_reset(buffer);
     int r = front_message_read(channel, buffer, FIRST_READ_BYTES, fd);
-    while (!r && buffer->length < HEAD_BYTES)
-        r = front_message_read(channel, buffer, HEAD_BYTES - buffer->length, NULL);
+    while (!r && buffer->length < MESSAGE_HEADER_SIZE)
+        r = front_message_read(channel, buffer, MESSAGE_HEADER_SIZE - buffer->length, NULL);
     if (r)
         return r;
-    const size_t length = bytes_get_u32(buffer->data), whole = HEAD_BYTES + length;
-    if (length > limit || buffer->length > whole)
+    const struct message_header header = message_header_decode(buffer->data);
+    const size_t whole = MESSAGE_HEADER_SIZE + (size_t)header.length;
+    if (header.length > limit || buffer->length > whole)
         return -EPROTO;
     while (!r && buffer->length < whole)
         r = front_message_read(channel, buffer, whole - buffer->length, NULL);
-    if (!r)
-        byte_reader_init(fields, buffer->data + HEAD_BYTES, length);
-    return r;
+    if (r)
+        return r;
+    byte_reader_init(fields, buffer->data + MESSAGE_HEADER_SIZE, header.length);
+    return header.type;
 }

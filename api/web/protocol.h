@@ -1,8 +1,9 @@
 // The protocol between the front process and ferryd (docs/internals/front.md has its fields).
 //
 // A channel is a stream socket on which the front process sends a request, and then waits for the
-// answer. Each message is a u32 with its length, and then its fields (base/bytes.h). Both processes
-// run the same program file, so there are no versions. A token that isn't valid gets EKEYREJECTED.
+// answer. Messages are framed by base/message_header.h, with the request's kind as their type. Both
+// processes run the same program file, so there are no versions. A token that isn't valid gets
+// EKEYREJECTED.
 #pragma once
 
 #include "api/web/turns.h"
@@ -37,11 +38,11 @@ enum {
 #define FRONT_FROM_NOW UINT64_MAX
 
 // Starts a message, which the caller frees with byte_writer_free().
-void front_message_begin(struct byte_writer *message);
+void front_message_begin(struct byte_writer *message, uint8_t kind);
 // Sends the message, and a descriptor unless `fd` is -1. Returns 0 or -errno.
 int front_message_send(int channel, struct byte_writer *message, int fd);
 // Receives a message of at most `limit` bytes into `buffer`, and sets `fields` to its beginning.
-// *fd returns its descriptor or -1; if `fd` is NULL, the kernel discards descriptors. Returns 0, or
-// -errno: then the channel can't be used any more.
+// *fd returns its descriptor or -1; if `fd` is NULL, the kernel discards descriptors. Returns the
+// message's kind, or -errno: then the channel can't be used any more.
 int front_message_receive(int channel, size_t limit, struct byte_writer *buffer,
                           struct byte_reader *fields, int *fd);

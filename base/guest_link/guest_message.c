@@ -6,8 +6,9 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/message_header.h"
 
-enum { HEADER_SIZE = 5, ERROR_LIMIT = 400 };
+enum { ERROR_LIMIT = 400 };
 
 void guest_channel_open(struct guest_channel *c, int fd)
 {
@@ -61,17 +62,19 @@ static int guest_channel_fill(struct guest_channel *c, size_t length, struct err
 
 int guest_message_receive(struct guest_channel *c, struct error *err)
 {
-    int r = guest_channel_fill(c, HEADER_SIZE, err);
+    int r = guest_channel_fill(c, MESSAGE_HEADER_SIZE, err);
     if (r)
         return r;
-    const size_t length = bytes_get_u32(c->buffer.data + 1);
-    r = length > GUEST_MESSAGE_LIMIT ? guest_message_refuse(err)
-                                     : guest_channel_fill(c, HEADER_SIZE + length, err);
+    const struct message_header header = message_header_decode(c->buffer.data);
+    const size_t length = header.length;
+    if (length > GUEST_MESSAGE_LIMIT)
+        return guest_message_refuse(err);
+    r = guest_channel_fill(c, MESSAGE_HEADER_SIZE + length, err);
     if (r)
         return r;
     c->filled = 0;
-    c->type = c->buffer.data[0];
-    byte_reader_init(&c->body, c->buffer.data + HEADER_SIZE, length);
+    c->type = header.type;
+    byte_reader_init(&c->body, c->buffer.data + MESSAGE_HEADER_SIZE, length);
     if (c->type == GUEST_MESSAGE_ERROR)
         return error_set(err, EREMOTEIO, "in the guest: %.*s", (int)MIN(length, ERROR_LIMIT),
                          (const char *)c->body.data);
@@ -103,15 +106,14 @@ int guest_message_send(struct guest_channel *c, uint8_t type, const void *bytes,
                        struct error *err)
 {
     // Most messages take one write. They then need one frame, and no interruption can split them.
-    uint8_t first[HEADER_SIZE + GUEST_CHUNK_SIZE];
+    uint8_t first[MESSAGE_HEADER_SIZE + GUEST_CHUNK_SIZE];
     const size_t part = MIN(length, GUEST_CHUNK_SIZE);
     if (length > GUEST_MESSAGE_LIMIT)
         return error_set(err, E2BIG, "the request is too long");
-    first[0] = type;
-    bytes_put_u32(first + 1, (uint32_t)length);
+    message_header_encode(first, type, length);
     if (part)
-        memcpy(first + HEADER_SIZE, bytes, part);
-    int r = guest_channel_write(c, first, HEADER_SIZE + part, err);
+        memcpy(first + MESSAGE_HEADER_SIZE, bytes, part);
+    int r = guest_channel_write(c, first, MESSAGE_HEADER_SIZE + part, err);
     return r || part == length
                ? r
                : guest_channel_write(c, (const uint8_t *)bytes + part, length - part, err);

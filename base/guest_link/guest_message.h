@@ -1,4 +1,4 @@
-// The messages inside a session: u8 type, u32 length, contents. The client's first message is a
+// The messages inside a session, framed by base/message_header.h. The client's first message is a
 // request. docs/internals/guest-program.md lists the contents. The calls block.
 #pragma once
 

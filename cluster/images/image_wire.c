@@ -2,14 +2,14 @@
 
 #include <string.h>
 
-#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/stream_request.h"
+#include "base/message_header.h"
 #include "base/net/host_port.h"
 #include "store/client/protocol.h"
 
-enum { HEADER_SIZE = 5, STATUS_LIMIT = 64 << 10 };
+enum { STATUS_LIMIT = 64 << 10 };
 #define DIAL_NS (5 * NSEC_PER_SEC)
 
 // The timeout for a transfer: 15 s, plus one second for each 64 KiB.
@@ -53,26 +53,27 @@ int image_wire_send(struct tls_stream *stream, enum image_message type, const vo
 {
     const uint64_t deadline = image_wire_deadline(length);
     // A short message goes out in one write.
-    uint8_t first[1024] = {(uint8_t)type};
-    size_t part = length <= sizeof(first) - HEADER_SIZE ? length : 0;
-    bytes_put_u32(first + 1, (uint32_t)length);
+    uint8_t first[1024];
+    size_t part = length <= sizeof(first) - MESSAGE_HEADER_SIZE ? length : 0;
+    message_header_encode(first, (uint8_t)type, length);
     if (part)
-        memcpy(first + HEADER_SIZE, bytes, part);
-    int r = tls_stream_write(stream, first, HEADER_SIZE + part, deadline);
+        memcpy(first + MESSAGE_HEADER_SIZE, bytes, part);
+    int r = tls_stream_write(stream, first, MESSAGE_HEADER_SIZE + part, deadline);
     return r || part ? r : tls_stream_write(stream, bytes, length, deadline);
 }
 
 int image_wire_receive(struct tls_stream *stream, void *bytes, size_t capacity, size_t *length)
 {
-    uint8_t header[HEADER_SIZE];
-    int r = tls_stream_read_all(stream, header, sizeof(header), image_wire_deadline(0));
+    uint8_t first[MESSAGE_HEADER_SIZE];
+    int r = tls_stream_read_all(stream, first, sizeof(first), image_wire_deadline(0));
     if (r)
         return r;
-    *length = bytes_get_u32(header + 1);
+    const struct message_header header = message_header_decode(first);
+    *length = header.length;
     if (*length > capacity)
         return -EMSGSIZE;
     r = tls_stream_read_all(stream, bytes, *length, image_wire_deadline(*length));
-    return r ? r : header[0];
+    return r ? r : header.type;
 }
 
 json_t *image_wire_ask_status(const struct tls_credentials *credentials, const char *host,

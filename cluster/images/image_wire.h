@@ -4,7 +4,7 @@
 //   receiver: {"what": "image", "version": 1, "digest": DIGEST}
 //   sender:   {"ok": true}
 //
-// Then each request has one answer. Both are a type (u8), a length (u32) and that many bytes.
+// Then each request has one answer. Both are framed by base/message_header.h.
 //
 //   LIST                                LIST: the list of pieces (host/images/pieces.h)
 //   BOOT                                BOOT: the indices (u32) of the pieces that boots have read

@@ -50,9 +50,9 @@ def blob(text):
 
 def ask(kind, shown, fields=b""):
     """Returns the answer's errno, its other fields, and its descriptors."""
-    channel.sendall(blob(bytes([kind]) + blob(shown) + blob("") + fields))
-    head, fds, _, _ = socket.recv_fds(channel, 4, 1)
-    answer = channel.recv(struct.unpack("<I", head)[0], socket.MSG_WAITALL)
+    channel.sendall(bytes([kind]) + blob(blob(shown) + blob("") + fields))
+    head, fds, _, _ = socket.recv_fds(channel, 5, 1)
+    answer = channel.recv(struct.unpack("<BI", head)[1], socket.MSG_WAITALL)
     return struct.unpack("<I", answer[:4])[0], answer[4:], fds
 
 
@@ -188,7 +188,7 @@ def garbage():
     for algorithm in range(64):
         ask(SIGN, "", struct.pack("<BII", TRANSCRIPT, algorithm, SHA256) + blob(""))
     assert call("vm.list")[0] == 0
-    channel.sendall(b"\xff" * 4)
+    channel.sendall(b"\xff" * 5)
     assert channel.recv(1) == b""
 
 
@@ -199,7 +199,7 @@ def has_unread_request():
 def lingers():
     """Descriptors that wait unread in a channel stay open after the end of their process."""
     os.kill(pid, signal.SIGSTOP)  # or the process would end when it reads an answer that it hasn't asked for
-    request = blob(bytes([EVENTS_READ]) + blob("") + blob(""))
+    request = bytes([EVENTS_READ]) + blob(blob("") + blob(""))
     channel.sendall(request)
     # With the answers unread, ferryd's thread soon waits for room, and reads no further request.
     for _ in range(5000):
