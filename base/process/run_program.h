@@ -1,4 +1,4 @@
-// Runs programs of the system on data that is trusted, such as ssh-keygen. For data that may be
+// Runs programs of the system on data that is trusted, such as ip. For data that may be
 // hostile, see base/sandbox/.
 #pragma once
 

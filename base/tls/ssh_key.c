@@ -2,17 +2,18 @@
 #include "base/tls/ssh_key.h"
 
 #include <endian.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/bytes.h"
-#include "base/files/whole_file.h"
 #include "base/text/base64.h"
 #include "base/tls/gnutls_library.h"
 
 #define KEY_TYPE "ssh-ed25519"
+#define COMMENT  "ferry"
 #define MAGIC    "openssh-key-v1"
-enum { HALF_SIZE = 32, BLOB_SIZE = 512, BLOCK_SIZE = 8, LINE_LENGTH = 70 };
+enum { HALF_SIZE = 32, PUBLIC_BLOB_SIZE = 64, BLOB_SIZE = 256, BLOCK_SIZE = 8, LINE_LENGTH = 70 };
 
 // `pair` gets the seed, and then the public key.
 static int ssh_key_generate(uint8_t pair[2 * HALF_SIZE], struct error *err)
@@ -53,7 +54,7 @@ static void ssh_key_put_string(struct byte_writer *out, const void *bytes, size_
 }
 
 static void ssh_key_encode_private(struct byte_writer *out, const struct byte_writer *public,
-                                   const uint8_t pair[2 * HALF_SIZE], const char *comment)
+                                   const uint8_t pair[2 * HALF_SIZE])
 {
     uint8_t bytes[BLOB_SIZE];
     struct byte_writer secret;
@@ -61,7 +62,7 @@ static void ssh_key_encode_private(struct byte_writer *out, const struct byte_wr
     byte_writer_u64(&secret, 0); // two equal numbers, which only test a passphrase
     byte_writer_bytes(&secret, public->data, public->length);
     ssh_key_put_string(&secret, pair, (size_t)2 * HALF_SIZE);
-    ssh_key_put_string(&secret, comment, strnlen(comment, 64));
+    ssh_key_put_string(&secret, COMMENT, strlen(COMMENT));
     for (uint8_t padding = 1; secret.length % BLOCK_SIZE; padding++)
         byte_writer_u8(&secret, padding);
     byte_writer_bytes(out, MAGIC, sizeof(MAGIC));
@@ -73,39 +74,32 @@ static void ssh_key_encode_private(struct byte_writer *out, const struct byte_wr
     ssh_key_put_string(out, secret.data, secret.length);
 }
 
-static int ssh_key_write_private(const char *path, const struct byte_writer *blob,
-                                 struct error *err)
+static void ssh_key_format_private(struct ssh_key *key, const struct byte_writer *blob)
 {
+    static const char begin[] = "-----BEGIN OPENSSH PRIVATE KEY-----\n";
+    static const char end[] = "-----END OPENSSH PRIVATE KEY-----\n";
     char text[BASE64_SIZE(BLOB_SIZE) + 1];
-    struct whole_file file;
-    int r = whole_file_open(&file, path, err);
-    if (r)
-        return r;
+    struct byte_writer out;
     base64_encode(blob->data, blob->length, text);
-    fputs("-----BEGIN OPENSSH PRIVATE KEY-----\n", file.stream);
-    for (size_t at = 0; at < strlen(text); at += LINE_LENGTH)
-        fprintf(file.stream, "%.*s\n", LINE_LENGTH, text + at);
-    fputs("-----END OPENSSH PRIVATE KEY-----\n", file.stream);
-    return whole_file_end(&file, 0, err);
+    byte_writer_init_fixed(&out, key->private_text, sizeof(key->private_text));
+    byte_writer_bytes(&out, begin, strlen(begin));
+    for (size_t at = 0; at < strlen(text); at += LINE_LENGTH) {
+        byte_writer_bytes(&out, text + at, strnlen(text + at, LINE_LENGTH));
+        byte_writer_u8(&out, '\n');
+    }
+    byte_writer_bytes(&out, end, sizeof(end));
 }
 
-static int ssh_key_write_public(const char *private_path, const struct byte_writer *blob,
-                                const char *comment, struct error *err)
+static void ssh_key_format_public(struct ssh_key *key, const struct byte_writer *blob)
 {
-    char text[BASE64_SIZE(BLOB_SIZE) + 1], path[PATH_MAX + 4];
-    struct whole_file file;
-    snprintf(path, sizeof(path), "%s.pub", private_path);
-    int r = whole_file_open(&file, path, err);
-    if (r)
-        return r;
+    char text[BASE64_SIZE(PUBLIC_BLOB_SIZE) + 1];
     base64_encode(blob->data, blob->length, text);
-    fprintf(file.stream, KEY_TYPE " %s %s\n", text, comment);
-    return whole_file_end(&file, 0, err);
+    snprintf(key->public_line, sizeof(key->public_line), KEY_TYPE " %s " COMMENT, text);
 }
 
-int ssh_key_create(const char *path, const char *comment, struct error *err)
+int ssh_key_create(struct ssh_key *key, struct error *err)
 {
-    uint8_t pair[2 * HALF_SIZE], public_bytes[BLOB_SIZE], private_bytes[BLOB_SIZE];
+    uint8_t pair[2 * HALF_SIZE], public_bytes[PUBLIC_BLOB_SIZE], private_bytes[BLOB_SIZE];
     struct byte_writer public, private;
     int r = ssh_key_generate(pair, err);
     if (r)
@@ -114,7 +108,8 @@ int ssh_key_create(const char *path, const char *comment, struct error *err)
     byte_writer_init_fixed(&private, private_bytes, sizeof(private_bytes));
     ssh_key_put_string(&public, KEY_TYPE, strlen(KEY_TYPE));
     ssh_key_put_string(&public, pair + HALF_SIZE, HALF_SIZE);
-    ssh_key_encode_private(&private, &public, pair, comment);
-    r = ssh_key_write_private(path, &private, err);
-    return r ? r : ssh_key_write_public(path, &public, comment, err);
+    ssh_key_encode_private(&private, &public, pair);
+    ssh_key_format_private(key, &private);
+    ssh_key_format_public(key, &public);
+    return 0;
 }

@@ -10,7 +10,6 @@
 #include "base/cleanup.h"
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
-#include "base/process/run_program.h"
 #include "base/tls/ssh_key.h"
 #include "host/images/seed.h"
 #include "host/images/user_data.h"
@@ -155,7 +154,7 @@ static int login_add_port(struct machine_config *config, uint16_t port, struct e
 
 struct login_files {
     const char *directory;
-    char *host_key, *public_host_key; // the contents of the key files
+    const char *host_key, *public_host_key; // as in struct ssh_key
 };
 
 // Writes the path of a file in the machine's data directory to `out`, which has PATH_MAX bytes.
@@ -164,18 +163,6 @@ static int file_path(const char *directory, const char *name, char *out, struct 
     return snprintf(out, PATH_MAX, "%s/%s", directory, name) < PATH_MAX
                ? 0
                : error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
-}
-
-static int login_make_key(const char *directory, const char *name, struct error *err)
-{
-    char path[PATH_MAX];
-    const char *arguments[] = {"ssh-keygen", "-q",    "-t", "ed25519", "-N", "",
-                               "-C",         "ferry", "-f", path,      NULL};
-    int r = file_path(directory, name, path, err);
-    if (r)
-        return r;
-    return getpwuid(getuid()) ? run_program(arguments, "openssh-client", err)
-                              : ssh_key_create(path, "ferry", err);
 }
 
 static int login_read_file(const char *directory, const char *name, char **text, struct error *err)
@@ -197,45 +184,6 @@ int login_read_public_key(const char *directory, const char *file, char **line, 
     return r;
 }
 
-// ssh-keygen doesn't sync its files. Without the keys, no user could log in after a power failure.
-static int login_sync_keys(const char *directory, struct error *err)
-{
-    static const char *const names[] = {"ssh_key", "ssh_key.pub", "ssh_host_key.pub"};
-    char path[PATH_MAX];
-    for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
-        int r = file_path(directory, names[i], path, err);
-        if (r)
-            return r;
-        auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
-        if (fd < 0 || fsync(fd) != 0)
-            return error_set_errno(err, errno, "writing '%s'", path);
-    }
-    return 0;
-}
-
-// Generates the guest's host key, and the key with which ferry logs in.
-static int make_keys(struct login_files *files, struct login_keys *keys, struct error *err)
-{
-    const char *directory = files->directory;
-    char path[PATH_MAX];
-    int r = login_make_key(directory, "ssh_key", err);
-    if (!r)
-        r = file_path(directory, "ssh_key.pub", path, err);
-    if (!r)
-        r = login_keys_add(keys, path, err);
-    if (!r)
-        r = login_make_key(directory, "ssh_host_key", err);
-    if (!r)
-        r = login_read_file(directory, "ssh_host_key", &files->host_key, err);
-    if (!r)
-        r = login_read_public_key(directory, "ssh_host_key.pub", &files->public_host_key, err);
-    if (r)
-        return r;
-    if (file_path(directory, "ssh_host_key", path, err) == 0)
-        unlink(path); // only the guest needs it
-    return login_sync_keys(directory, err);
-}
-
 static int login_write_file(const char *directory, const char *name, const char *text,
                             struct error *err)
 {
@@ -248,6 +196,29 @@ static int login_write_file(const char *directory, const char *name, const char 
         return r;
     fputs(text, file.stream);
     return whole_file_end(&file, 0, err);
+}
+
+static int login_write_public_key(const char *directory, const char *name,
+                                  const struct ssh_key *key, struct error *err)
+{
+    char text[sizeof(key->public_line) + 1];
+    snprintf(text, sizeof(text), "%s\n", key->public_line);
+    return login_write_file(directory, name, text, err);
+}
+
+// Generates the key with which ferry logs in, and adds it to `keys`.
+static int login_make_own_key(const char *directory, struct login_keys *keys, struct error *err)
+{
+    char path[PATH_MAX];
+    struct ssh_key key;
+    int r = ssh_key_create(&key, err);
+    if (!r)
+        r = login_write_file(directory, "ssh_key", key.private_text, err);
+    if (!r)
+        r = login_write_public_key(directory, "ssh_key.pub", &key, err);
+    if (!r)
+        r = file_path(directory, "ssh_key.pub", path, err);
+    return r ? r : login_keys_add(keys, path, err);
 }
 
 // Escapes a directory for ssh_config, in which % starts a placeholder. Fails for quotes and other
@@ -393,13 +364,20 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
 int login_create(struct machine_config *config, const char *directory,
                  struct login_options *options, struct error *err)
 {
-    struct login_files files = {.directory = directory};
+    struct ssh_key host_key; // only the guest needs its private half
+    const struct login_files files = {.directory = directory,
+                                      .host_key = host_key.private_text,
+                                      .public_host_key = host_key.public_line};
     char seed[PATH_MAX];
     int r = file_path(directory, "seed.iso", seed, err);
     if (!r)
         r = login_add_port(config, 0, err);
     if (!r)
-        r = make_keys(&files, &options->keys, err);
+        r = login_make_own_key(directory, &options->keys, err);
+    if (!r)
+        r = ssh_key_create(&host_key, err);
+    if (!r)
+        r = login_write_public_key(directory, "ssh_host_key.pub", &host_key, err);
     if (!r && options->made) {
         *options->made = json_pack("{s:s, s:s, s:s, s:s}", "user", login_find_user(options), "key",
                                    options->keys.lines[options->keys.count - 1], "host_key",
@@ -416,8 +394,6 @@ int login_create(struct machine_config *config, const char *directory,
         r = write_known_hosts(config, &files, err);
     if (!r)
         r = write_ssh_config(config, directory, login_find_user(options), err);
-    free(files.host_key);
-    free(files.public_host_key);
     return r;
 }
 

@@ -9,7 +9,6 @@
 #include "base/cleanup.h"
 #include "base/files/data_dir.h"
 #include "base/json_fields.h"
-#include "base/process/run_program.h"
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
@@ -132,8 +131,7 @@ static int check_before_download(const struct new_machine *machine, struct machi
         return described;
     if (*config->name && saved_machine_has_directory(machine->runtime_dir, config->name))
         return saved_machine_refuse_name(config->name, err);
-    int r = program_check_installed("ssh-keygen", "openssh-client", err);
-    return r ? r : machine_files_check_host(config, err);
+    return machine_files_check_host(config, err);
 }
 
 static bool new_machine_has_format(const char *path, enum image_format format)

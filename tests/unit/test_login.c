@@ -10,7 +10,6 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "base/tls/ssh_key.h"
 #include "host/machines/login.h"
 #include "tests/unit/run_suite.h"
 
@@ -101,12 +100,11 @@ START_TEST(credentials_for_root)
 END_TEST
 
 // OpenSSH must be able to sign with the private key, for the public key.
-START_TEST(keys_without_ssh_keygen)
+START_TEST(openssh_accepts_the_keys)
 {
-    char path[PATH_MAX + 8];
-    snprintf(path, sizeof(path), "%s/key", directory);
-    ck_assert_msg(ssh_key_create(path, "ferry", &err) == 0, "%s", err.message);
-    sh("echo \"me $(cat key.pub)\" >signers && ssh-keygen -q -Y sign -n test -f key signers && "
+    create();
+    sh("echo \"me $(cat ssh_key.pub)\" >signers && ssh-keygen -q -Y sign -n test -f ssh_key "
+       "signers && "
        "ssh-keygen -q -Y verify -n test -f signers -I me -s signers.sig <signers");
 }
 END_TEST
@@ -249,7 +247,7 @@ int main(void)
     tcase_add_test(tests, files_for_ssh);
     tcase_add_test(tests, credentials_for_root);
     tcase_add_test(tests, no_port_without_passt);
-    tcase_add_test(tests, keys_without_ssh_keygen);
+    tcase_add_test(tests, openssh_accepts_the_keys);
     tcase_add_test(tests, port_is_renewed);
     tcase_add_test(tests, keys);
     tcase_add_test(tests, own_keys);

@@ -385,7 +385,7 @@ static void examine_firmware(struct examination *e)
 static void examine_images(struct examination *e)
 {
     static const char *const programs[][2] = {{"qemu-img", "qemu-utils"},
-                                              {"ssh-keygen", "openssh-client"},
+                                              {"ssh", "openssh-client"},
                                               {"passt", "passt"},
                                               {"gpgv", "gpgv"}};
     bool missing = false;

@@ -59,33 +59,25 @@ says "ps -a shows a machine that is half there" 0 "*half*incomplete*" ferry ps -
 says "start says what to do" 1 "*'half' is incomplete*ferry rm half*" ferry start half
 check "rm removes it" ferry rm half
 
-# ---- rm while a machine is being created: ssh-keygen waits here ----
-if command -v ssh-keygen >/dev/null; then
-    mkdir "$work/bin"
-    cat >"$work/bin/ssh-keygen" <<END
-#!/bin/sh
-while [ ! -e "$work/go" ]; do sleep 0.1; done
-exec $(command -v ssh-keygen) "\$@"
-END
-    chmod +x "$work/bin/ssh-keygen"
-    truncate -s 1M "$work/disk" && printf '\125\252' | dd of="$work/disk" bs=1 seek=510 conv=notrunc 2>/dev/null
-    ferry image import -q "$work/disk" --name small >/dev/null
-    PATH=$work/bin:$PATH ferry run small --name slow --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait --detach >"$work/slow" 2>&1 &
-    creation=$!
-    check "a machine is being created" await is_state slow creating
-    says "rm leaves it alone" 1 "*'slow' is just being created*" ferry rm slow
-    touch "$work/go"
-    if wait $creation; then ok "it is complete"; else not_ok "it is complete" "$(cat "$work/slow")"; fi
-    check "it ends" ends slow
-    check "it starts again" ferry start slow
-    check "it ends again" ends slow
-    check "rm removes it now" ferry rm slow
-    says "a temporary machine from an image" 1 "*slow*ended before login was possible*" \
-        ferry run small --rm --name slow --kernel "$GUEST" --append test=hello --memory 64M --net none --detach
-    check "leaves nothing" [ ! -e "$machines/slow" ]
-else
-    skip "rm while a machine is being created" "needs ssh-keygen"
-fi
+# ---- rm while a machine is being created ----
+truncate -s 1M "$work/disk" && printf '\125\252' | dd of="$work/disk" bs=1 seek=510 conv=notrunc 2>/dev/null
+ferry image import -q "$work/disk" --name small >/dev/null
+# GnuTLS, which makes the SSH keys, waits for the end of its configuration.
+mkfifo "$work/gnutls" && exec 7<>"$work/gnutls"
+GNUTLS_SYSTEM_PRIORITY_FILE=$work/gnutls ferry run small --name slow --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait --detach \
+    >"$work/slow" 2>&1 7>&- &
+creation=$!
+check "a machine is being created" await is_state slow creating
+says "rm leaves it alone" 1 "*'slow' is just being created*" ferry rm slow
+rm "$work/gnutls" && exec 7>&-
+if wait $creation; then ok "it is complete"; else not_ok "it is complete" "$(cat "$work/slow")"; fi
+check "it ends" ends slow
+check "it starts again" ferry start slow
+check "it ends again" ends slow
+check "rm removes it now" ferry rm slow
+says "a temporary machine from an image" 1 "*slow*ended before login was possible*" \
+    ferry run small --rm --name slow --kernel "$GUEST" --append test=hello --memory 64M --net none --detach
+check "leaves nothing" [ ! -e "$machines/slow" ]
 
 # ---- a full disk: a small file system, in a mount namespace ----
 mkdir "$work/small"
